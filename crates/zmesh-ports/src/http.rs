@@ -50,8 +50,8 @@ mod watchers;
 pub use fuzz::parse_request;
 
 use mesh::Mesh;
-use server::Server;
-use site::Site;
+use server::HttpServer;
+use site::PublicSite;
 
 /// The configuration of a [`Gateway`].
 #[derive(Clone, Debug)]
@@ -145,11 +145,11 @@ impl Gateway {
         let Options { address, token_file, tls, data_dir, build } = options;
         let Exposure { requires_token, public_url, origins } = exposure;
         let security = Security { token_file, requires_token, tls, client_ca: None };
-        let site = Site::new(public_url.as_deref(), &origins, security.needs_token());
+        let site = PublicSite::new(public_url.as_deref(), &origins, security.needs_token());
         let site = site.map_err(GatewayError::Exposure)?;
         let mesh = Mesh::new(node, host, build, data_dir);
         let (tcp, connections) = (Arc::clone(&mesh.tcp), Arc::clone(&mesh.connections));
-        let server = Server::new(mesh, site);
+        let server = HttpServer::new(mesh, site);
         let listening = Listening::start(server, node, &address, &security);
         let listening = listening.map_err(|error| match error {
             ListenError::Bind(source) => {

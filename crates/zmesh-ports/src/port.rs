@@ -34,7 +34,7 @@ mod write_timeout;
 
 use caller::Caller;
 use problem::Problem;
-pub(crate) use stream::Stream;
+pub(crate) use stream::ClientStream;
 
 /// A protocol for clients without a zmesh node.
 pub(crate) trait Port: Send + Sync + Sized + 'static {
@@ -47,7 +47,8 @@ pub(crate) trait Port: Send + Sync + Sized + 'static {
     /// The application protocols that the port offers in a TLS handshake (ALPN).
     const TLS_PROTOCOLS: &'static [&'static [u8]] = &[];
 
-    /// Returns whether the protocol begins in plaintext, and calls [`Stream::start_tls`] itself.
+    /// Returns whether the protocol begins in plaintext, and calls [`ClientStream::start_tls`]
+    /// itself.
     fn defers_tls(&self) -> bool {
         false
     }
@@ -68,7 +69,7 @@ pub(crate) trait Port: Send + Sync + Sized + 'static {
 
 /// An accepted connection.
 pub(crate) struct Connection<'a> {
-    pub(crate) stream: &'a mut Stream,
+    pub(crate) stream: &'a mut ClientStream,
     pub(crate) caller: &'a Caller,
     /// Changes when the port stops. Requests in flight then have [`grace::GRACE`].
     pub(crate) stop: watch::Receiver<()>,

@@ -51,17 +51,17 @@ use crate::time::Time;
 use crate::wal;
 use catch_up::CatchUp;
 use commit::CommitBroadcast;
-use lease::{Lease, LeaseEpoch, Promise};
+use lease::{LeaseEpoch, Promise, ReadLease};
 use membership::{Bootstrap, Change, Membership};
-use outbox::Outbox;
+use outbox::RaftOutbox;
 use report::Report;
-use storage::{Window, entry_to_log, membership_entry};
+use storage::{RaftWindow, entry_to_log, membership_entry};
 use wire::Envelope;
 
 /// The Raft state machine of one replica. The [module documentation](self) describes how to drive
 /// it.
 pub struct Consensus<L: Log> {
-    node: RawNode<Window<L>>,
+    node: RawNode<RaftWindow<L>>,
     cluster: Uuid,
     raft_id: u64,
     incarnation: Incarnation,
@@ -86,7 +86,7 @@ pub struct Consensus<L: Log> {
     timeout_key: (u64, StateRole, u64),
     election_ticks: usize,
     read_rounds: u64,
-    lease: Lease,
+    lease: ReadLease,
     promise: Promise,
     /// The number of the latest `Ready` from the `raft` crate.
     newest: u64,
@@ -97,7 +97,7 @@ pub struct Consensus<L: Log> {
     writing: VecDeque<(u64, Option<(u64, u64)>)>,
     /// Messages waiting for the write with the given number, in order.
     held: VecDeque<(u64, Vec<Message>)>,
-    outbox: Outbox,
+    outbox: RaftOutbox,
     /// The latest snapshot that a leader offered to this replica.
     offer: Option<Offer>,
     /// Followers that were offered a snapshot.
@@ -143,10 +143,10 @@ impl<L: Log> Consensus<L> {
         };
         let commit = setup.hard_state.commit.max(start.index);
         let hard_state = wal::HardState { commit, ..setup.hard_state };
-        let mut window = Window::new(setup.log, hard_state, membership.conf_state().clone());
+        let mut window = RaftWindow::new(setup.log, hard_state, membership.conf_state().clone());
         window.set_snapshot(setup.snapshot);
         let config = setup::raft_config(setup.raft_id, start.index, &setup.options);
-        let (lease, promise) = (Lease::new(&setup.options), Promise::new(&setup.options));
+        let (lease, promise) = (ReadLease::new(&setup.options), Promise::new(&setup.options));
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let node = RawNode::new(&config, window, &logger)
             .map_err(|error| StartError::Raft { reason: error.to_string() })?;
@@ -177,7 +177,7 @@ impl<L: Log> Consensus<L> {
             durable_with: 0,
             writing: VecDeque::new(),
             held: VecDeque::new(),
-            outbox: Outbox::default(),
+            outbox: RaftOutbox::default(),
             offer: None,
             offered: Vec::new(),
             refusals: Refusals::default(),

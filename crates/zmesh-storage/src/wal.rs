@@ -68,13 +68,13 @@ pub use verify::{FileKind, FileReport, LogReport, Verdict, verify};
 use self::lock::DirectoryLock;
 #[doc(hidden)]
 pub use self::metadata::FORMAT_VERSION;
-use self::metadata::{BLOB_BYTES_MAX, Contents, Metadata, Tail};
+use self::metadata::{BLOB_BYTES_MAX, Contents, MetadataFile, WalTail};
 use self::outline::Outline;
-use self::record::{PAYLOAD_BYTES_MAX, Record, encoded_bytes};
+use self::record::{PAYLOAD_BYTES_MAX, WalRecord, encoded_bytes};
 use self::sealed::Sealed;
 use self::segment::{START, Segment, to_u32};
-use self::table::Table;
-use self::window::Window;
+use self::table::EntryTable;
+use self::window::TailCache;
 use crate::id::NodeId;
 
 /// Maximum size of one batch. The segment that holds it must stay below 4 GiB.
@@ -207,13 +207,13 @@ pub struct Wal {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     options: Options,
-    metadata: Metadata,
+    metadata: MetadataFile,
     sealed: Sealed,
     /// The segment that is written, and the index of its records.
     active: Segment,
     outline: Outline,
-    table: Table,
-    window: Window,
+    table: EntryTable,
+    window: TailCache,
     /// The write offset and the synced offset in the active segment.
     offset: u32,
     synced_offset: u32,
@@ -273,9 +273,9 @@ impl Wal {
     ///
     /// The errors of [`Self::open`] that can be detected from the metadata.
     pub fn identity(disk: &dyn Disk, dir: &Path) -> Result<Option<Identity>, WalError> {
-        let metadata = Metadata::load(disk, dir)?;
+        let metadata = MetadataFile::load(disk, dir)?;
         let contents =
-            metadata.as_ref().map(Metadata::contents).filter(|contents| contents.is_finished());
+            metadata.as_ref().map(MetadataFile::contents).filter(|contents| contents.is_finished());
         Ok(contents.map(|contents| contents.identity.clone()))
     }
 
@@ -286,7 +286,7 @@ impl Wal {
     ///
     /// As for [`Self::identity`].
     pub fn bootstrap_in(disk: &dyn Disk, dir: &Path) -> Result<Bytes, WalError> {
-        let metadata = Metadata::load(disk, dir)?;
+        let metadata = MetadataFile::load(disk, dir)?;
         Ok(metadata.map(|metadata| metadata.contents().bootstrap.clone()).unwrap_or_default())
     }
 
@@ -314,7 +314,7 @@ impl Wal {
         let seed = self.active.seed;
         self.buffer.clear();
         for entry in entries {
-            Record::entry(entry, self.synced_offset).encode(seed, &mut self.buffer);
+            WalRecord::entry(entry, self.synced_offset).encode(seed, &mut self.buffer);
         }
         self.write_buffer()?;
         self.synced_index = self.synced_index.min(first.index - 1);
@@ -485,7 +485,7 @@ impl Wal {
         let segment = self.segment_after(point)?;
         let sequence = segment.name.sequence;
         let stored = self.store(|contents| {
-            contents.tail = Tail { sequence, offset: START };
+            contents.tail = WalTail { sequence, offset: START };
             contents.compaction = point;
             contents.first_sequence = sequence;
             contents.hard_state.commit = contents.hard_state.commit.max(point.index);
@@ -495,8 +495,8 @@ impl Wal {
             return Err(error);
         }
         self.activate(segment);
-        self.table = Table::new(point);
-        self.window = Window::new(self.options.window_bytes_max);
+        self.table = EntryTable::new(point);
+        self.window = TailCache::new(self.options.window_bytes_max);
         self.synced_index = point.index;
         self.delete_segments_before(sequence)
     }
@@ -592,7 +592,7 @@ impl Wal {
     /// Durably updates the metadata, including the synced tail position.
     fn store(&mut self, change: impl FnOnce(&mut Contents)) -> Result<(), WalError> {
         let mut contents = self.metadata.contents().clone();
-        contents.tail = Tail { sequence: self.active.name.sequence, offset: self.synced_offset };
+        contents.tail = WalTail { sequence: self.active.name.sequence, offset: self.synced_offset };
         change(&mut contents);
         self.metadata.store(contents).map_err(|error| self.failed(error))
     }

@@ -11,9 +11,9 @@ use std::time::Duration;
 use zmesh_protocol::access::Verb;
 
 use super::directory::{Chosen, Query, Tried};
-use super::inboxes::Inbox;
+use super::inboxes::StreamInbox;
 use super::reply::{Answer, Reply};
-use super::service::{Found, Service};
+use super::service::{FoundServer, Service};
 use super::wire;
 use crate::error::{Effect, ErrorCode};
 use crate::id::NodeId;
@@ -60,11 +60,11 @@ pub(super) struct Flight {
     pub(super) server: Chosen,
     request: InFlight,
     /// Set if the server may send a stream.
-    pub(super) inbox: Option<Inbox>,
+    pub(super) inbox: Option<StreamInbox>,
 }
 
 /// The result of trying to send a call without waiting.
-pub(super) enum Sent {
+pub(super) enum SendAttempt {
     /// Not yet: try again when the known servers change, or at this time.
     Later(Time),
     Now(Flight),
@@ -93,7 +93,7 @@ impl Attempts {
     }
 
     /// Sends the call to the best server that has not been tried.
-    pub(super) fn try_send(&mut self) -> Result<Sent, RequestError> {
+    pub(super) fn try_send(&mut self) -> Result<SendAttempt, RequestError> {
         // Half of the time is left for the server.
         let (halfway, end) = (self.began + self.timeout / 2, self.began + self.timeout);
         loop {
@@ -104,12 +104,16 @@ impl Attempts {
             let Options { subject, except, .. } = &self.options;
             let query = Query { subject, except: except.as_deref(), tried: &self.tried };
             let server = match self.service.find(&self.node, now, query, now < halfway) {
-                Found::Server(server) => server,
-                Found::Later(until) if now < end => {
+                FoundServer::Server(server) => server,
+                FoundServer::Later(until) if now < end => {
                     self.check()?;
-                    return Ok(Sent::Later(until.min(if now < halfway { halfway } else { end })));
+                    return Ok(SendAttempt::Later(until.min(if now < halfway {
+                        halfway
+                    } else {
+                        end
+                    })));
                 }
-                Found::Later(_) | Found::Nobody => return Err(self.exhausted()),
+                FoundServer::Later(_) | FoundServer::Nobody => return Err(self.exhausted()),
             };
             let streams = self.options.is_stream && server.offer.is_some();
             let inbox =
@@ -117,11 +121,11 @@ impl Attempts {
             let addressee = server.offer.map(|offer| Addressee {
                 incarnation: server.incarnation,
                 offer,
-                stream: inbox.as_ref().map_or(0, Inbox::id),
+                stream: inbox.as_ref().map_or(0, StreamInbox::id),
             });
             let (to, left) = (&server.node, self.deadline - now);
             match self.node.attempt(to, addressee, &self.options.subject, &self.body, left) {
-                Ok(request) => return Ok(Sent::Now(Flight { server, request, inbox })),
+                Ok(request) => return Ok(SendAttempt::Now(Flight { server, request, inbox })),
                 Err(error) => self.failed(&server, error)?,
             }
         }
@@ -135,10 +139,10 @@ impl Attempts {
             // Register before the attempt, so that no notification is missed.
             changed.as_mut().enable();
             match self.try_send()? {
-                Sent::Later(until) => {
+                SendAttempt::Later(until) => {
                     drop(tokio::time::timeout_at(self.node.clock().instant(until), changed).await);
                 }
-                Sent::Now(flight) => return Ok(flight),
+                SendAttempt::Now(flight) => return Ok(flight),
             }
         }
     }
@@ -146,11 +150,11 @@ impl Attempts {
     /// Completes a call that expects one reply. `first` is the result of the first attempt to send.
     pub(super) async fn reply(
         &mut self,
-        first: Result<Sent, RequestError>,
+        first: Result<SendAttempt, RequestError>,
     ) -> Result<Reply, RequestError> {
         let mut next = match first? {
-            Sent::Later(_) => None,
-            Sent::Now(flight) => Some(flight),
+            SendAttempt::Later(_) => None,
+            SendAttempt::Now(flight) => Some(flight),
         };
         loop {
             // The rare paths are boxed to keep the future small.
@@ -183,7 +187,7 @@ impl Attempts {
         }
         self.service.suspect(&flight.server.node);
         self.tried.push(flight.server.tried(true));
-        let Ok(Sent::Now(second)) = self.try_send() else {
+        let Ok(SendAttempt::Now(second)) = self.try_send() else {
             return poll_fn(|cx| flight.poll(cx)).await;
         };
         self.tried.push(second.server.tried(true));

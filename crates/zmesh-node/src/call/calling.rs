@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::attempts::{Attempts, Options};
 use super::replies::Replies;
-use super::reply::{Decode, Reply};
+use super::reply::{DecodeReply, Reply};
 use crate::node::context::Context;
 use crate::node::{Body, Encoded, Node, RequestError};
 use crate::protocol::headers::Headers;
@@ -18,11 +18,11 @@ pub struct Calling<R> {
     node: Node,
     body: Encoded,
     options: Options,
-    decode: Decode<R>,
+    decode: DecodeReply<R>,
 }
 
 impl<R> Calling<R> {
-    pub(super) fn new(node: &Node, subject: &str, body: Encoded, decode: Decode<R>) -> Self {
+    pub(super) fn new(node: &Node, subject: &str, body: Encoded, decode: DecodeReply<R>) -> Self {
         let options = Options { subject: subject.into(), ..Options::default() };
         Self { node: node.weak(), body, options, decode }
     }

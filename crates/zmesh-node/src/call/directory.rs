@@ -19,7 +19,7 @@ use crate::id::{Incarnation, NodeId};
 use crate::node::Sender;
 use crate::node::reach::{Distance, Reach};
 use crate::node::route::sticky_weight;
-use crate::node::served::{Entry, Update};
+use crate::node::served::{Entry, ServerUpdate};
 use crate::protocol::handlers::Pattern;
 use crate::publish::index::Index;
 use crate::time::Time;
@@ -35,7 +35,7 @@ pub(super) struct Directory {
     own: NodeId,
     /// Makes this node's order of equal servers differ from that of other nodes.
     seed: u64,
-    nodes: BTreeMap<NodeId, Known>,
+    nodes: BTreeMap<NodeId, KnownServers>,
     /// The nodes that the access policy limits.
     restricted: BTreeMap<NodeId, Sender>,
     index: Index<(NodeId, u64)>,
@@ -45,10 +45,10 @@ pub(super) struct Directory {
 }
 
 #[derive(Debug)]
-struct Known {
+struct KnownServers {
     reach: Reach,
     revision: u64,
-    servers: BTreeMap<u64, Server>,
+    servers: BTreeMap<u64, KnownServer>,
     /// Until when calls wait for the node's first list.
     awaited: Option<Time>,
     is_suspect: bool,
@@ -58,7 +58,7 @@ struct Known {
 }
 
 #[derive(Debug)]
-struct Server {
+struct KnownServer {
     entry: Entry,
     /// Each call in flight holds a clone.
     load: Arc<()>,
@@ -146,7 +146,7 @@ impl Directory {
         }
         for (node, &reach) in all {
             let is_other = *node != self.own;
-            let known = self.nodes.entry(node.clone()).or_insert_with(|| Known {
+            let known = self.nodes.entry(node.clone()).or_insert_with(|| KnownServers {
                 reach,
                 revision: 0,
                 servers: BTreeMap::new(),
@@ -211,7 +211,7 @@ impl Directory {
     }
 
     /// Applies a node's changes, unless they are already known.
-    pub(super) fn apply(&mut self, node: &NodeId, update: Update) -> Result<(), Unapplied> {
+    pub(super) fn apply(&mut self, node: &NodeId, update: ServerUpdate) -> Result<(), Unapplied> {
         let known = self.nodes.get(node).filter(|it| it.reach.incarnation == update.origin);
         let known = known.ok_or(Unapplied::Origin)?;
         if update.revision <= known.revision {
@@ -278,7 +278,7 @@ impl Directory {
     /// The priority of a server whose pattern matches; `None` if the call must not get there.
     fn rank(&self, query: Query<'_>, generality: usize, node: &NodeId, id: u64) -> Option<Rank> {
         let known = self.nodes.get(node)?;
-        let Server { entry, load, turn, shuffle } = known.servers.get(&id)?;
+        let KnownServer { entry, load, turn, shuffle } = known.servers.get(&id)?;
         let offer = entry.is_addressed.then_some(id);
         let tried = query.tried.iter().find(|it| it.offer == offer && it.node == *node);
         let is_excluded = !entry.terms.tag.is_empty() && query.except == Some(&*entry.terms.tag);
@@ -314,7 +314,7 @@ impl Directory {
             return;
         };
         let shuffle = sticky_weight(&(self.seed ^ id).to_le_bytes(), node);
-        known.servers.insert(id, Server { entry, load: Arc::default(), turn: 0, shuffle });
+        known.servers.insert(id, KnownServer { entry, load: Arc::default(), turn: 0, shuffle });
         self.index.insert(pattern, (node.clone(), id));
         self.servers += 1;
     }

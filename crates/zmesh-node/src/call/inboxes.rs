@@ -16,32 +16,32 @@ use crate::id::NodeId;
 use crate::node::{Node, Peer};
 
 /// A batch, and the credit that is sent when it is taken.
-type Batch = (Bytes, oneshot::Sender<()>);
+type ReplyBatch = (Bytes, oneshot::Sender<()>);
 
 /// The open streams of one calling node, by server and stream id.
 #[derive(Clone, Default)]
-pub(super) struct Inboxes(Arc<Mutex<BTreeMap<Key, Open>>>);
+pub(super) struct Inboxes(Arc<Mutex<BTreeMap<Key, OpenStream>>>);
 
 type Key = (NodeId, u64);
 
-struct Open {
+struct OpenStream {
     subject: Box<str>,
-    batches: mpsc::Sender<Batch>,
+    batches: mpsc::Sender<ReplyBatch>,
 }
 
 /// Receives the batches of one stream, until it is dropped.
-pub(super) struct Inbox {
+pub(super) struct StreamInbox {
     inboxes: Inboxes,
     key: Key,
-    batches: mpsc::Receiver<Batch>,
+    batches: mpsc::Receiver<ReplyBatch>,
 }
 
 impl Inboxes {
-    pub(super) fn open(&self, node: &Node, server: &NodeId, subject: &str) -> Inbox {
+    pub(super) fn open(&self, node: &Node, server: &NodeId, subject: &str) -> StreamInbox {
         let key = (server.clone(), node.random_nonzero());
         let (sender, batches) = mpsc::channel(1);
-        self.0.lock().insert(key.clone(), Open { subject: subject.into(), batches: sender });
-        Inbox { inboxes: self.clone(), key, batches }
+        self.0.lock().insert(key.clone(), OpenStream { subject: subject.into(), batches: sender });
+        StreamInbox { inboxes: self.clone(), key, batches }
     }
 
     /// Delivers a batch, and returns the receiver of its credit. Returns `None` if the stream has
@@ -61,7 +61,7 @@ impl Inboxes {
     }
 }
 
-impl Inbox {
+impl StreamInbox {
     pub(super) fn id(&self) -> u64 {
         self.key.1
     }
@@ -77,7 +77,7 @@ impl Inbox {
     }
 }
 
-impl Drop for Inbox {
+impl Drop for StreamInbox {
     fn drop(&mut self) {
         self.inboxes.0.lock().remove(&self.key);
     }

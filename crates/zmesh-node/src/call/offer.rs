@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 use super::reply::Answer;
 use super::sender::{self, Sender};
 use super::wire;
-use crate::node::served::Terms;
+use crate::node::served::ServerTerms;
 use crate::node::{
     Call, HandlerError, HandlerFn, HandlerId, Next, Node, On, Outcome, Peer, RegisterError,
     SERVED_MAX, decode_request,
@@ -221,7 +221,7 @@ fn outcome(answer: Option<Answer>) -> (Format, Bytes) {
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct OfferOptions {
-    terms: Terms,
+    terms: ServerTerms,
     concurrent: usize,
     backlog: usize,
 }
@@ -229,7 +229,7 @@ pub struct OfferOptions {
 impl OfferOptions {
     /// The defaults: no tag, and the limits of [`Node::serve`].
     pub fn new() -> Self {
-        Self { terms: Terms::default(), concurrent: SERVED_MAX, backlog: usize::MAX }
+        Self { terms: ServerTerms::default(), concurrent: SERVED_MAX, backlog: usize::MAX }
     }
 
     /// Gets a call only if all other servers of its subject are fallbacks too, have declined or are

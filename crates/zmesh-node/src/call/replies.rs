@@ -9,7 +9,7 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 
 use super::attempts::{Attempts, Flight, read_reply};
-use super::reply::{Decode, Reply};
+use super::reply::{DecodeReply, Reply};
 use crate::node::RequestError;
 use crate::pending::Pending;
 
@@ -19,15 +19,15 @@ use crate::pending::Pending;
 /// The server waits while the replies are not read. Dropping the stream cancels its handler.
 pub struct Replies<R> {
     /// `None` while a receive is pending, and after the end.
-    stream: Option<Box<Stream>>,
-    waiting: Pending<(Box<Stream>, Received)>,
+    stream: Option<Box<ReplyStream>>,
+    waiting: Pending<(Box<ReplyStream>, ReceivedBatch)>,
     has_ended: bool,
-    decode: Decode<R>,
+    decode: DecodeReply<R>,
 }
 
-type Received = Result<Option<Reply>, RequestError>;
+type ReceivedBatch = Result<Option<Reply>, RequestError>;
 
-struct Stream {
+struct ReplyStream {
     attempts: Attempts,
     flight: Flight,
     /// The unread replies of the last batch.
@@ -41,11 +41,12 @@ struct Stream {
 impl<R> Replies<R> {
     pub(super) async fn open(
         mut attempts: Attempts,
-        decode: Decode<R>,
+        decode: DecodeReply<R>,
     ) -> Result<Self, RequestError> {
         let flight = attempts.send().await.inspect_err(|error| attempts.span.failed(error))?;
         let (batch, has_begun, is_complete) = (Bytes::new(), false, false);
-        let stream = Some(Box::new(Stream { attempts, flight, batch, has_begun, is_complete }));
+        let stream =
+            Some(Box::new(ReplyStream { attempts, flight, batch, has_begun, is_complete }));
         Ok(Self { stream, waiting: Pending::default(), has_ended: false, decode })
     }
 
@@ -92,13 +93,13 @@ impl<R> Replies<R> {
     }
 }
 
-impl Stream {
-    fn read(&mut self) -> Received {
+impl ReplyStream {
+    fn read(&mut self) -> ReceivedBatch {
         read_reply(&self.flight.server.node, &mut self.batch)
     }
 
     /// Waits for the next batch or the end.
-    async fn receive(&mut self) -> Received {
+    async fn receive(&mut self) -> ReceivedBatch {
         while !self.is_complete {
             let after = self.attempts.timeout;
             let received = tokio::time::timeout(after, poll_fn(|cx| self.poll(cx))).await;
@@ -114,7 +115,7 @@ impl Stream {
         Ok(None)
     }
 
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Received> {
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<ReceivedBatch> {
         if let Some(Poll::Ready(batch)) = self.flight.inbox.as_mut().map(|inbox| inbox.poll(cx)) {
             (self.batch, self.has_begun) = (batch, true);
             return Poll::Ready(self.read());

@@ -57,7 +57,7 @@ impl Reply {
 }
 
 /// Converts a reply to the type that its caller expects.
-pub(super) type Decode<R> = fn(Reply) -> Result<R, RequestError>;
+pub(super) type DecodeReply<R> = fn(Reply) -> Result<R, RequestError>;
 
 /// Decodes a reply as a value.
 pub(super) fn typed<R: DeserializeOwned>(reply: Reply) -> Result<R, RequestError> {

@@ -29,11 +29,11 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 const RETRY_LIMIT: Duration = Duration::from_secs(30);
 
 /// A reply with its share of the next batch, or the error that ends the stream.
-type Queued = Result<(Answer, OwnedSemaphorePermit), HandlerError>;
+type QueuedReply = Result<(Answer, OwnedSemaphorePermit), HandlerError>;
 
 /// Sends the replies of a stream. See [`Node::serve_stream`](crate::node::Node::serve_stream).
 pub struct Sender<R> {
-    queue: mpsc::UnboundedSender<Queued>,
+    queue: mpsc::UnboundedSender<QueuedReply>,
     capacity: Arc<Semaphore>,
     payload_bytes_max: usize,
     replies: PhantomData<fn(R)>,
@@ -133,7 +133,7 @@ where
 async fn send_all(
     caller: &Peer,
     stream: u64,
-    queued: &mut mpsc::UnboundedReceiver<Queued>,
+    queued: &mut mpsc::UnboundedReceiver<QueuedReply>,
 ) -> Result<(), HandlerError> {
     let mut taken = Vec::new();
     while queued.recv_many(&mut taken, usize::MAX).await > 0 {

@@ -16,8 +16,8 @@ use tokio::sync::Notify;
 
 use super::directory::{Chosen, Directory, Query, Unapplied};
 use super::inboxes::Inboxes;
-use super::watchers::Watchers;
-use super::wire::{self, REPLIES, UPDATE, WATCH, Watch};
+use super::watchers::ServerWatchers;
+use super::wire::{self, REPLIES, UPDATE, WATCH, WatchServers};
 use crate::codec::{Malformed, Reader};
 use crate::error::ErrorCode;
 use crate::id::{Incarnation, NodeId};
@@ -43,7 +43,7 @@ pub(super) struct Service {
 
 struct State {
     directory: Directory,
-    watchers: Watchers,
+    watchers: ServerWatchers,
     /// The nodes that may support calls, including this one.
     reachable: BTreeMap<NodeId, Reach>,
     /// The revision of the node's peer table from which `reachable` was read.
@@ -54,7 +54,7 @@ struct State {
 }
 
 /// The result of looking for a server.
-pub(super) enum Found {
+pub(super) enum FoundServer {
     /// Servers may still become known until this time.
     Later(Time),
     Nobody,
@@ -99,7 +99,7 @@ impl Service {
     fn new(node: &Node) -> Self {
         let state = State {
             directory: Directory::new(node.id().clone(), node.incarnation().0),
-            watchers: Watchers::default(),
+            watchers: ServerWatchers::default(),
             reachable: BTreeMap::new(),
             seen: None,
             follows_since: None,
@@ -123,18 +123,18 @@ impl Service {
         now: Time,
         query: Query<'_>,
         may_wait: bool,
-    ) -> Found {
+    ) -> FoundServer {
         let mut state = self.following(node);
         let first_lists = state.follows_since.map(|since| since + FIRST_LISTS_WAIT);
         if let Some(until) = first_lists.filter(|until| may_wait && now < *until)
             && state.directory.awaits_until(now).is_some()
         {
-            return Found::Later(until);
+            return FoundServer::Later(until);
         }
         // The task keeps the directory current. A server that has just left fails without effect.
         let chosen = match state.directory.choose(query) {
             Some(chosen) if !(chosen.is_fallback || chosen.is_denied) || !may_wait => {
-                return Found::Server(chosen);
+                return FoundServer::Server(chosen);
             }
             chosen => chosen,
         };
@@ -144,8 +144,8 @@ impl Service {
         let awaits_policy = may_wait && is_denied && node.own_rights().is_pending();
         let policy = awaits_policy.then(|| now + FIRST_LISTS_WAIT);
         match state.directory.awaits_until(now).max(node.linking_until()).max(policy) {
-            Some(until) => Found::Later(until),
-            None => chosen.map_or(Found::Nobody, Found::Server),
+            Some(until) => FoundServer::Later(until),
+            None => chosen.map_or(FoundServer::Nobody, FoundServer::Server),
         }
     }
 
@@ -194,7 +194,7 @@ impl Service {
     }
 
     fn ask(self: &Arc<Self>, node: &Node, to: NodeId, origin: Incarnation, known: u64) {
-        let watch = Watch { watcher: node.incarnation(), origin, known }.encode();
+        let watch = WatchServers { watcher: node.incarnation(), origin, known }.encode();
         let response =
             node.system_request(&to, WATCH, watch).timeout(EXCHANGE_TIMEOUT).into_future();
         let (service, clock) = (Arc::clone(self), node.clock());
@@ -235,7 +235,8 @@ impl Service {
     }
 
     fn accept_watch(self: &Arc<Self>, node: &Node, call: Call) -> Result<Bytes, HandlerError> {
-        let Watch { watcher, origin, known } = Watch::decode(call.payload).map_err(malformed)?;
+        let WatchServers { watcher, origin, known } =
+            WatchServers::decode(call.payload).map_err(malformed)?;
         let mut state = self.state.lock();
         let update = node.served_since(if origin == node.incarnation() { known } else { 0 });
         if watcher != Incarnation::UNKNOWN {

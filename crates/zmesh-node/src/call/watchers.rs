@@ -25,10 +25,10 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(5);
 
 /// The nodes that follow this node's servers.
 #[derive(Debug, Default)]
-pub(super) struct Watchers(BTreeMap<NodeId, Watcher>);
+pub(super) struct ServerWatchers(BTreeMap<NodeId, ServerWatcher>);
 
 #[derive(Debug)]
-struct Watcher {
+struct ServerWatcher {
     incarnation: Incarnation,
     /// The revision that it is known to have.
     known: u64,
@@ -36,14 +36,14 @@ struct Watcher {
     updating: Exchange,
 }
 
-impl Watchers {
+impl ServerWatchers {
     /// Adds a watcher that is being sent `revision`. Returns false if there are too many.
     pub(super) fn add(&mut self, node: &NodeId, incarnation: Incarnation, revision: u64) -> bool {
         if self.0.len() >= WATCHERS_MAX && !self.0.contains_key(node) {
             return false;
         }
         let updating = Exchange::default();
-        let watcher = Watcher { incarnation, known: revision, absent_since: None, updating };
+        let watcher = ServerWatcher { incarnation, known: revision, absent_since: None, updating };
         self.0.insert(node.clone(), watcher);
         true
     }
@@ -85,11 +85,12 @@ impl Watchers {
 
     /// Until when to wait for the watchers to confirm a revision that was made at `began`.
     pub(super) fn awaited_until(&self, revision: u64, began: Time) -> Option<Time> {
-        let since = |watcher: &Watcher| watcher.updating.unanswered.unwrap_or(began).min(began);
+        let since =
+            |watcher: &ServerWatcher| watcher.updating.unanswered.unwrap_or(began).min(began);
         self.behind(revision).map(|watcher| since(watcher) + CONFIRM_TIMEOUT).max()
     }
 
-    fn behind(&self, revision: u64) -> impl Iterator<Item = &Watcher> {
+    fn behind(&self, revision: u64) -> impl Iterator<Item = &ServerWatcher> {
         self.0.values().filter(move |it| it.known < revision && it.absent_since.is_none())
     }
 }

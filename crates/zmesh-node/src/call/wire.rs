@@ -7,7 +7,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::reply::Answer;
 use crate::codec::{Malformed, Reader, Writer};
 use crate::id::Incarnation;
-use crate::node::served::{Addressee, Entry, Terms, Update};
+use crate::node::served::{Addressee, Entry, ServerTerms, ServerUpdate};
 use crate::protocol::envelope::Format;
 use crate::protocol::handlers::Pattern;
 use crate::protocol::headers::Headers;
@@ -24,7 +24,7 @@ const FALLBACK: u8 = 2;
 
 /// A request for a node's servers.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) struct Watch {
+pub(super) struct WatchServers {
     /// The sender's incarnation; unknown if it wants no updates.
     pub(super) watcher: Incarnation,
     /// The receiver's incarnation to which `known` refers.
@@ -33,7 +33,7 @@ pub(super) struct Watch {
     pub(super) known: u64,
 }
 
-impl Watch {
+impl WatchServers {
     pub(super) fn encode(self) -> Bytes {
         [self.watcher.0, self.origin.0, self.known].map(u64::to_le_bytes).concat().into()
     }
@@ -44,7 +44,7 @@ impl Watch {
     }
 }
 
-pub(super) fn encode_update(update: &Update) -> Bytes {
+pub(super) fn encode_update(update: &ServerUpdate) -> Bytes {
     let mut out = BytesMut::new();
     out.put_u64_le(update.origin.0);
     out.put_u64_le(update.base);
@@ -60,8 +60,8 @@ pub(super) fn encode_update(update: &Update) -> Bytes {
     out.freeze()
 }
 
-pub(super) fn decode_update(mut input: Bytes) -> Result<Update, Malformed> {
-    Ok(Update {
+pub(super) fn decode_update(mut input: Bytes) -> Result<ServerUpdate, Malformed> {
+    Ok(ServerUpdate {
         origin: Incarnation(input.u64()?),
         base: input.u64()?,
         revision: input.u64()?,
@@ -70,7 +70,8 @@ pub(super) fn decode_update(mut input: Bytes) -> Result<Update, Malformed> {
             if pattern.starts_with('_') || Pattern::new(&pattern).is_err() {
                 return Err(Malformed);
             }
-            let terms = Terms { tag: input.text()?.into(), is_fallback: flags & FALLBACK != 0 };
+            let terms =
+                ServerTerms { tag: input.text()?.into(), is_fallback: flags & FALLBACK != 0 };
             Ok((id, Entry { pattern: pattern.into(), terms, is_addressed: flags & ADDRESSED != 0 }))
         })?,
         removed: input.list(Reader::u64)?,
@@ -130,8 +131,8 @@ fn answer_bytes(answer: &Answer) -> usize {
 /// If something that was decoded changes when it is encoded and decoded again.
 pub fn fuzz(input: &[u8]) {
     let input = Bytes::copy_from_slice(input);
-    if let Ok(watch) = Watch::decode(input.clone()) {
-        assert_eq!(Watch::decode(watch.encode()), Ok(watch));
+    if let Ok(watch) = WatchServers::decode(input.clone()) {
+        assert_eq!(WatchServers::decode(watch.encode()), Ok(watch));
     }
     if let Ok(update) = decode_update(input.clone()) {
         assert_eq!(decode_update(encode_update(&update)), Ok(update));
@@ -150,10 +151,10 @@ pub fn fuzz(input: &[u8]) {
 mod tests {
     use super::*;
 
-    fn update() -> Update {
-        let terms = Terms { tag: "t".into(), is_fallback: true };
+    fn update() -> ServerUpdate {
+        let terms = ServerTerms { tag: "t".into(), is_fallback: true };
         let added = vec![(2, Entry { pattern: "a.*".into(), terms, is_addressed: true })];
-        Update { origin: Incarnation(0x1122), base: 1, revision: 3, added, removed: vec![1] }
+        ServerUpdate { origin: Incarnation(0x1122), base: 1, revision: 3, added, removed: vec![1] }
     }
 
     /// `docs/internals/calls.md` shows these bytes: clients in other languages are tested with
@@ -162,7 +163,7 @@ mod tests {
     fn bytes_are_those_of_the_document() {
         let document = include_str!("../../../../docs/internals/calls.md");
         let (origin, hi) = (Incarnation(0x1122), Bytes::from_static(b"\xa2hi"));
-        let watch = Watch { watcher: Incarnation(0x3344), origin, known: 1 };
+        let watch = WatchServers { watcher: Incarnation(0x3344), origin, known: 1 };
         let call = Addressee { incarnation: origin, offer: 2, stream: 7 }.encode("a.b", &hi);
         let headers = Headers::from_pairs([("k", "v")]).unwrap();
         let answer = Answer::new(Format::MessagePack, hi).with_headers(headers);

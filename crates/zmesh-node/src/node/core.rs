@@ -32,7 +32,7 @@ use zmesh_protocol::access::{Denied, Policy};
 
 pub(crate) use self::forward_wire::HOPS_MAX;
 pub(crate) use self::message::{
-    CALL_SUBJECT, CANCEL_SUBJECT, Delivery, FLOW_CONTROL_PREFIX, Message, Reply, ReplyTo,
+    CALL_SUBJECT, CANCEL_SUBJECT, FLOW_CONTROL_PREFIX, Inbound, Message, Reply, ReplyTo,
 };
 pub(crate) use self::outside::for_other_sites;
 pub(crate) use self::recipients::DRAINING_LABEL;
@@ -91,7 +91,7 @@ pub(crate) enum Output<T> {
     /// Answer a forwarded request.
     Answer(ReplyTo, Result<(Format, Bytes), HandlerError>),
     /// Dispatch a request or a tick to the handlers.
-    Deliver(Delivery),
+    Deliver(Inbound),
     /// Record that the policy did not allow a message of this node.
     Denied(Denied),
     /// Open a link. A whole site depends on an uplink, so it reconnects eagerly.

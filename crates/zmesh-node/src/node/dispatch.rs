@@ -23,17 +23,17 @@ use zmesh_protocol::access::{self, Policy};
 
 use self::dropped_ticks::{DROPPED_SUBJECT, Drops};
 use self::handoff::Handoff;
-use self::job::{Job, Receipt, Running, finish, reply};
+use self::job::{HandlerJob, RunningHandler, TickAck, finish, reply};
 use super::Node;
-use super::core::{CALL_SUBJECT, CANCEL_SUBJECT, Core, Delivery, FLOW_CONTROL_PREFIX, ReplyTo};
+use super::core::{CALL_SUBJECT, CANCEL_SUBJECT, Core, FLOW_CONTROL_PREFIX, Inbound, ReplyTo};
 use super::error::HandlerError;
-use super::handler::queue::{HandlerQueue, Held, Limits, Payloads, Pushed, Waiting};
+use super::handler::queue::{HandlerQueue, Held, Limits, Payloads, Pushed, QueuedMessage};
 use super::handler::registry::{Handler, Order, SHARED_QUEUE};
 use super::handler::shortcut::{self, Finish};
 use super::handler::unfinished::Hold;
 use super::handler::{Call, Middleware, Outcome};
 use super::permissions::Sender;
-use super::permissions::cache::{Allowed, Slot};
+use super::permissions::cache::{CacheSlot, CheckCache};
 use super::send::flow_control::FLOW_CONTROL_SUBJECT;
 use super::shared::blocked_worker::{self, Requeue};
 use super::shared::{Shared, Ticket};
@@ -51,16 +51,16 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(250);
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A message that waits for its handler. The order of the fields is their drop order.
-struct Queued {
-    job: Job,
+struct QueuedJob {
+    job: HandlerJob,
     held: Held,
     hold: Hold,
 }
 
-impl Queued {
+impl QueuedJob {
     /// Accounts for a message whose handler does not start immediately.
     #[inline(always)]
-    fn new(shared: &Shared, payloads: &Payloads, job: Job) -> Self {
+    fn new(shared: &Shared, payloads: &Payloads, job: HandlerJob) -> Self {
         let ReplyTo { route, request, .. } = job.reply_to;
         let hold = shared.unfinished.hold(route, request, job.is_system());
         Self { held: payloads.hold(job.held_bytes()), hold, job }
@@ -68,8 +68,8 @@ impl Queued {
 }
 
 /// A handler that has started and is pending.
-struct Started {
-    future: Running,
+struct StartedHandler {
+    future: RunningHandler,
     reply_to: ReplyTo,
     held: Held,
     hold: Hold,
@@ -79,7 +79,7 @@ struct Started {
 type QueueId = (u64, Option<NodeId>);
 
 /// A queue with its id.
-type Queue = (QueueId, Arc<HandlerQueue<Queued>>);
+type QueueWithId = (QueueId, Arc<HandlerQueue<QueuedJob>>);
 
 /// Routes incoming messages to handlers and collects their outcomes.
 pub(crate) struct Dispatcher {
@@ -89,18 +89,18 @@ pub(crate) struct Dispatcher {
     finish: Finish,
     /// The policy for the handlers that serve on behalf of others.
     pub(super) policy: Arc<Policy>,
-    queues: BTreeMap<QueueId, Arc<HandlerQueue<Queued>>>,
+    queues: BTreeMap<QueueId, Arc<HandlerQueue<QueuedJob>>>,
     /// The queue that was used last. The next message probably uses it too, which saves a lookup.
-    recent: Option<Queue>,
+    recent: Option<QueueWithId>,
     payloads: Payloads,
     payload_bytes_max: usize,
-    backlog: Backlog,
+    backlog: BusyQueues,
     /// Set on a multi-thread runtime, where application messages go through lanes.
     handoff: Option<Handoff>,
     /// Outcomes of handlers that completed immediately, not yet passed to the core.
     outcomes: Vec<(ReplyTo, Outcome)>,
     /// The subjects that senders were found to have the right to call.
-    allowed: Allowed<Sender>,
+    allowed: CheckCache<Sender>,
     /// Reused for the handlers of one message.
     found: Vec<Handler>,
     /// When the last request handler of this turn finished. Reused as the next handler's start time
@@ -112,7 +112,7 @@ impl Dispatcher {
     pub(crate) fn new(node: Node, limits: QueueLimits, has_workers: bool) -> Self {
         let shared = Arc::clone(&node.handle.shared);
         let of_node = Arc::clone(&shared);
-        let backlog = Backlog { shared: Arc::clone(&shared), drops: Arc::default() };
+        let backlog = BusyQueues { shared: Arc::clone(&shared), drops: Arc::default() };
         Self {
             handoff: has_workers.then(|| Handoff::new(backlog.clone(), limits.total_bytes_max)),
             backlog,
@@ -125,7 +125,7 @@ impl Dispatcher {
             recent: None,
             payloads: Payloads::new(limits),
             outcomes: Vec::new(),
-            allowed: Allowed::default(),
+            allowed: CheckCache::default(),
             found: Vec::new(),
             ended: None,
         }
@@ -148,7 +148,7 @@ impl Dispatcher {
     }
 
     /// Runs the handlers of one message.
-    pub(crate) fn deliver(&mut self, mut delivery: Delivery) {
+    pub(crate) fn deliver(&mut self, mut delivery: Inbound) {
         let reply_to = delivery.reply_to();
         let mut verb = match delivery.request {
             RequestId::NONE => Verb::Tick,
@@ -164,7 +164,7 @@ impl Dispatcher {
             }
             if let Some(subject) = flow_controlled_subject(&delivery) {
                 let (shared, dropped) = (Arc::clone(&self.shared), AtomicBool::new(false));
-                receipt = Some(Arc::new(Receipt { shared, reply_to, dropped }));
+                receipt = Some(Arc::new(TickAck { shared, reply_to, dropped }));
                 (delivery.subject, delivery.request, verb) = (subject, RequestId::NONE, Verb::Tick);
                 delivery.deadline = None;
             }
@@ -199,10 +199,16 @@ impl Dispatcher {
             let Handler { call: handler, order, .. } = self.found.remove(0);
             let (call, middleware) = (call.clone(), middleware.clone());
             let receipt = receipt.clone();
-            self.submit(order, Job { handler, call, middleware, reply_to, deadline, receipt });
+            self.submit(
+                order,
+                HandlerJob { handler, call, middleware, reply_to, deadline, receipt },
+            );
         }
         let handler = last.call;
-        self.submit(last.order, Job { handler, call, middleware, reply_to, deadline, receipt });
+        self.submit(
+            last.order,
+            HandlerJob { handler, call, middleware, reply_to, deadline, receipt },
+        );
     }
 
     /// Answers a forwarded request with the outcome from the remote node.
@@ -212,7 +218,7 @@ impl Dispatcher {
 
     /// Handles cancellations, drop reports and flow-control probes. Returns false for any other
     /// message.
-    fn handle_control(&mut self, delivery: &Delivery) -> bool {
+    fn handle_control(&mut self, delivery: &Inbound) -> bool {
         match delivery.subject.as_str() {
             CANCEL_SUBJECT => {
                 if let Ok(id) = <[u8; 8]>::try_from(&delivery.payload[..]) {
@@ -243,7 +249,7 @@ impl Dispatcher {
         if rights.is_unrestricted() {
             return charge();
         }
-        let slot = Slot::of(&sender.address().to_le_bytes(), subject);
+        let slot = CacheSlot::of(&sender.address().to_le_bytes(), subject);
         if self.allowed.contains(slot, subject, |it| it.address() == sender.address()) {
             return charge();
         }
@@ -289,8 +295,8 @@ impl Dispatcher {
         self.outcomes.push((reply_to, Err(error)));
     }
 
-    fn forbidden(&mut self, reply_to: ReplyTo, delivery: &Delivery) {
-        let Delivery { peer, sender, subject, .. } = delivery;
+    fn forbidden(&mut self, reply_to: ReplyTo, delivery: &Inbound) {
+        let Inbound { peer, sender, subject, .. } = delivery;
         let (role, subject) = (sender.role(), subject.as_str());
         tracing::debug!(%peer, %role, subject, "refused a message that the sender's role does not permit");
         self.shared.with(|core, _| core.counters_mut().reject("role"));
@@ -300,16 +306,16 @@ impl Dispatcher {
         }
     }
 
-    // Inlined because `Job` is large, and each call would copy it.
+    // Inlined because `HandlerJob` is large, and each call would copy it.
     #[inline(always)]
-    fn submit(&mut self, order: Order, job: Job) {
+    fn submit(&mut self, order: Order, job: HandlerJob) {
         let bytes = job.held_bytes();
         if !self.payloads.has_capacity(bytes) {
             return self.backlog.busy(&job);
         }
         let (id, queue) = self.queue(order, &job.call.peer.node);
         if let Some(handoff) = self.handoff.as_mut().filter(|_| !job.is_system()) {
-            handoff.push(order, &id, &queue, Queued::new(&self.shared, &self.payloads, job));
+            handoff.push(order, &id, &queue, QueuedJob::new(&self.shared, &self.payloads, job));
         } else if queue.enter() {
             self.start(order, &queue, job);
         } else {
@@ -320,7 +326,7 @@ impl Dispatcher {
 
     /// Starts the handler of a message that holds a slot in its queue.
     #[inline(always)]
-    fn start(&mut self, order: Order, queue: &Arc<HandlerQueue<Queued>>, job: Job) {
+    fn start(&mut self, order: Order, queue: &Arc<HandlerQueue<QueuedJob>>, job: HandlerJob) {
         let bytes = job.held_bytes();
         let (reply_to, is_system) = (job.reply_to, job.is_system());
         let subject = (order.queue == SHARED_QUEUE).then(|| job.call.peer.subject.clone());
@@ -342,25 +348,27 @@ impl Dispatcher {
                 // the first poll.
                 let request = if is_system { RequestId::NONE } else { reply_to.request };
                 let hold = self.shared.unfinished.hold(reply_to.route, request, is_system);
-                let started = Started { future, reply_to, held: self.payloads.hold(bytes), hold };
+                let started =
+                    StartedHandler { future, reply_to, held: self.payloads.hold(bytes), hold };
                 tokio::spawn(run_queue(Arc::clone(&self.shared), Arc::clone(queue), started));
             }
         }
     }
 
     /// Queues a message that found no free slot.
-    fn wait(&mut self, order: Order, queue: &Arc<HandlerQueue<Queued>>, job: Job) {
+    fn wait(&mut self, order: Order, queue: &Arc<HandlerQueue<QueuedJob>>, job: HandlerJob) {
         let entered =
-            self.backlog.push(order, queue, Queued::new(&self.shared, &self.payloads, job));
-        if let Some(Queued { job, held, hold: _known }) = entered {
+            self.backlog.push(order, queue, QueuedJob::new(&self.shared, &self.payloads, job));
+        if let Some(QueuedJob { job, held, hold: _known }) = entered {
             drop(held);
             self.start(order, queue, job);
         }
     }
 
-    fn queue(&mut self, order: Order, peer: &NodeId) -> Queue {
+    fn queue(&mut self, order: Order, peer: &NodeId) -> QueueWithId {
         let peer = order.is_by_peer.then_some(peer);
-        let is_wanted = |((number, of), _): &Queue| (*number, of.as_ref()) == (order.queue, peer);
+        let is_wanted =
+            |((number, of), _): &QueueWithId| (*number, of.as_ref()) == (order.queue, peer);
         if let Some(recent) = self.recent.take().filter(is_wanted) {
             return recent;
         }
@@ -403,23 +411,23 @@ impl Dispatcher {
 
 /// Queues messages for busy handlers, and rejects those that do not fit.
 #[derive(Clone)]
-struct Backlog {
+struct BusyQueues {
     shared: Arc<Shared>,
     drops: Arc<Drops>,
 }
 
-impl Backlog {
+impl BusyQueues {
     /// Queues a message, which may evict others. Returns it if it got a slot in the meantime.
     fn push(
         &self,
         order: Order,
-        queue: &Arc<HandlerQueue<Queued>>,
-        message: Queued,
-    ) -> Option<Queued> {
+        queue: &Arc<HandlerQueue<QueuedJob>>,
+        message: QueuedJob,
+    ) -> Option<QueuedJob> {
         let job = &message.job;
         let (peer, subject) = (job.call.peer.node.clone(), job.call.peer.subject.clone());
         let is_watched = order.queue == SHARED_QUEUE && !job.is_system();
-        let waiting = Waiting {
+        let waiting = QueuedMessage {
             subject: subject.clone(),
             bytes: job.call.payload.len(),
             since: self.shared.clock.now(),
@@ -440,7 +448,7 @@ impl Backlog {
     }
 
     /// Rejects a message because its handler's queue is full.
-    fn busy(&self, job: &Job) {
+    fn busy(&self, job: &HandlerJob) {
         if let Some(receipt) = &job.receipt {
             receipt.dropped.store(true, Ordering::Relaxed);
         }
@@ -451,7 +459,7 @@ impl Backlog {
         }
     }
 
-    fn refuse(&self, job: &Job) {
+    fn refuse(&self, job: &HandlerJob) {
         self.shared.with(|core, now| {
             core.counters_mut().handlers_busy += 1;
             if job.reply_to.request != RequestId::NONE {
@@ -464,7 +472,7 @@ impl Backlog {
 
 /// The original subject of a flow-controlled tick, which arrives as a request with a system prefix
 /// on its subject.
-fn flow_controlled_subject(delivery: &Delivery) -> Option<Subject> {
+fn flow_controlled_subject(delivery: &Inbound) -> Option<Subject> {
     if delivery.request == RequestId::NONE {
         return None;
     }
@@ -473,7 +481,11 @@ fn flow_controlled_subject(delivery: &Delivery) -> Option<Subject> {
 }
 
 /// Drives a pending handler to completion, then runs the messages queued for its slot.
-async fn run_queue(shared: Arc<Shared>, queue: Arc<HandlerQueue<Queued>>, first: Started) {
+async fn run_queue(
+    shared: Arc<Shared>,
+    queue: Arc<HandlerQueue<QueuedJob>>,
+    first: StartedHandler,
+) {
     let mut next = Some(first);
     while let Some(started) = next {
         let waiting = complete(&shared, &queue, started, false).await;
@@ -487,10 +499,10 @@ async fn run_queue(shared: Arc<Shared>, queue: Arc<HandlerQueue<Queued>>, first:
 /// is set for application handlers on a multi-thread runtime.
 async fn complete(
     shared: &Shared,
-    queue: &HandlerQueue<Queued>,
-    Started { mut future, reply_to, held, hold }: Started,
+    queue: &HandlerQueue<QueuedJob>,
+    StartedHandler { mut future, reply_to, held, hold }: StartedHandler,
     may_block: bool,
-) -> Option<Queued> {
+) -> Option<QueuedJob> {
     let mut requeue = Requeue::default();
     let polled = poll_fn(|cx| {
         if may_block {
@@ -513,17 +525,17 @@ async fn complete(
 /// Starts the first message, from `first` on, that is neither expired nor cancelled.
 fn start_next(
     shared: &Arc<Shared>,
-    queue: &HandlerQueue<Queued>,
-    first: Queued,
-) -> Option<Started> {
+    queue: &HandlerQueue<QueuedJob>,
+    first: QueuedJob,
+) -> Option<StartedHandler> {
     let mut next = Some(first);
-    while let Some(Queued { job, held, hold }) = next {
+    while let Some(QueuedJob { job, held, hold }) = next {
         let reply_to = job.reply_to;
         let expired = job.deadline.is_some_and(|deadline| deadline <= shared.clock.now());
         let cancelled = reply_to.request != RequestId::NONE
             && shared.unfinished.is_cancelled(reply_to.route, reply_to.request);
         if !expired && !cancelled {
-            return Some(Started { future: job.start(shared, None), reply_to, held, hold });
+            return Some(StartedHandler { future: job.start(shared, None), reply_to, held, hold });
         }
         let outcome = expire(shared);
         if !cancelled {
@@ -535,7 +547,7 @@ fn start_next(
 }
 
 /// Warns while messages of one peer are blocked by a handler of another subject.
-async fn watch_queue(shared: Arc<Shared>, queue: Arc<HandlerQueue<Queued>>, peer: NodeId) {
+async fn watch_queue(shared: Arc<Shared>, queue: Arc<HandlerQueue<QueuedJob>>, peer: NodeId) {
     while queue.is_watched() {
         tokio::time::sleep(WATCH_INTERVAL).await;
         if let Some((waiting, running)) = queue.held_up(shared.clock.now()) {

@@ -21,7 +21,7 @@ use serde::de::DeserializeOwned;
 use zmesh_protocol::access::{Identity, Rights};
 
 use self::context::Context;
-use super::core::Delivery;
+use super::core::Inbound;
 use super::error::HandlerError;
 use super::permissions::Sender;
 use super::{Handle, Node};
@@ -186,7 +186,7 @@ pub struct Call {
 }
 
 impl Call {
-    pub(crate) fn new(receiver: &Node, verb: Verb, delivery: Delivery) -> Self {
+    pub(crate) fn new(receiver: &Node, verb: Verb, delivery: Inbound) -> Self {
         let peer = Peer {
             node: delivery.peer,
             sender: delivery.sender,

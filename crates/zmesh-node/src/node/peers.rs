@@ -36,7 +36,7 @@ pub(super) fn publish_label(incarnation: Incarnation) -> String {
 }
 
 #[derive(Debug)]
-struct Peer {
+struct PeerEntry {
     upstream: Option<(LinkId, Incarnation)>,
     downstream: Option<(RoutingId, Incarnation)>,
     address: Option<Address>,
@@ -101,7 +101,7 @@ pub struct FarView {
 /// All routable nodes, linked or remote.
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
-    peers: BTreeMap<NodeId, Peer>,
+    peers: BTreeMap<NodeId, PeerEntry>,
     /// The number of nodes with an indirect route, including those that also have a link.
     remote: usize,
     revision: u64,
@@ -135,7 +135,7 @@ pub struct PeerView {
 
 impl Peers {
     pub(crate) fn joined(&mut self, route: Route, info: PeerInfo) {
-        let peer = self.peers.entry(info.node).or_insert_with(|| Peer::new(info.incarnation));
+        let peer = self.peers.entry(info.node).or_insert_with(|| PeerEntry::new(info.incarnation));
         self.revision += 1;
         match route {
             Route::Downstream(routing_id) => {
@@ -199,7 +199,8 @@ impl Peers {
             return RemoteChange::Vanished;
         };
         let is_known = self.peers.contains_key(node);
-        let peer = self.peers.entry(node.clone()).or_insert_with(|| Peer::new(remote.incarnation));
+        let peer =
+            self.peers.entry(node.clone()).or_insert_with(|| PeerEntry::new(remote.incarnation));
         let labels = remote.labels.clone();
         let incarnation = remote.incarnation;
         self.remote += usize::from(peer.remote.replace(remote).is_none());
@@ -367,7 +368,7 @@ impl Peers {
 
     /// The incarnation of `node` at the other end of its direct link.
     pub(crate) fn reached(&self, node: &NodeId) -> Option<Incarnation> {
-        self.peers.get(node).and_then(Peer::linked_incarnation)
+        self.peers.get(node).and_then(PeerEntry::linked_incarnation)
     }
 
     /// Where a node can be dialed, if it has joined and listens.
@@ -393,7 +394,7 @@ impl Peers {
     }
 }
 
-impl Peer {
+impl PeerEntry {
     fn new(labels_of: Incarnation) -> Self {
         Self {
             upstream: None,

@@ -22,11 +22,11 @@ const BEHALF_MAX: usize = 4;
 /// The authenticated sender of a message, under one policy. Cheap to clone. The default is a sender
 /// without a name that may do everything: any peer of a node without keys, or the node itself.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Sender(Option<Arc<Known>>);
+pub(crate) struct Sender(Option<Arc<KnownIdentities>>);
 
 #[derive(Debug)]
-struct Known {
-    origin: Origin,
+struct KnownIdentities {
+    origin: MessageOrigin,
     /// The identities that must all have a right. The first is the one that handlers see.
     identities: Option<Behalf>,
     role: Role,
@@ -35,7 +35,7 @@ struct Known {
 
 /// How a message arrived, from which its sender is resolved again after a change of the policy.
 #[derive(Clone, Debug)]
-pub(super) struct Origin {
+pub(super) struct MessageOrigin {
     pub(super) route: Route,
     /// The node that the neighbour on `route` forwarded the message for.
     pub(super) remote: Option<NodeId>,
@@ -52,7 +52,7 @@ impl Sender {
     }
 
     /// The sender of a message from `identity`, which is `None` for a trusted node without a name.
-    pub(super) fn new(origin: Origin, identity: Option<Identity>, policy: &Policy) -> Self {
+    pub(super) fn new(origin: MessageOrigin, identity: Option<Identity>, policy: &Policy) -> Self {
         let (mut role, mut all) = (Role::Peer, Vec::new());
         if let Some(identity) = identity {
             role = identity.role();
@@ -66,7 +66,7 @@ impl Sender {
         let role = all.iter().map(Identity::role).fold(role, Role::min);
         let identities = (!all.is_empty()).then(|| Behalf::new(all));
         let rights = identities.as_ref().map_or(Rights::UNRESTRICTED, |it| it.rights(policy));
-        Self(Some(Arc::new(Known { origin, identities, role, rights })))
+        Self(Some(Arc::new(KnownIdentities { origin, identities, role, rights })))
     }
 
     pub(crate) fn identity(&self) -> Option<&Identity> {
@@ -95,17 +95,17 @@ impl Sender {
         self.0.as_ref()?.identities.as_ref()
     }
 
-    pub(super) fn origin(&self) -> Option<&Origin> {
+    pub(super) fn origin(&self) -> Option<&MessageOrigin> {
         self.0.as_ref().map(|known| &known.origin)
     }
 }
 
 /// The identities on whose behalf messages are sent. Cheap to clone.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) struct Behalf(Arc<Named>);
+pub(crate) struct Behalf(Arc<NamedIdentities>);
 
 #[derive(Debug, Eq, PartialEq)]
-struct Named {
+struct NamedIdentities {
     identities: Vec<Identity>,
     /// The value of [`BEHALF_HEADER`].
     text: String,
@@ -117,7 +117,7 @@ impl Behalf {
     pub(super) fn new(identities: Vec<Identity>) -> Self {
         let text = identities.iter().map(Identity::to_string).collect::<Vec<_>>().join(" ");
         let headers = Headers::from_pairs([(BEHALF_HEADER, &text)]);
-        Self(Arc::new(Named { identities, text, headers }))
+        Self(Arc::new(NamedIdentities { identities, text, headers }))
     }
 
     /// Reads the value of [`BEHALF_HEADER`]. A malformed one names an identity without any right.

@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 
 use self::any_peer::Any;
 use self::body::{Body, Encoded};
-use self::request::{Request, RequestAll, Target};
+use self::request::{Request, RequestAll, RequestTarget};
 use super::Node;
 use super::core::{Message, Reply};
 use super::error::{RequestError, TickError};
@@ -47,7 +47,7 @@ impl Node {
         P: Serialize + ?Sized,
         R: DeserializeOwned,
     {
-        let target = Target::Node(to.as_ref().into());
+        let target = RequestTarget::Node(to.as_ref().into());
         self.new_request(target, subject, self.message_pack(payload), request::typed)
     }
 
@@ -58,7 +58,7 @@ impl Node {
         subject: &str,
         payload: impl Into<Bytes>,
     ) -> Request<Bytes> {
-        let target = Target::Node(to.as_ref().into());
+        let target = RequestTarget::Node(to.as_ref().into());
         self.new_request(target, subject, self.raw(payload), request::bytes)
     }
 
@@ -84,7 +84,7 @@ impl Node {
         P: Serialize + ?Sized,
         R: DeserializeOwned,
     {
-        let target = Target::Any(filter.clone(), Choice::default());
+        let target = RequestTarget::Any(filter.clone(), Choice::default());
         self.new_request(target, subject, self.message_pack(payload), request::typed)
     }
 
@@ -126,7 +126,7 @@ impl Node {
         payload: Bytes,
         headers: Headers,
     ) -> Request<Bytes> {
-        let target = Target::Node(to.as_ref().into());
+        let target = RequestTarget::Node(to.as_ref().into());
         let body = Ok(Body::raw(payload, headers, self.behalf.clone()));
         Request { system: true, ..self.new_request(target, subject, body, request::bytes) }
     }
@@ -143,7 +143,7 @@ impl Node {
 
     pub(super) fn new_request<R>(
         &self,
-        target: Target,
+        target: RequestTarget,
         subject: &str,
         body: Encoded,
         decode: fn(Reply) -> Result<R, RequestError>,

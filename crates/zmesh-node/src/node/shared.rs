@@ -163,7 +163,7 @@ impl Shared {
         mut call: impl FnMut(&mut Core<Ticket>, Time) -> Option<R>,
     ) -> R {
         loop {
-            let _waits = Waiter::new(&self.waits);
+            let _waits = WaiterGuard::new(&self.waits);
             let mut moved = std::pin::pin!(self.moved.notified());
             // Register before the call, so that no notification is missed.
             moved.as_mut().enable();
@@ -277,16 +277,16 @@ impl Drop for InFlight {
 }
 
 /// A guard that counts one waiter.
-struct Waiter<'a>(&'a AtomicUsize);
+struct WaiterGuard<'a>(&'a AtomicUsize);
 
-impl<'a> Waiter<'a> {
+impl<'a> WaiterGuard<'a> {
     fn new(count: &'a AtomicUsize) -> Self {
         count.fetch_add(1, Ordering::SeqCst);
         Self(count)
     }
 }
 
-impl Drop for Waiter<'_> {
+impl Drop for WaiterGuard<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::SeqCst);
     }

@@ -29,7 +29,7 @@ use super::sending::publish_except;
 use super::service::Service;
 use super::subscriber::Options;
 use super::subscription::{GROUP_BYTES_MAX, check};
-use super::wire::Content;
+use super::wire::Publication;
 use crate::id::NodeId;
 use crate::node::route::sticky_weight;
 use crate::node::{InvalidMessage, Node};
@@ -182,7 +182,7 @@ impl Bridge {
     ) -> Result<usize, PublishError> {
         let subject =
             Subject::new(subject).map_err(|_| InvalidMessage::Subject(subject.to_owned()))?;
-        let content = Content { format: Format::Raw, subject, payload, headers };
+        let content = Publication { format: Format::Raw, subject, payload, headers };
         if let Some((sent, _)) = self.service.extend_burst(&self.node, &content) {
             return Ok(sent);
         }

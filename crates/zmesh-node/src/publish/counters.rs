@@ -26,13 +26,13 @@ pub struct Publications {
 
 /// The totals of one or more subscriptions.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub(super) struct Received {
+pub(super) struct ReceivedTotals {
     pub(super) messages: u64,
     pub(super) missed: u64,
     pub(super) gaps: u64,
 }
 
-impl Received {
+impl ReceivedTotals {
     pub(super) fn plus(self, other: Self) -> Self {
         Self {
             messages: self.messages + other.messages,

@@ -5,8 +5,8 @@
 //! connections, so messages can be reordered when one of them joins: early messages wait briefly
 //! for their predecessors.
 //!
-//! A subscription may have several patterns. Each is counted separately, as a [`Feed`], and all
-//! share one queue in arrival order.
+//! A subscription may have several patterns. Each is counted separately, as a [`PublisherFeed`],
+//! and all share one queue in arrival order.
 //!
 //! Pure: time enters as `now`.
 //!
@@ -17,9 +17,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::allowance::Allowance;
-use super::counters::Received;
+use super::counters::ReceivedTotals;
 use super::message::{Loss, Message};
-use super::wire::{Counts, Progress};
+use super::wire::{ReadProgress, SentCounts};
 use crate::id::{Incarnation, NodeId};
 use crate::time::Time;
 
@@ -52,7 +52,7 @@ pub enum OnSlow {
 
 /// The messages of one publisher for one pattern.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(super) struct Feed {
+pub(super) struct PublisherFeed {
     pub(super) publisher: Incarnation,
     /// The pattern's id on the wire.
     pub(super) id: u64,
@@ -60,7 +60,7 @@ pub(super) struct Feed {
 
 /// Why a message that has arrived is not delivered.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Rejection {
+pub(super) enum Undeliverable {
     /// Its publisher may not send it, so the subscriber has missed nothing.
     Denied,
     /// It might have been allowed at another time.
@@ -74,7 +74,7 @@ pub(super) struct Inbox {
     pub(super) messages_max: usize,
     pub(super) bytes_max: usize,
     pub(super) allowance: Allowance,
-    pub(super) received: Received,
+    pub(super) received: ReceivedTotals,
     waiting: VecDeque<Item>,
     bytes: usize,
     /// The sequence number of the first queued item; items are numbered consecutively.
@@ -86,9 +86,9 @@ pub(super) struct Inbox {
     /// Publishers with a possible gap before the first queued item.
     gaps: BTreeSet<NodeId>,
     /// The feeds whose counts are not zero.
-    sources: BTreeMap<Feed, Source>,
+    sources: BTreeMap<PublisherFeed, FeedState>,
     /// Feeds that may need a progress report, and their publishers.
-    changed: BTreeMap<Feed, NodeId>,
+    changed: BTreeMap<PublisherFeed, NodeId>,
     ended: Option<usize>,
     /// Whether the terminal error was returned.
     end_reported: bool,
@@ -97,18 +97,18 @@ pub(super) struct Inbox {
 #[derive(Debug)]
 enum Item {
     Gap(NodeId),
-    Message(Feed, Message),
+    Message(PublisherFeed, Message),
     Missing(NodeId, u64),
 }
 
 /// The state of one feed.
 #[derive(Debug)]
-struct Source {
+struct FeedState {
     node: NodeId,
     /// All messages up to these counts have arrived or are considered lost.
-    counts: Counts,
+    counts: SentCounts,
     /// The latest counts that the publisher reported.
-    announced: Counts,
+    announced: SentCounts,
     early: BTreeMap<u64, Early>,
     early_bytes: usize,
     /// When the current gap in the sequence was detected. The missing messages may still arrive.
@@ -116,7 +116,7 @@ struct Source {
     /// The number of this publisher's messages in the inbox.
     waiting: u64,
     lost: u64,
-    reported: Progress,
+    reported: ReadProgress,
 }
 
 /// An out-of-order message, whose predecessors are missing.
@@ -135,7 +135,7 @@ impl Inbox {
             messages_max,
             bytes_max,
             allowance: Allowance::default(),
-            received: Received::default(),
+            received: ReceivedTotals::default(),
             waiting: VecDeque::new(),
             bytes: 0,
             first: 0,
@@ -155,8 +155,8 @@ impl Inbox {
         &mut self,
         now: Time,
         node: &NodeId,
-        feed: Feed,
-        counts: Counts,
+        feed: PublisherFeed,
+        counts: SentCounts,
         message: Message,
     ) {
         if self.ended.is_some() {
@@ -167,7 +167,7 @@ impl Inbox {
         if counts.sent <= source.counts.sent {
             return;
         }
-        let is_next = counts == Counts { sent: source.counts.sent + 1, ..source.counts };
+        let is_next = counts == SentCounts { sent: source.counts.sent + 1, ..source.counts };
         if is_next && source.announced == source.counts {
             (source.counts, source.announced) = (counts, counts);
             return self.push(feed, message);
@@ -187,9 +187,9 @@ impl Inbox {
         &mut self,
         now: Time,
         node: &NodeId,
-        feed: Feed,
-        counts: Counts,
-        rejection: Rejection,
+        feed: PublisherFeed,
+        counts: SentCounts,
+        rejection: Undeliverable,
     ) {
         if self.ended.is_some() {
             return;
@@ -204,14 +204,20 @@ impl Inbox {
             (source.counts.sent, source.incomplete) = (counts.sent, None);
             source.lost += 1;
             self.changed.insert(feed, node.clone());
-            self.push_missing(node.clone(), u64::from(rejection == Rejection::Lost));
+            self.push_missing(node.clone(), u64::from(rejection == Undeliverable::Lost));
         }
         self.advance(now, feed);
     }
 
     /// Records a publisher's counts, which show how many messages to expect.
-    pub(super) fn record_counts(&mut self, now: Time, feed: Feed, node: &NodeId, counts: Counts) {
-        if self.ended.is_none() && counts != Counts::default() {
+    pub(super) fn record_counts(
+        &mut self,
+        now: Time,
+        feed: PublisherFeed,
+        node: &NodeId,
+        counts: SentCounts,
+    ) {
+        if self.ended.is_none() && counts != SentCounts::default() {
             self.source(feed, node).announce(counts);
             self.advance(now, feed);
         }
@@ -231,7 +237,7 @@ impl Inbox {
 
     /// Declares messages lost that have not arrived in time.
     pub(super) fn handle_timeout(&mut self, now: Time) {
-        let is_due = |source: &Source| source.due().is_some_and(|due| due <= now);
+        let is_due = |source: &FeedState| source.due().is_some_and(|due| due <= now);
         while let Some((feed, _)) = self.sources.iter().find(|(_, source)| is_due(source)) {
             let feed = *feed;
             self.skip(feed);
@@ -240,7 +246,7 @@ impl Inbox {
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Time> {
-        self.sources.values().filter_map(Source::due).min()
+        self.sources.values().filter_map(FeedState::due).min()
     }
 
     /// The next message or loss.
@@ -282,13 +288,14 @@ impl Inbox {
 
     /// Whether a publisher has ever had a message for this subscription.
     pub(super) fn has_heard(&self, publisher: Incarnation) -> bool {
-        let (first, last) = (Feed { publisher, id: 0 }, Feed { publisher, id: u64::MAX });
+        let (first, last) =
+            (PublisherFeed { publisher, id: 0 }, PublisherFeed { publisher, id: u64::MAX });
         self.sources.range(first..=last).next().is_some()
     }
 
     /// A publisher's counts up to which every message has been queued or declared lost.
-    pub(super) fn counts(&self, feed: Feed) -> Counts {
-        self.sources.get(&feed).map_or_else(Counts::default, |source| source.counts)
+    pub(super) fn counts(&self, feed: PublisherFeed) -> SentCounts {
+        self.sources.get(&feed).map_or_else(SentCounts::default, |source| source.counts)
     }
 
     pub(super) fn has_changed(&self) -> bool {
@@ -296,60 +303,60 @@ impl Inbox {
     }
 
     /// Takes the publishers whose progress has changed since the last call.
-    pub(super) fn take_changed(&mut self) -> BTreeMap<Feed, NodeId> {
+    pub(super) fn take_changed(&mut self) -> BTreeMap<PublisherFeed, NodeId> {
         std::mem::take(&mut self.changed)
     }
 
     /// The progress in consuming a publisher's messages.
-    pub(super) fn progress(&self, feed: Feed) -> Option<Progress> {
-        self.sources.get(&feed).map(Source::progress)
+    pub(super) fn progress(&self, feed: PublisherFeed) -> Option<ReadProgress> {
+        self.sources.get(&feed).map(FeedState::progress)
     }
 
     /// Whether a publisher may be waiting for the next report.
-    pub(super) fn is_urgent(&self, feed: Feed) -> bool {
+    pub(super) fn is_urgent(&self, feed: PublisherFeed) -> bool {
         let Some(source) = self.sources.get(&feed) else { return false };
         let taken = source.progress().taken - source.reported.taken;
         matches!(self.on_slow, OnSlow::Block(_)) && taken >= (self.messages_max as u64).div_ceil(2)
     }
 
     /// Records that `progress` was reported to a publisher.
-    pub(super) fn reported(&mut self, feed: Feed, progress: Progress) {
+    pub(super) fn reported(&mut self, feed: PublisherFeed, progress: ReadProgress) {
         if let Some(source) = self.sources.get_mut(&feed) {
             source.reported = progress;
         }
     }
 
     /// Forgets the feeds that will not continue. Their queued messages stay.
-    pub(super) fn forget(&mut self, is_over: impl Fn(Feed) -> bool) {
+    pub(super) fn forget(&mut self, is_over: impl Fn(PublisherFeed) -> bool) {
         self.sources.retain(|feed, _| !is_over(*feed));
     }
 
     /// The feeds of which messages are missing, but may still arrive.
-    pub(super) fn incomplete(&self) -> impl Iterator<Item = Feed> {
+    pub(super) fn incomplete(&self) -> impl Iterator<Item = PublisherFeed> {
         self.sources.iter().filter(|(_, it)| it.incomplete.is_some()).map(|(feed, _)| *feed)
     }
 
     /// When a publisher's missing messages are declared lost.
-    pub(super) fn due(&self, feed: Feed) -> Option<Time> {
+    pub(super) fn due(&self, feed: PublisherFeed) -> Option<Time> {
         self.sources.get(&feed)?.due()
     }
 
-    fn source(&mut self, feed: Feed, node: &NodeId) -> &mut Source {
-        self.sources.entry(feed).or_insert_with(|| Source {
+    fn source(&mut self, feed: PublisherFeed, node: &NodeId) -> &mut FeedState {
+        self.sources.entry(feed).or_insert_with(|| FeedState {
             node: node.clone(),
-            counts: Counts::default(),
-            announced: Counts::default(),
+            counts: SentCounts::default(),
+            announced: SentCounts::default(),
             early: BTreeMap::new(),
             early_bytes: 0,
             incomplete: None,
             waiting: 0,
             lost: 0,
-            reported: Progress::default(),
+            reported: ReadProgress::default(),
         })
     }
 
     /// Moves a publisher's messages that are now in order into the queue.
-    fn advance(&mut self, now: Time, feed: Feed) {
+    fn advance(&mut self, now: Time, feed: PublisherFeed) {
         loop {
             let bytes_max = self.bytes_max;
             let Some(source) = self.sources.get_mut(&feed) else { return };
@@ -376,7 +383,7 @@ impl Inbox {
     }
 
     /// Declares a publisher's next messages lost, up to the first that has arrived.
-    fn skip(&mut self, feed: Feed) {
+    fn skip(&mut self, feed: PublisherFeed) {
         let Some(source) = self.sources.get_mut(&feed) else { return };
         let next = source.early.keys().next().map_or(source.announced.sent, |next| next - 1);
         let lost = next.saturating_sub(source.counts.sent);
@@ -389,7 +396,7 @@ impl Inbox {
     }
 
     /// Records the total number of messages that the publisher has dropped.
-    fn note_dropped(&mut self, feed: Feed, dropped: u64) {
+    fn note_dropped(&mut self, feed: PublisherFeed, dropped: u64) {
         let Some(source) = self.sources.get_mut(&feed) else { return };
         let missing = dropped.saturating_sub(source.counts.dropped);
         source.counts.dropped += missing;
@@ -409,7 +416,7 @@ impl Inbox {
         }
     }
 
-    fn push(&mut self, feed: Feed, mut message: Message) {
+    fn push(&mut self, feed: PublisherFeed, mut message: Message) {
         self.received.messages += 1;
         if self.on_slow == OnSlow::KeepLatest {
             let end = self.first + self.waiting.len() as u64;
@@ -496,13 +503,13 @@ impl Inbox {
         self.waiting.pop_front()
     }
 
-    fn entered(&mut self, feed: Feed) {
+    fn entered(&mut self, feed: PublisherFeed) {
         if let Some(source) = self.sources.get_mut(&feed) {
             source.waiting += 1;
         }
     }
 
-    fn left(&mut self, feed: Feed, is_lost: bool) {
+    fn left(&mut self, feed: PublisherFeed, is_lost: bool) {
         let Some(source) = self.sources.get_mut(&feed) else { return };
         // The feed may have been forgotten and recreated since the message was queued.
         source.waiting = source.waiting.saturating_sub(1);
@@ -518,11 +525,11 @@ impl Inbox {
     }
 }
 
-impl Source {
-    fn announce(&mut self, counts: Counts) {
+impl FeedState {
+    fn announce(&mut self, counts: SentCounts) {
         if counts.sent >= self.announced.sent {
             let dropped = counts.dropped.max(self.announced.dropped);
-            self.announced = Counts { sent: counts.sent, dropped };
+            self.announced = SentCounts { sent: counts.sent, dropped };
         }
     }
 
@@ -530,8 +537,8 @@ impl Source {
         self.incomplete.map(|since| since + REORDER_TIMEOUT)
     }
 
-    fn progress(&self) -> Progress {
-        Progress { id: 0, taken: self.counts.sent - self.waiting, lost: self.lost }
+    fn progress(&self) -> ReadProgress {
+        ReadProgress { id: 0, taken: self.counts.sent - self.waiting, lost: self.lost }
     }
 }
 

@@ -12,7 +12,7 @@ use zmesh_protocol::access::{Denied, Verb};
 use super::error::SubscribeError;
 use super::message::{Loss, Message, PatternId};
 use super::subscriber::Options;
-use super::wire::{Content, Kept};
+use super::wire::{Kept, Publication};
 use crate::id::Incarnation;
 use crate::log::{Error, ReadLimits, Record, Refusal, Start, Stored, Tail, Topic, WithHeaders};
 use crate::node::Node;
@@ -54,7 +54,7 @@ pub(super) struct Reader {
 
 /// Builds the record that stores a message. The record's key is the subject, so that a compacted
 /// topic retains the latest message of each subject.
-pub(super) fn record(node: &Node, content: &Content) -> WithHeaders {
+pub(super) fn record(node: &Node, content: &Publication) -> WithHeaders {
     let kept =
         Kept { origin: node.incarnation(), from: node.id().clone(), content: content.clone() };
     let record = Record::with_key(content.subject.as_str().to_owned(), kept.encode());
@@ -200,7 +200,7 @@ impl Reader {
             return None;
         }
         let Kept { origin, from, content } = Kept::decode(stored.value().clone()).ok()?;
-        let Content { format, subject, payload, .. } = content;
+        let Publication { format, subject, payload, .. } = content;
         let (offset, pattern) = (Some(stored.offset), PatternId::FIRST);
         let message =
             Message { from, format, payload, headers, replaced: 0, offset, pattern, subject };

@@ -20,7 +20,7 @@ use zmesh_protocol::access::{Denied, Verb};
 
 use super::counters::Publications;
 use super::index::Index;
-use super::wire::{Answer, Continuity, Counts, Interest, Progress, TARGETS_MAX, Wanted};
+use super::wire::{Answer, Continuity, Interest, ReadProgress, SentCounts, TARGETS_MAX, Wanted};
 use crate::id::{Incarnation, NodeId};
 use crate::node::Sender;
 use crate::node::reach::Distance;
@@ -31,7 +31,7 @@ mod bursts;
 mod groups;
 mod rights;
 
-pub(super) use bursts::Audience;
+pub(super) use bursts::BurstAudience;
 
 /// The maximum number of subscriptions of one node.
 pub const SUBSCRIPTIONS_MAX: usize = 10_000;
@@ -48,7 +48,7 @@ type Key = (NodeId, u64);
 /// The state machine of a node's publishing side.
 #[derive(Debug, Default)]
 pub(super) struct Publisher {
-    peers: BTreeMap<NodeId, Peer>,
+    peers: BTreeMap<NodeId, SubscribedNode>,
     /// Linked nodes whose subscriptions are expected, and until when messages wait for them.
     expected: BTreeMap<NodeId, Time>,
     index: Index<Key>,
@@ -59,7 +59,7 @@ pub(super) struct Publisher {
     served: usize,
     /// Makes this publisher's order of a queue group's members differ from that of others.
     seed: u64,
-    /// The number of [`Peer`] records ever created.
+    /// The number of [`SubscribedNode`] records ever created.
     epochs: u64,
     last_published: Option<Time>,
     /// Only the publisher's fields are set.
@@ -68,7 +68,7 @@ pub(super) struct Publisher {
 
 /// A linked node.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) struct Link {
+pub(super) struct LinkedNode {
     pub(super) incarnation: Incarnation,
     /// Whether the node has, or once had, subscriptions.
     pub(super) subscribes: bool,
@@ -76,7 +76,7 @@ pub(super) struct Link {
 }
 
 #[derive(Debug)]
-struct Peer {
+struct SubscribedNode {
     incarnation: Incarnation,
     /// See [`Continuity::epoch`].
     epoch: u64,
@@ -87,17 +87,17 @@ struct Peer {
     subscriber: Sender,
     /// When the link was lost.
     disconnected: Option<Time>,
-    subscriptions: BTreeMap<u64, Subscription>,
+    subscriptions: BTreeMap<u64, RemoteSubscription>,
 }
 
 #[derive(Debug)]
-struct Subscription {
+struct RemoteSubscription {
     pattern: Box<str>,
     group: Box<str>,
     echo: bool,
     is_allowed: bool,
-    counts: Counts,
-    progress: Progress,
+    counts: SentCounts,
+    progress: ReadProgress,
     credit: Option<Credit>,
     /// The publisher's total of sent copies when this subscription was last served.
     turn: u64,
@@ -121,17 +121,17 @@ struct Credit {
 
 /// A message that is being published.
 #[derive(Debug)]
-pub(super) struct Offer {
+pub(super) struct OfferedMessage {
     began: Time,
     bytes: usize,
-    open: Vec<Open>,
+    open: Vec<OpenRecipient>,
     /// Nodes whose send queues are currently full.
     full: BTreeSet<NodeId>,
     /// The number of subscriptions to which the message was sent; a queue group counts as one.
     pub(super) sent: usize,
 }
 
-impl Offer {
+impl OfferedMessage {
     /// Whether no recipient is left to serve.
     pub(super) fn is_done(&self) -> bool {
         self.open.is_empty()
@@ -141,20 +141,20 @@ impl Offer {
 /// A recipient that has not been sent the message yet: either a single subscription, or the
 /// subscriptions of a queue group, of which one gets the message.
 #[derive(Debug)]
-struct Open(Vec<Key>);
+struct OpenRecipient(Vec<Key>);
 
 /// The part of an offer for one node.
 #[derive(Debug)]
-pub(super) struct Batch {
+pub(super) struct NodeBatch {
     pub(super) node: NodeId,
     /// The subscription ids, each with the counts that it will have once the message is sent.
-    pub(super) targets: Vec<(u64, Counts)>,
-    open: Vec<Open>,
+    pub(super) targets: Vec<(u64, SentCounts)>,
+    open: Vec<OpenRecipient>,
 }
 
 /// The result of sending a batch.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Sent {
+pub(super) enum SentBatch {
     Gone,
     Full,
     Yes,
@@ -200,7 +200,7 @@ impl Publisher {
     // ---- subscriptions ---------------------------------------------------------------------
 
     /// Updates the set of linked nodes.
-    pub(super) fn linked(&mut self, now: Time, linked: &BTreeMap<NodeId, Link>) {
+    pub(super) fn linked(&mut self, now: Time, linked: &BTreeMap<NodeId, LinkedNode>) {
         let mut gone = Vec::new();
         self.expected.retain(|node, _| linked.contains_key(node));
         for (node, peer) in &mut self.peers {
@@ -239,10 +239,10 @@ impl Publisher {
         &mut self,
         now: Time,
         node: &NodeId,
-        link: Link,
+        link: LinkedNode,
         interest: Interest,
     ) -> Result<Answer, Refusal> {
-        let Link { incarnation, distance, .. } = link;
+        let LinkedNode { incarnation, distance, .. } = link;
         let known = self.peers.get(node).filter(|peer| peer.incarnation == incarnation);
         if interest.base != 0 && known.is_none_or(|peer| peer.revision != interest.base) {
             return Ok(Answer::Unknown);
@@ -253,7 +253,7 @@ impl Publisher {
             self.forget(node);
             self.epochs += 1;
         }
-        let peer = self.peers.entry(node.clone()).or_insert_with(|| Peer {
+        let peer = self.peers.entry(node.clone()).or_insert_with(|| SubscribedNode {
             incarnation,
             epoch: self.epochs,
             revision: 0,
@@ -304,14 +304,14 @@ impl Publisher {
         interest.added.iter().map(pattern).collect()
     }
 
-    fn subscribe(&mut self, node: &NodeId, wanted: Wanted, pattern: Pattern) -> (u64, Counts) {
+    fn subscribe(&mut self, node: &NodeId, wanted: Wanted, pattern: Pattern) -> (u64, SentCounts) {
         let id = wanted.id;
         self.claim_losses(node, id);
         let Some(peer) = self.peers.get_mut(node) else { return (id, wanted.counts) };
         let known = peer.subscriptions.entry(id).or_insert_with(|| {
             self.served += 1;
             let checked = peer.subscriber.rights().check(Verb::Subscribe, pattern.as_str());
-            let subscription = Subscription::new(wanted, checked.is_ok());
+            let subscription = RemoteSubscription::new(wanted, checked.is_ok());
             match checked {
                 Ok(()) => self.index.insert(pattern, (node.clone(), id)),
                 Err(denied) => self.denials.push(denied),
@@ -322,7 +322,7 @@ impl Publisher {
     }
 
     /// Removes a subscription, and returns its final counts.
-    fn unsubscribe(&mut self, node: &NodeId, id: u64) -> Option<Counts> {
+    fn unsubscribe(&mut self, node: &NodeId, id: u64) -> Option<SentCounts> {
         let removed = self.peers.get_mut(node)?.subscriptions.remove(&id)?;
         self.served -= 1;
         self.index.remove(&removed.pattern, &(node.clone(), id));
@@ -338,7 +338,7 @@ impl Publisher {
         self.peers.remove(node);
     }
 
-    fn progress(&mut self, node: &NodeId, progress: Progress) {
+    fn progress(&mut self, node: &NodeId, progress: ReadProgress) {
         let peer = self.peers.get_mut(node);
         let known = peer.and_then(|peer| peer.subscriptions.get_mut(&progress.id));
         if let Some(known) = known {
@@ -361,7 +361,13 @@ impl Publisher {
     }
 
     #[cfg(test)]
-    pub(super) fn offer(&mut self, now: Time, from: &NodeId, subject: &str, bytes: usize) -> Offer {
+    pub(super) fn offer(
+        &mut self,
+        now: Time,
+        from: &NodeId,
+        subject: &str,
+        bytes: usize,
+    ) -> OfferedMessage {
         self.offer_except(now, from, subject, bytes, |_| false)
     }
 
@@ -374,7 +380,7 @@ impl Publisher {
         subject: &str,
         bytes: usize,
         is_skipped: impl Fn(u64) -> bool,
-    ) -> Offer {
+    ) -> OfferedMessage {
         self.totals.published += 1;
         self.last_published = Some(now);
         let mut open = Vec::new();
@@ -386,7 +392,7 @@ impl Publisher {
                 continue;
             }
             match (&*subscription.group, peer.disconnected) {
-                ("", None) => open.push(Open(vec![key.clone()])),
+                ("", None) => open.push(OpenRecipient(vec![key.clone()])),
                 ("", Some(_)) => {
                     subscription.counts.dropped += 1;
                     self.totals.dropped += 1;
@@ -396,15 +402,15 @@ impl Publisher {
         }
         for mut members in groups.into_values() {
             members.sort_unstable_by(|one, other| self.compare_members(one, other));
-            open.push(Open(members));
+            open.push(OpenRecipient(members));
         }
-        Offer { began: now, bytes, open, full: BTreeSet::new(), sent: 0 }
+        OfferedMessage { began: now, bytes, open, full: BTreeSet::new(), sent: 0 }
     }
 
     /// Removes from an offer the recipients that have capacity now, and returns them grouped by
     /// node. The caller sends each batch, and then calls [`settle`](Self::settle).
-    pub(super) fn batches(&self, offer: &mut Offer) -> Vec<Batch> {
-        let mut by_node: BTreeMap<NodeId, Vec<Batch>> = BTreeMap::new();
+    pub(super) fn batches(&self, offer: &mut OfferedMessage) -> Vec<NodeBatch> {
+        let mut by_node: BTreeMap<NodeId, Vec<NodeBatch>> = BTreeMap::new();
         let mut open = Vec::new();
         for one in std::mem::take(&mut offer.open) {
             let found = one.0.iter().find_map(|key| {
@@ -418,7 +424,7 @@ impl Publisher {
             let batches = by_node.entry(node.clone()).or_default();
             if batches.last().is_none_or(|batch| batch.targets.len() >= TARGETS_MAX) {
                 let (targets, open) = (Vec::new(), Vec::new());
-                batches.push(Batch { node, targets, open });
+                batches.push(NodeBatch { node, targets, open });
             }
             if let Some(batch) = batches.last_mut() {
                 batch.targets.push((id, counts));
@@ -430,22 +436,28 @@ impl Publisher {
     }
 
     /// The counts of a subscription after this message, if it can be sent.
-    fn next_counts(&self, key: &Key, offer: &Offer) -> Option<Counts> {
+    fn next_counts(&self, key: &Key, offer: &OfferedMessage) -> Option<SentCounts> {
         let (node, id) = key;
         let peer = self.peers.get(node).filter(|peer| peer.disconnected.is_none())?;
         let subscription = peer.subscriptions.get(id).filter(|it| it.is_allowed)?;
         let has_capacity =
             subscription.credit.as_ref().is_none_or(|it| it.has_capacity(offer.bytes));
-        let Counts { sent, dropped } = subscription.counts;
+        let SentCounts { sent, dropped } = subscription.counts;
         let is_free = has_capacity && !offer.full.contains(node);
-        is_free.then_some(Counts { sent: sent + 1, dropped })
+        is_free.then_some(SentCounts { sent: sent + 1, dropped })
     }
 
     /// Records the result of sending a batch.
-    pub(super) fn settle(&mut self, now: Time, offer: &mut Offer, batch: Batch, sent: Sent) {
+    pub(super) fn settle(
+        &mut self,
+        now: Time,
+        offer: &mut OfferedMessage,
+        batch: NodeBatch,
+        sent: SentBatch,
+    ) {
         let Some(peer) = self.peers.get_mut(&batch.node) else { return };
         match sent {
-            Sent::Yes => {
+            SentBatch::Yes => {
                 offer.sent += batch.targets.len();
                 for (id, counts) in batch.targets {
                     self.totals.sent += 1;
@@ -456,8 +468,8 @@ impl Publisher {
                 }
                 return;
             }
-            Sent::Gone => peer.disconnected = peer.disconnected.or(Some(now)),
-            Sent::Full => {
+            SentBatch::Gone => peer.disconnected = peer.disconnected.or(Some(now)),
+            SentBatch::Full => {
                 offer.full.insert(batch.node);
             }
         }
@@ -466,10 +478,10 @@ impl Publisher {
 
     /// Drops the message for recipients that do not block or have timed out. Returns the deadline
     /// for waiting on the remaining recipients, or `None` if the offer is done.
-    pub(super) fn wait_until(&mut self, now: Time, offer: &mut Offer) -> Option<Time> {
+    pub(super) fn wait_until(&mut self, now: Time, offer: &mut OfferedMessage) -> Option<Time> {
         let mut until = None;
         let (began, full) = (offer.began, std::mem::take(&mut offer.full));
-        offer.open.retain(|Open(candidates)| {
+        offer.open.retain(|OpenRecipient(candidates)| {
             let block_timeout = candidates.iter().filter_map(|key| self.block_timeout(key)).max();
             let end =
                 block_timeout.map(|block_timeout| began + block_timeout).filter(|end| *end > now);
@@ -496,33 +508,16 @@ impl Publisher {
         (!credit.stalled).then_some(credit.wait)
     }
 
-    /// Counts a message that none of the candidates gets.
-    fn count_drop(&mut self, candidates: &[Key], timed_out: bool) {
-        for (node, id) in candidates {
-            let Some(peer) = self.peers.get_mut(node) else { continue };
-            let Some(subscription) = peer.subscriptions.get_mut(id) else { continue };
-            if peer.disconnected.is_some() {
-                subscription.unclaimed += 1;
-            } else if let Some(credit) = &mut subscription.credit {
-                credit.stalled |= timed_out;
-            }
-            subscription.counts.dropped += 1;
-            self.totals.dropped += 1;
-            // Only one candidate would have received the message.
-            return;
-        }
-    }
-
     /// Drops the message for all recipients that have not received it.
-    pub(super) fn abandon(&mut self, offer: &mut Offer) {
+    pub(super) fn abandon(&mut self, offer: &mut OfferedMessage) {
         std::mem::take(&mut offer.open).iter().for_each(|open| self.count_drop(&open.0, false));
     }
 
     /// The counts that a stopping publisher sends to each node for which it has had messages.
-    pub(super) fn final_counts(&self) -> impl Iterator<Item = (&NodeId, Vec<(u64, Counts)>)> {
+    pub(super) fn final_counts(&self) -> impl Iterator<Item = (&NodeId, Vec<(u64, SentCounts)>)> {
         self.peers.iter().filter(|(_, peer)| peer.supports_bursts).filter_map(|(node, peer)| {
             let counts = peer.subscriptions.iter().map(|(id, it)| (*id, it.counts));
-            let counts: Vec<_> = counts.filter(|(_, it)| *it != Counts::default()).collect();
+            let counts: Vec<_> = counts.filter(|(_, it)| *it != SentCounts::default()).collect();
             (!counts.is_empty()).then_some((node, counts))
         })
     }
@@ -548,7 +543,7 @@ impl Publisher {
 /// How often a waiting publisher checks whether a link has capacity again.
 const CAPACITY_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-impl Subscription {
+impl RemoteSubscription {
     fn new(wanted: Wanted, is_allowed: bool) -> Self {
         let credit = (wanted.wait_ms > 0).then(|| Credit {
             wait: Duration::from_millis(wanted.wait_ms.into()),
@@ -558,12 +553,12 @@ impl Subscription {
             bytes: 0,
             stalled: false,
         });
-        let progress = Progress { id: wanted.id, taken: wanted.counts.sent, lost: 0 };
+        let progress = ReadProgress { id: wanted.id, taken: wanted.counts.sent, lost: 0 };
         let Wanted { pattern, group, echo, counts, .. } = wanted;
         Self { pattern, group, echo, is_allowed, counts, progress, credit, turn: 0, unclaimed: 0 }
     }
 
-    fn sent(&mut self, counts: Counts, bytes: usize) {
+    fn sent(&mut self, counts: SentCounts, bytes: usize) {
         self.counts = counts;
         if let Some(credit) = &mut self.credit {
             credit.outstanding.push_back(bytes);
@@ -571,7 +566,7 @@ impl Subscription {
         }
     }
 
-    fn take(&mut self, progress: Progress) {
+    fn take(&mut self, progress: ReadProgress) {
         // Ignore a stale report, or one about messages that were never sent.
         if progress.taken < self.progress.taken || progress.taken > self.counts.sent {
             return;

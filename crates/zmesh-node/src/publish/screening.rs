@@ -2,8 +2,8 @@
 
 use zmesh_protocol::access::{Cause, Rights, Verb};
 
-use super::inbox::Rejection;
-use super::wire::Envelope;
+use super::inbox::Undeliverable;
+use super::wire::PublishEnvelope;
 use crate::guard::Guard;
 
 /// Which messages of an envelope must not be delivered. The default accepts all.
@@ -12,13 +12,13 @@ pub(super) struct Screening {
     /// Whether the publisher is a client, which may address only patterns that match the subject.
     pub(super) is_restricted: bool,
     /// The positions of the rejected messages, in order.
-    rejected: Vec<(u64, Rejection)>,
+    rejected: Vec<(u64, Undeliverable)>,
 }
 
 impl Screening {
     /// Checks each message, charges the rate quota, and records the denials.
     #[inline]
-    pub(super) fn of(envelope: &mut Envelope, rights: &Rights, guard: &Guard) -> Self {
+    pub(super) fn of(envelope: &mut PublishEnvelope, rights: &Rights, guard: &Guard) -> Self {
         if rights.is_unrestricted() {
             return Self::default();
         }
@@ -27,13 +27,13 @@ impl Screening {
         let rejected = (0..).zip(&envelope.contents).filter_map(|(position, content)| {
             let denied = guard.admit(rights, Verb::Publish, content.subject.as_bytes()).err()?;
             let is_passing = matches!(denied.cause, Cause::Pending | Cause::Rate);
-            Some((position, if is_passing { Rejection::Lost } else { Rejection::Denied }))
+            Some((position, if is_passing { Undeliverable::Lost } else { Undeliverable::Denied }))
         });
         Self { is_restricted: true, rejected: rejected.collect() }
     }
 
     #[inline]
-    pub(super) fn rejection(&self, position: u64) -> Option<Rejection> {
+    pub(super) fn rejection(&self, position: u64) -> Option<Undeliverable> {
         let found = self.rejected.binary_search_by_key(&position, |(position, _)| *position);
         Some(self.rejected[found.ok()?].1)
     }

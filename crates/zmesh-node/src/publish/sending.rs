@@ -9,9 +9,9 @@ use bytes::Buf;
 
 use super::error::PublishError;
 use super::kept;
-use super::publisher::Offer;
+use super::publisher::OfferedMessage;
 use super::service::Service;
-use super::wire::{Content, RELAY};
+use super::wire::{Publication, RELAY};
 use crate::id::NodeId;
 use crate::log::Topic;
 use crate::node::trace::Span;
@@ -66,8 +66,8 @@ impl Publish {
     async fn send(self) -> Result<usize, PublishError> {
         let Self { node, subject, body, via, topic } = self;
         let Body { format, payload, headers, .. } = body?;
-        let mut content = Content { format, subject: subject?, payload, headers };
-        let admit = |it: &Content| node.admit_publication(it.subject.as_str(), &it.payload);
+        let mut content = Publication { format, subject: subject?, payload, headers };
+        let admit = |it: &Publication| node.admit_publication(it.subject.as_str(), &it.payload);
         let service = Service::of(&node);
         // The append and the relay wait for other nodes, so a drain must know of the message.
         let _pending = (topic.is_some() || via.is_some()).then(|| service.pending());
@@ -104,7 +104,7 @@ impl Publish {
 pub(super) async fn publish(
     node: &Node,
     from: &NodeId,
-    content: &Content,
+    content: &Publication,
 ) -> Result<usize, PublishError> {
     publish_except(node, from, content, |_| false).await
 }
@@ -113,7 +113,7 @@ pub(super) async fn publish(
 pub(super) async fn publish_except(
     node: &Node,
     from: &NodeId,
-    content: &Content,
+    content: &Publication,
     is_skipped: impl Fn(u64) -> bool,
 ) -> Result<usize, PublishError> {
     if node.is_stopped() {
@@ -130,7 +130,7 @@ pub(super) async fn publish_except(
         Ok(offer) => offer,
         Err(_until) => service.wait(try_offer).await,
     };
-    let mut open = Open { service: &service, offer };
+    let mut open = LossGuard { service: &service, offer };
     let offer = &mut open.offer;
     let mut serve = || match service.serve(node, from, content, offer) {
         Ok(Some(until)) => Err(until),
@@ -149,12 +149,12 @@ pub(super) async fn publish_except(
 }
 
 /// Counts a loss for the unserved recipients if the publish future is dropped.
-struct Open<'a> {
+struct LossGuard<'a> {
     service: &'a Arc<Service>,
-    offer: Offer,
+    offer: OfferedMessage,
 }
 
-impl Drop for Open<'_> {
+impl Drop for LossGuard<'_> {
     fn drop(&mut self) {
         if !self.offer.is_done() {
             self.service.abandon(&mut self.offer);
@@ -163,7 +163,7 @@ impl Drop for Open<'_> {
 }
 
 /// Asks a peer to publish for this node.
-async fn relay(node: &Node, via: &str, content: &Content) -> Result<usize, PublishError> {
+async fn relay(node: &Node, via: &str, content: &Publication) -> Result<usize, PublishError> {
     let no_peer = || PublishError::Via(RequestError::NoPeer { peer: via.to_owned() });
     let is_linked = node.peer(via).is_some();
     let announced = match Service::of(node).announced(node, via) {

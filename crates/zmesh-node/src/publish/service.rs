@@ -15,10 +15,12 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use zmesh_protocol::access::Verb;
 
-use super::counters::{Publications, Received};
-use super::publisher::{Audience, Batch, Link, Offer, Publisher, Sent, SubscriberView};
+use super::counters::{Publications, ReceivedTotals};
+use super::publisher::{
+    BurstAudience, LinkedNode, NodeBatch, OfferedMessage, Publisher, SentBatch, SubscriberView,
+};
 use super::screening::Screening;
-use super::wire::{Answer, BURST, Content, Envelope, Interest, MESSAGE};
+use super::wire::{Answer, BURST, Interest, MESSAGE, Publication, PublishEnvelope};
 use crate::error::ErrorCode;
 use crate::id::{Incarnation, NodeId};
 use crate::node::reach::{Distance, Reach};
@@ -64,20 +66,20 @@ pub(super) struct Service {
 
 struct Publishing {
     table: Publisher,
-    links: Arc<Links>,
+    links: Arc<LinkedNodes>,
     /// The recipients of the last burst, whose messages the table has not counted yet.
-    audience: Option<Audience>,
+    audience: Option<BurstAudience>,
     /// Since when messages wait for the policy.
     awaits_policy: Option<Time>,
 }
 
 /// The linked nodes that support pub/sub.
 #[derive(Default)]
-struct Links {
+struct LinkedNodes {
     /// The revision of the node's peer table from which these links were read.
     revision: Option<u64>,
     refreshed: Time,
-    nodes: BTreeMap<NodeId, Link>,
+    nodes: BTreeMap<NodeId, LinkedNode>,
     announced: BTreeMap<NodeId, RequiredLabel>,
     own: OwnRights,
 }
@@ -113,9 +115,9 @@ impl Service {
         &self,
         node: &Node,
         from: &NodeId,
-        content: &Content,
+        content: &Publication,
         is_skipped: impl Fn(u64) -> bool,
-    ) -> Result<Offer, Time> {
+    ) -> Result<OfferedMessage, Time> {
         let mut publishing = self.publishing.lock();
         let now = self.clock.now();
         self.refresh(node, now, &mut publishing);
@@ -152,8 +154,8 @@ impl Service {
         &self,
         node: &Node,
         from: &NodeId,
-        content: &Content,
-        offer: &mut Offer,
+        content: &Publication,
+        offer: &mut OfferedMessage,
     ) -> Result<Option<Time>, TickError> {
         let mut publishing = self.publishing.lock();
         let now = self.clock.now();
@@ -180,7 +182,8 @@ impl Service {
                 (Vec::new(), batches)
             };
             for batch in single {
-                let bytes = Envelope::encode(self.incarnation, &batch.targets, from, content);
+                let bytes =
+                    PublishEnvelope::encode(self.incarnation, &batch.targets, from, content);
                 let sent = self.send(node, links, &batch.node, bytes, &content.headers)?;
                 table.settle(now, offer, batch, sent);
             }
@@ -195,10 +198,10 @@ impl Service {
     /// unbatched, or if this node is among its recipients.
     fn burst(
         &self,
-        links: &Links,
-        batches: &[Batch],
+        links: &LinkedNodes,
+        batches: &[NodeBatch],
         from: &NodeId,
-        content: &Content,
+        content: &Publication,
     ) -> Option<Burst> {
         let mut tail = BytesMut::with_capacity(content.bytes_in_burst()?);
         content.put_in_burst(&mut tail);
@@ -210,7 +213,11 @@ impl Service {
     /// Appends a message to the last burst if possible. Returns the number of subscriptions that
     /// get the burst, and the number of messages in it. A message that is not allowed, or that
     /// counts against a rate quota, is never appended.
-    pub(super) fn extend_burst(&self, node: &Node, content: &Content) -> Option<(usize, usize)> {
+    pub(super) fn extend_burst(
+        &self,
+        node: &Node,
+        content: &Publication,
+    ) -> Option<(usize, usize)> {
         let (in_burst, bytes) = (content.bytes_in_burst()?, content.payload.len());
         let Publishing { table, links, audience, .. } = &mut *self.publishing.lock();
         let audience = audience.as_mut()?;
@@ -226,15 +233,15 @@ impl Service {
     /// The per-node head of a message for several nodes.
     fn head(
         &self,
-        links: &Links,
-        batch: &Batch,
+        links: &LinkedNodes,
+        batch: &NodeBatch,
         from: Option<&NodeId>,
     ) -> Option<(NodeId, RequiredLabel, Bytes)> {
         let announced = links.announced.get(&batch.node)?.clone();
         Some((
             batch.node.clone(),
             announced,
-            Envelope::head(self.incarnation, &batch.targets, from),
+            PublishEnvelope::head(self.incarnation, &batch.targets, from),
         ))
     }
 
@@ -243,11 +250,11 @@ impl Service {
     fn spread(
         &self,
         node: &Node,
-        links: &Links,
-        batches: &[Batch],
+        links: &LinkedNodes,
+        batches: &[NodeBatch],
         from: Option<&NodeId>,
-        content: &Content,
-    ) -> Result<Vec<Sent>, TickError> {
+        content: &Publication,
+    ) -> Result<Vec<SentBatch>, TickError> {
         if batches.is_empty() {
             return Ok(Vec::new());
         }
@@ -256,11 +263,11 @@ impl Service {
         let subject = Subject::new(MESSAGE).map_err(|_| TickError::Stopped)?;
         let mut results =
             node.system_spread(&subject, heads, &content.encode(), &content.headers).into_iter();
-        let sent = |batch: &Batch| {
+        let sent = |batch: &NodeBatch| {
             if links.announced.contains_key(&batch.node) {
                 sent(results.next().unwrap_or(Err(TickError::Stopped)))
             } else {
-                Ok(Sent::Gone)
+                Ok(SentBatch::Gone)
             }
         };
         batches.iter().map(sent).collect()
@@ -269,17 +276,17 @@ impl Service {
     fn send(
         &self,
         node: &Node,
-        links: &Links,
+        links: &LinkedNodes,
         to: &NodeId,
         bytes: Bytes,
         headers: &Headers,
-    ) -> Result<Sent, TickError> {
+    ) -> Result<SentBatch, TickError> {
         if *to == self.own {
             let receive = |envelope| self.receive(to, envelope, &Screening::default());
-            let taken = Envelope::decode(bytes, headers).map(receive);
-            return Ok(taken.map_or(Sent::Gone, |()| Sent::Yes));
+            let taken = PublishEnvelope::decode(bytes, headers).map(receive);
+            return Ok(taken.map_or(SentBatch::Gone, |()| SentBatch::Yes));
         }
-        let Some(announced) = links.announced.get(to) else { return Ok(Sent::Gone) };
+        let Some(announced) = links.announced.get(to) else { return Ok(SentBatch::Gone) };
         sent(node.system_tick_with(to, MESSAGE, &bytes, headers, Some(announced)))
     }
 
@@ -291,7 +298,7 @@ impl Service {
     }
 
     /// Drops a message for the recipients that have not received it.
-    pub(super) fn abandon(&self, offer: &mut Offer) {
+    pub(super) fn abandon(&self, offer: &mut OfferedMessage) {
         self.publishing.lock().table.abandon(offer);
     }
 
@@ -305,7 +312,7 @@ impl Service {
     /// The totals of this node.
     pub(super) fn publications(&self) -> Publications {
         let totals = self.publishing.lock().counted().totals;
-        let Received { messages, missed, gaps } = self.subscribing.lock().table.received();
+        let ReceivedTotals { messages, missed, gaps } = self.subscribing.lock().table.received();
         Publications { received: messages, missed, gaps, ..totals }
     }
 
@@ -317,9 +324,11 @@ impl Service {
         if is_same && now.saturating_since(links.refreshed) < REFRESH_INTERVAL {
             return;
         }
-        let (mut found, restricted) = Links::of(node, now);
+        let (mut found, restricted) = LinkedNodes::of(node, now);
         let (incarnation, distance) = (self.incarnation, Distance::default());
-        found.nodes.insert(self.own.clone(), Link { incarnation, subscribes: false, distance });
+        found
+            .nodes
+            .insert(self.own.clone(), LinkedNode { incarnation, subscribes: false, distance });
         table.linked(now, &found.nodes);
         table.restrict(restricted);
         table.take_denials().iter().for_each(|denied| node.guard().denied(denied));
@@ -369,19 +378,19 @@ impl Publishing {
     }
 }
 
-/// Maps the result of sending a tick to the publisher's [`Sent`].
-fn sent(result: Result<(), TickError>) -> Result<Sent, TickError> {
+/// Maps the result of sending a tick to the publisher's [`SentBatch`].
+fn sent(result: Result<(), TickError>) -> Result<SentBatch, TickError> {
     match result {
-        Ok(()) => Ok(Sent::Yes),
-        Err(TickError::Full { .. }) => Ok(Sent::Full),
+        Ok(()) => Ok(SentBatch::Yes),
+        Err(TickError::Full { .. }) => Ok(SentBatch::Full),
         Err(
             TickError::NoHeaders { .. } | TickError::NoNodesMatchFilter | TickError::NoPeer { .. },
-        ) => Ok(Sent::Gone),
+        ) => Ok(SentBatch::Gone),
         Err(error @ (TickError::Invalid(_) | TickError::Stopped)) => Err(error),
     }
 }
 
-impl Links {
+impl LinkedNodes {
     /// Reads the links, and the nodes that the policy limits.
     fn of(node: &Node, now: Time) -> (Self, BTreeMap<NodeId, Sender>) {
         let mut restricted = BTreeMap::new();
@@ -394,7 +403,7 @@ impl Links {
             let Ok(incarnation) = u64::from_str_radix(incarnation, 16) else { return };
             let subscribes = labels.contains_key(SUBSCRIBES_LABEL);
             let incarnation = Incarnation(incarnation);
-            nodes.insert(peer.clone(), Link { incarnation, subscribes, distance });
+            nodes.insert(peer.clone(), LinkedNode { incarnation, subscribes, distance });
             let label = PUBLISH_LABEL.into();
             announced.insert(peer.clone(), RequiredLabel { label, value: value.as_str().into() });
         });

@@ -10,7 +10,7 @@ use super::error::PublishError;
 use super::screening::Screening;
 use super::sending::publish;
 use super::service::Service;
-use super::wire::{BURST, Content, Envelope, INTEREST, Interest, MESSAGE, RELAY};
+use super::wire::{BURST, INTEREST, Interest, MESSAGE, Publication, PublishEnvelope, RELAY};
 use crate::codec::Malformed;
 use crate::error::ErrorCode;
 use crate::keys::Role;
@@ -37,7 +37,7 @@ fn handle(node: &Node, service: &Arc<Service>) -> Result<(), RegisterError> {
         std::future::ready(answer.map(|answer| answer.encode()))
     })?;
     let (receiver, guard) = (Arc::clone(service), Arc::clone(node.guard()));
-    let receive = move |from: &Peer, envelope: Result<Envelope, Malformed>| {
+    let receive = move |from: &Peer, envelope: Result<PublishEnvelope, Malformed>| {
         let taken = envelope.map(|mut envelope| {
             let screening = Screening::of(&mut envelope, from.rights(), &guard);
             receiver.receive(from.id(), envelope, &screening);
@@ -47,15 +47,16 @@ fn handle(node: &Node, service: &Arc<Service>) -> Result<(), RegisterError> {
     let receive_burst = receive.clone();
     let message = node.on_system(MESSAGE, Role::Client).concurrent(usize::MAX);
     message.tick_raw(move |call| {
-        receive(&call.peer, Envelope::decode(call.payload, call.peer.headers()))
+        receive(&call.peer, PublishEnvelope::decode(call.payload, call.peer.headers()))
     })?;
-    node.on_system(BURST, Role::Client)
-        .concurrent(usize::MAX)
-        .tick_raw(move |call| receive_burst(&call.peer, Envelope::decode_burst(call.payload)))?;
+    node.on_system(BURST, Role::Client).concurrent(usize::MAX).tick_raw(move |call| {
+        receive_burst(&call.peer, PublishEnvelope::decode_burst(call.payload))
+    })?;
     let relay = node.on_system(RELAY, Role::Client).concurrent(RELAYED_MAX);
     relay.request_raw(|call| async move {
-        let (node, content) = (call.peer.node(), Content::decode(call.payload).map_err(malformed)?);
-        let content = Content { headers: call.peer.headers().clone(), ..content };
+        let (node, content) =
+            (call.peer.node(), Publication::decode(call.payload).map_err(malformed)?);
+        let content = Publication { headers: call.peer.headers().clone(), ..content };
         let refused = |error: PublishError| HandlerError::new(error.code(), error.to_string());
         // Subscribers see only this node, so it needs the right, and checks the publisher's.
         node.guard().admit(call.peer.rights(), Verb::Publish, content.subject.as_bytes())?;

@@ -14,12 +14,12 @@ use std::iter::repeat_n;
 use std::time::Duration;
 
 use super::allowance::Allowance;
-use super::counters::Received;
-use super::inbox::{Feed, Inbox, OnSlow, Rejection};
+use super::counters::ReceivedTotals;
+use super::inbox::{Inbox, OnSlow, PublisherFeed, Undeliverable};
 use super::message::{Loss, Message, PatternId};
 use super::publisher::SUBSCRIPTIONS_MAX;
 use super::screening::Screening;
-use super::wire::{Content, Counts, Envelope, Interest, Wanted};
+use super::wire::{Interest, Publication, PublishEnvelope, SentCounts, Wanted};
 use crate::id::{Incarnation, NodeId};
 use crate::memory::Budget;
 use crate::node::journal::Journal;
@@ -30,7 +30,7 @@ mod bridging;
 mod drain;
 mod publishers;
 
-use publishers::{Departed, Publisher};
+use publishers::{Departed, RemotePublisher};
 
 /// How long a progress report may be delayed for batching, unless a publisher is waiting for it.
 const REPORT_DELAY: Duration = Duration::from_millis(50);
@@ -38,20 +38,20 @@ const REPORT_DELAY: Duration = Duration::from_millis(50);
 /// The state machine of a node's subscribing side.
 #[derive(Debug, Default)]
 pub(super) struct Subscriber {
-    subscriptions: BTreeMap<u64, Subscription>,
+    subscriptions: BTreeMap<u64, LocalSubscription>,
     /// The patterns of all subscriptions. A pattern's id is the revision at which it was added.
-    patterns: BTreeMap<u64, Registered>,
+    patterns: BTreeMap<u64, RegisteredPattern>,
     journal: Journal,
     /// The highest id of a pattern that was [established](Self::establish).
     established: u64,
-    publishers: BTreeMap<NodeId, Publisher>,
+    publishers: BTreeMap<NodeId, RemotePublisher>,
     departed: Departed,
     /// The earliest deadline that arose since the last [`poll_timeout`](Self::poll_timeout).
     soonest: Option<Time>,
     /// The subscriptions with news for their readers, other than received messages.
     woken: Vec<u64>,
     /// The totals of the subscriptions that were dropped.
-    retired: Received,
+    retired: ReceivedTotals,
     /// The revision at which a drain left the queue groups.
     left_groups: Option<u64>,
     /// The unread messages of queue group members that were dropped during the drain.
@@ -70,7 +70,7 @@ pub(super) struct Options {
 }
 
 #[derive(Debug)]
-struct Subscription {
+struct LocalSubscription {
     options: Options,
     inbox: Inbox,
     /// The ids of its patterns.
@@ -94,7 +94,7 @@ enum Stage {
 
 /// One pattern of a subscription.
 #[derive(Debug)]
-struct Registered {
+struct RegisteredPattern {
     subscription: u64,
     pattern: Box<str>,
     /// The same, parsed.
@@ -109,7 +109,7 @@ struct Registered {
 
 /// An interest update for one publisher.
 #[derive(Debug)]
-pub(super) struct Update {
+pub(super) struct InterestUpdate {
     pub(super) node: NodeId,
     pub(super) incarnation: Incarnation,
     pub(super) interest: Interest,
@@ -122,7 +122,7 @@ impl Subscriber {
     pub(super) fn subscribe(&mut self, options: Options) -> Option<u64> {
         let id = self.register(self.journal.revision() + 1, &options.pattern)?;
         let inbox = Inbox::new(options.on_slow, options.messages_max, options.bytes_max);
-        let subscription = Subscription {
+        let subscription = LocalSubscription {
             options,
             inbox,
             ids: vec![id],
@@ -145,7 +145,7 @@ impl Subscriber {
             return None;
         }
         let id = self.journal.add();
-        let registered = Registered {
+        let registered = RegisteredPattern {
             subscription,
             pattern: pattern.into(),
             matcher: Pattern::new(pattern).ok(),
@@ -174,7 +174,7 @@ impl Subscriber {
 
     /// Removes one pattern of a subscription. Its queued messages stay.
     pub(super) fn remove(&mut self, subscription: u64, id: u64) {
-        let Some(Subscription { inbox, ids, .. }) = self.subscriptions.get_mut(&subscription)
+        let Some(LocalSubscription { inbox, ids, .. }) = self.subscriptions.get_mut(&subscription)
         else {
             return;
         };
@@ -209,7 +209,7 @@ impl Subscriber {
         now: impl FnOnce() -> Time,
         subscription: u64,
     ) -> Option<Result<Message, Loss>> {
-        let Subscription { inbox, stage, is_processing, .. } =
+        let LocalSubscription { inbox, stage, is_processing, .. } =
             self.subscriptions.get_mut(&subscription)?;
         let taken = inbox.take();
         *is_processing = matches!(taken, Some(Ok(_)));
@@ -245,8 +245,11 @@ impl Subscriber {
     }
 
     /// The totals of all subscriptions, past and present.
-    pub(super) fn received(&self) -> Received {
-        self.subscriptions.values().map(|it| it.inbox.received).fold(self.retired, Received::plus)
+    pub(super) fn received(&self) -> ReceivedTotals {
+        self.subscriptions
+            .values()
+            .map(|it| it.inbox.received)
+            .fold(self.retired, ReceivedTotals::plus)
     }
 
     // ---- messages --------------------------------------------------------------------------
@@ -256,35 +259,35 @@ impl Subscriber {
         &mut self,
         now: Time,
         sender: &NodeId,
-        envelope: Envelope,
+        envelope: PublishEnvelope,
         screening: &Screening,
     ) -> Vec<u64> {
-        let Envelope { origin, mut targets, from, contents } = envelope;
+        let PublishEnvelope { origin, mut targets, from, contents } = envelope;
         if contents.is_empty() {
             self.finished(now, sender, origin, targets);
             return self.take_woken();
         }
         let from = from.as_ref().unwrap_or(sender);
         let patterns = &self.patterns;
-        let owner = |(id, _): &(u64, Counts)| patterns.get(id).map(|it| it.subscription);
+        let owner = |(id, _): &(u64, SentCounts)| patterns.get(id).map(|it| it.subscription);
         // A subscription gets each message of a burst for all its patterns before the next one.
         targets.sort_unstable_by_key(|target| (owner(target), target.0));
         let by_owner = || targets.chunk_by(|one, other| owner(one) == owner(other));
         let mut taken = Vec::with_capacity(targets.len());
         for (targets, contents) in by_owner().zip(repeat_n(contents, by_owner().count())) {
             let Some(owner) = owner(&targets[0]) else { continue };
-            let Some(Subscription { inbox, .. }) = self.subscriptions.get_mut(&owner) else {
+            let Some(LocalSubscription { inbox, .. }) = self.subscriptions.get_mut(&owner) else {
                 continue;
             };
             let Some((last, others)) = targets.split_last() else { continue };
             for (before, content) in (0..).zip(contents) {
                 let rejection = screening.rejection(before);
-                let mut deliver = |&(id, first): &(u64, Counts), content: Content| {
-                    let counts = Counts { sent: first.sent.saturating_add(before), ..first };
-                    let feed = Feed { publisher: origin, id };
+                let mut deliver = |&(id, first): &(u64, SentCounts), content: Publication| {
+                    let counts = SentCounts { sent: first.sent.saturating_add(before), ..first };
+                    let feed = PublisherFeed { publisher: origin, id };
                     let is_misdirected = screening.is_restricted
                         && !patterns.get(&id).is_some_and(|it| it.matches(&content));
-                    let misdirected = is_misdirected.then_some(Rejection::Denied);
+                    let misdirected = is_misdirected.then_some(Undeliverable::Denied);
                     if let Some(why) = rejection.or(misdirected) {
                         return inbox.reject(now, sender, feed, counts, why);
                     }
@@ -295,7 +298,8 @@ impl Subscriber {
                 deliver(last, content);
             }
             for &(id, _) in targets {
-                self.soonest = earliest(self.soonest, inbox.due(Feed { publisher: origin, id }));
+                self.soonest =
+                    earliest(self.soonest, inbox.due(PublisherFeed { publisher: origin, id }));
             }
             taken.push(owner);
         }
@@ -309,13 +313,16 @@ impl Subscriber {
         now: Time,
         node: &NodeId,
         publisher: Incarnation,
-        counts: Vec<(u64, Counts)>,
+        counts: Vec<(u64, SentCounts)>,
     ) {
         for (id, counts) in counts {
-            let Some(&Registered { subscription, .. }) = self.patterns.get(&id) else { continue };
-            if let Some(Subscription { inbox, .. }) = self.subscriptions.get_mut(&subscription) {
-                inbox.record_counts(now, Feed { publisher, id }, node, counts);
-                self.soonest = earliest(self.soonest, inbox.due(Feed { publisher, id }));
+            let Some(&RegisteredPattern { subscription, .. }) = self.patterns.get(&id) else {
+                continue;
+            };
+            if let Some(LocalSubscription { inbox, .. }) = self.subscriptions.get_mut(&subscription)
+            {
+                inbox.record_counts(now, PublisherFeed { publisher, id }, node, counts);
+                self.soonest = earliest(self.soonest, inbox.due(PublisherFeed { publisher, id }));
                 self.woken.push(subscription);
             }
         }
@@ -323,7 +330,8 @@ impl Subscriber {
 
     /// Schedules the progress reports that a change of a subscription requires.
     fn note_progress(&mut self, now: Time, subscription: u64) {
-        let Some(Subscription { inbox, .. }) = self.subscriptions.get_mut(&subscription) else {
+        let Some(LocalSubscription { inbox, .. }) = self.subscriptions.get_mut(&subscription)
+        else {
             return;
         };
         for (feed, node) in inbox.take_changed() {
@@ -371,8 +379,8 @@ impl Subscriber {
     }
 
     /// What a publisher needs to know of a pattern; `None` if it is withdrawn.
-    fn wanted(&self, feed: Feed, registered: &Registered) -> Option<Wanted> {
-        let Subscription { options, inbox, stage, .. } =
+    fn wanted(&self, feed: PublisherFeed, registered: &RegisteredPattern) -> Option<Wanted> {
+        let LocalSubscription { options, inbox, stage, .. } =
             self.subscriptions.get(&registered.subscription)?;
         let wait = match options.on_slow {
             OnSlow::Block(wait) => wait.max(Duration::from_millis(1)),
@@ -391,14 +399,14 @@ impl Subscriber {
     }
 }
 
-impl Registered {
-    fn matches(&self, content: &Content) -> bool {
+impl RegisteredPattern {
+    fn matches(&self, content: &Publication) -> bool {
         self.matcher.as_ref().is_some_and(|pattern| pattern.matches(content.subject.as_str()))
     }
 }
 
-fn message(from: &NodeId, pattern: PatternId, content: Content) -> Message {
-    let Content { format, subject, payload, headers } = content;
+fn message(from: &NodeId, pattern: PatternId, content: Publication) -> Message {
+    let Publication { format, subject, payload, headers } = content;
     let from = from.clone();
     Message { from, format, payload, headers, replaced: 0, offset: None, pattern, subject }
 }

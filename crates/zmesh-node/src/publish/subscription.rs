@@ -115,7 +115,7 @@ impl Subscribe {
         node.check_own(Verb::Subscribe, &options.pattern)?;
         if let Some((topic, history)) = self.history {
             let reader = Reader::open(&node, &options, topic, history).await?;
-            return Ok(Subscription(Source::Kept(Box::new(reader))));
+            return Ok(Subscription(MessageSource::Kept(Box::new(reader))));
         }
         if !node.labels().contains_key(PUBLISH_LABEL) {
             return Err(SubscribeError::NoLabel);
@@ -127,7 +127,7 @@ impl Subscribe {
         let live = Live { node, service, id, timeout: self.timeout };
         live.service.guard(&live.node, id);
         live.establish(id, &pattern).await?;
-        Ok(Subscription(Source::Live(live)))
+        Ok(Subscription(MessageSource::Live(live)))
     }
 }
 
@@ -161,10 +161,10 @@ impl fmt::Debug for Subscribe {
 /// With the `stream` feature, it is a `Stream` of the items that [`next`](Self::next) returns.
 /// Dropping it ends the subscription.
 #[derive(Debug)]
-pub struct Subscription(Source);
+pub struct Subscription(MessageSource);
 
 #[derive(Debug)]
-enum Source {
+enum MessageSource {
     Kept(Box<Reader>),
     Live(Live),
 }
@@ -224,7 +224,7 @@ impl Subscription {
     /// ```
     pub async fn add(&mut self, pattern: &str) -> Result<PatternId, SubscribeError> {
         check(pattern)?;
-        let Source::Live(live) = &self.0 else { return Err(SubscribeError::HasHistory) };
+        let MessageSource::Live(live) = &self.0 else { return Err(SubscribeError::HasHistory) };
         live.node.check_own(Verb::Subscribe, pattern)?;
         let id = live.service.add(live.id, pattern)?;
         let mut adding = Adding { live, id: Some(id) };
@@ -237,7 +237,7 @@ impl Subscription {
     /// queued are still delivered. The subscription stays open, even without patterns. Has no
     /// effect on a subscription with a [history](Subscribe::history).
     pub fn remove(&mut self, pattern: PatternId) {
-        if let Source::Live(live) = &self.0 {
+        if let MessageSource::Live(live) = &self.0 {
             live.service.remove(live.id, live.id + pattern.number());
         }
     }
@@ -251,15 +251,15 @@ impl Subscription {
     /// it confirms.
     pub fn unconfirmed(&self) -> Vec<NodeId> {
         match &self.0 {
-            Source::Kept(_) => Vec::new(),
-            Source::Live(live) => live.service.unconfirmed(live.id),
+            MessageSource::Kept(_) => Vec::new(),
+            MessageSource::Live(live) => live.service.unconfirmed(live.id),
         }
     }
 
     fn poll_message(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Message, Loss>>> {
         match &mut self.0 {
-            Source::Kept(reader) => reader.poll(cx),
-            Source::Live(live) => live.service.poll(cx, live.id),
+            MessageSource::Kept(reader) => reader.poll(cx),
+            MessageSource::Live(live) => live.service.poll(cx, live.id),
         }
     }
 }

@@ -37,7 +37,7 @@ pub(super) struct Interest {
     pub(super) revision: u64,
     pub(super) added: Vec<Wanted>,
     pub(super) removed: Vec<u64>,
-    pub(super) progress: Vec<Progress>,
+    pub(super) progress: Vec<ReadProgress>,
     /// Whether the node understands [`BURST`].
     pub(super) supports_bursts: bool,
 }
@@ -59,12 +59,12 @@ pub(super) struct Wanted {
     /// The same limit in bytes.
     pub(super) bytes_max: u64,
     /// The counts that the subscriber has already accounted for.
-    pub(super) counts: Counts,
+    pub(super) counts: SentCounts,
 }
 
 /// The message counts of one publisher for one subscription.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub(super) struct Counts {
+pub(super) struct SentCounts {
     /// Messages sent.
     pub(super) sent: u64,
     /// Messages that the publisher had to drop.
@@ -73,7 +73,7 @@ pub(super) struct Counts {
 
 /// A subscription's progress through the messages sent to it.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub(super) struct Progress {
+pub(super) struct ReadProgress {
     pub(super) id: u64,
     /// The number of sent messages that were consumed or lost.
     pub(super) taken: u64,
@@ -86,7 +86,7 @@ pub(super) struct Progress {
 pub(super) enum Answer {
     /// The publisher applied the update, and returns its counts for each added or removed
     /// subscription. Earlier releases and the Python client send no [`Continuity`].
-    Known(Vec<(u64, Counts)>, Option<Continuity>),
+    Known(Vec<(u64, SentCounts)>, Option<Continuity>),
     /// The delta does not match the publisher's revision: it needs the full list.
     Unknown,
 }
@@ -102,19 +102,19 @@ pub(super) struct Continuity {
 
 /// Published messages for one node.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(super) struct Envelope {
+pub(super) struct PublishEnvelope {
     /// The incarnation of the sender, which maintains the counts in `targets`.
     pub(super) origin: Incarnation,
     /// The target subscription ids, each with its counts up to and including the first message.
-    pub(super) targets: Vec<(u64, Counts)>,
+    pub(super) targets: Vec<(u64, SentCounts)>,
     /// The original publisher, if the sender is a relay.
     pub(super) from: Option<NodeId>,
-    pub(super) contents: Vec<Content>,
+    pub(super) contents: Vec<Publication>,
 }
 
 /// The content of a published message.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(super) struct Content {
+pub(super) struct Publication {
     pub(super) format: Format,
     pub(super) subject: Subject,
     pub(super) payload: Bytes,
@@ -129,7 +129,7 @@ pub(super) struct Kept {
     /// The incarnation that published the message.
     pub(super) origin: Incarnation,
     pub(super) from: NodeId,
-    pub(super) content: Content,
+    pub(super) content: Publication,
 }
 
 impl Interest {
@@ -178,7 +178,7 @@ impl Interest {
             })?,
             removed: input.list(Reader::u64)?,
             progress: input.list(|input| {
-                Ok(Progress { id: input.u64()?, taken: input.u64()?, lost: input.u64()? })
+                Ok(ReadProgress { id: input.u64()?, taken: input.u64()?, lost: input.u64()? })
             })?,
             supports_bursts: input.first() == Some(&1),
         })
@@ -216,24 +216,24 @@ impl Answer {
     }
 }
 
-impl Envelope {
+impl PublishEnvelope {
     /// Encodes a message from borrowed parts, so that the payload is copied only once per peer.
     pub(super) fn encode(
         origin: Incarnation,
-        targets: &[(u64, Counts)],
+        targets: &[(u64, SentCounts)],
         from: Option<&NodeId>,
-        content: &Content,
+        content: &Publication,
     ) -> Bytes {
         let mut out = Self::begin(origin, targets, from, content.len());
         content.put(&mut out);
         out.freeze()
     }
 
-    /// Encodes the per-node head of a message. It precedes the [content](Content::encode), which is
-    /// the same for all nodes.
+    /// Encodes the per-node head of a message. It precedes the [content](Publication::encode),
+    /// which is the same for all nodes.
     pub(super) fn head(
         origin: Incarnation,
-        targets: &[(u64, Counts)],
+        targets: &[(u64, SentCounts)],
         from: Option<&NodeId>,
     ) -> Bytes {
         Self::begin(origin, targets, from, 0).freeze()
@@ -241,7 +241,7 @@ impl Envelope {
 
     fn begin(
         origin: Incarnation,
-        targets: &[(u64, Counts)],
+        targets: &[(u64, SentCounts)],
         from: Option<&NodeId>,
         content_bytes: usize,
     ) -> BytesMut {
@@ -257,7 +257,8 @@ impl Envelope {
     /// Reads a [`MESSAGE`].
     pub(super) fn decode(input: Bytes, headers: &Headers) -> Result<Self, Malformed> {
         Self::decode_with(input, |input| {
-            let mut content = Content { headers: headers.clone(), ..Content::decode(input)? };
+            let mut content =
+                Publication { headers: headers.clone(), ..Publication::decode(input)? };
             if content.payload.len() <= COPIED_MAX {
                 content.payload = Bytes::copy_from_slice(&content.payload);
             }
@@ -271,8 +272,9 @@ impl Envelope {
             let capacity = (input.len() / BURST_MESSAGE_BYTES).min(BURST_MESSAGES_MAX);
             let (mut input, mut contents) = (&input[..], Vec::with_capacity(capacity));
             while !input.is_empty() && contents.len() < BURST_MESSAGES_MAX {
-                contents
-                    .push(Content::read_of_burst(&mut input, contents.last()).ok_or(Malformed)?);
+                contents.push(
+                    Publication::read_of_burst(&mut input, contents.last()).ok_or(Malformed)?,
+                );
             }
             if input.is_empty() { Ok(contents) } else { Err(Malformed) }
         })
@@ -280,7 +282,7 @@ impl Envelope {
 
     fn decode_with(
         mut input: Bytes,
-        contents: impl FnOnce(Bytes) -> Result<Vec<Content>, Malformed>,
+        contents: impl FnOnce(Bytes) -> Result<Vec<Publication>, Malformed>,
     ) -> Result<Self, Malformed> {
         let origin = Incarnation(input.u64()?);
         let targets = targets(&mut input)?;
@@ -296,7 +298,7 @@ impl Envelope {
     }
 }
 
-impl Content {
+impl Publication {
     pub(super) fn encode(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(self.len());
         self.put(&mut out);
@@ -362,7 +364,7 @@ impl Kept {
     pub(super) fn decode(mut input: Bytes) -> Result<Self, Malformed> {
         let origin = Incarnation(input.u64()?);
         let from = NodeId::new(&input.text()?).map_err(|_| Malformed)?;
-        Ok(Self { origin, from, content: Content::decode(input)? })
+        Ok(Self { origin, from, content: Publication::decode(input)? })
     }
 }
 
@@ -378,23 +380,23 @@ const KEPT_BYTES: usize = 8 + 1 + NODE_ID_BYTES_MAX;
 const FIXED_BYTES: usize = 8 + 4 + 1;
 const TARGET_BYTES: usize = 24;
 
-fn put_counts(out: &mut BytesMut, counts: Counts) {
+fn put_counts(out: &mut BytesMut, counts: SentCounts) {
     out.put_u64_le(counts.sent);
     out.put_u64_le(counts.dropped);
 }
 
-fn counts(input: &mut Bytes) -> Result<Counts, Malformed> {
-    Ok(Counts { sent: input.u64()?, dropped: input.u64()? })
+fn counts(input: &mut Bytes) -> Result<SentCounts, Malformed> {
+    Ok(SentCounts { sent: input.u64()?, dropped: input.u64()? })
 }
 
-fn put_targets(out: &mut BytesMut, targets: &[(u64, Counts)]) {
+fn put_targets(out: &mut BytesMut, targets: &[(u64, SentCounts)]) {
     out.put_list(targets, |out, (id, counts)| {
         out.put_u64_le(*id);
         put_counts(out, *counts);
     });
 }
 
-fn targets(input: &mut Bytes) -> Result<Vec<(u64, Counts)>, Malformed> {
+fn targets(input: &mut Bytes) -> Result<Vec<(u64, SentCounts)>, Malformed> {
     input.list(|input| Ok((input.u64()?, counts(input)?)))
 }
 
@@ -418,10 +420,10 @@ mod tests {
                 wait_ms: 1_000,
                 messages_max: 16,
                 bytes_max: 4_096,
-                counts: Counts { sent: 7, dropped: 2 },
+                counts: SentCounts { sent: 7, dropped: 2 },
             }],
             removed: vec![1],
-            progress: vec![Progress { id: 2, taken: 5, lost: 1 }],
+            progress: vec![ReadProgress { id: 2, taken: 5, lost: 1 }],
             supports_bursts: false,
         }
     }
@@ -431,30 +433,30 @@ mod tests {
     #[test]
     fn bytes_are_those_of_the_document() {
         let document = include_str!("../../../../docs/internals/publish.md");
-        let content = Content {
+        let content = Publication {
             format: Format::MessagePack,
             subject: Subject::new("a.b").unwrap(),
             payload: Bytes::from_static(b"\xa2hi"),
             headers: Headers::new(),
         };
-        let envelope = Envelope {
+        let envelope = PublishEnvelope {
             origin: Incarnation(0x1122),
-            targets: vec![(3, Counts { sent: 8, dropped: 2 })],
+            targets: vec![(3, SentCounts { sent: 8, dropped: 2 })],
             from: Some("ada".parse().unwrap()),
             contents: vec![content.clone()],
         };
         let (origin, from) = (envelope.origin, envelope.from.as_ref());
-        let sent = Envelope::encode(origin, &envelope.targets, from, &content);
-        let mut burst = BytesMut::from(Envelope::head(origin, &envelope.targets, from));
+        let sent = PublishEnvelope::encode(origin, &envelope.targets, from, &content);
+        let mut burst = BytesMut::from(PublishEnvelope::head(origin, &envelope.targets, from));
         (0..2).for_each(|_| content.put_in_burst(&mut burst));
         let burst = burst.freeze();
         assert_eq!(
-            Envelope::decode_burst(burst.clone()).unwrap().contents,
+            PublishEnvelope::decode_burst(burst.clone()).unwrap().contents,
             vec![content.clone(); 2]
         );
-        assert_eq!(Envelope::decode_burst(burst.slice(..burst.len() - 1)), Err(Malformed));
+        assert_eq!(PublishEnvelope::decode_burst(burst.slice(..burst.len() - 1)), Err(Malformed));
         let kept = Kept { origin, from: "ada".parse().unwrap(), content: content.clone() };
-        let counts = vec![(3, Counts { sent: 7, dropped: 2 })];
+        let counts = vec![(3, SentCounts { sent: 7, dropped: 2 })];
         let continuity = Continuity { epoch: 4, idle: Some(Duration::from_secs(1)) };
         let continued = Answer::Known(counts.clone(), Some(continuity));
         let known = Answer::Known(counts, None);
@@ -475,8 +477,8 @@ mod tests {
         assert_eq!(Answer::decode(continued.encode()), Ok(continued));
         assert_eq!(Answer::decode(known.encode()), Ok(known));
         assert_eq!(Answer::decode(Answer::Unknown.encode()), Ok(Answer::Unknown));
-        assert_eq!(Envelope::decode(sent, &Headers::new()), Ok(envelope));
-        assert_eq!(Content::decode(content.encode()), Ok(content));
+        assert_eq!(PublishEnvelope::decode(sent, &Headers::new()), Ok(envelope));
+        assert_eq!(Publication::decode(content.encode()), Ok(content));
         assert_eq!(Kept::decode(kept.encode()), Ok(kept));
     }
 

@@ -16,9 +16,9 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::scope::is_shared;
-use super::table::{Neighbour, Page, Seen, Side, Table};
-use super::uplink::{Action, Uplink, Uplinks, View};
-use super::wire::{HUBS_MAX, JOIN, Join, Joined, NODES, Reason};
+use super::table::{Neighbour, RoutePage, RouteTable, Seen, SiteSide};
+use super::uplink::{Uplink, UplinkAction, UplinkView, Uplinks};
+use super::wire::{HUBS_MAX, JOIN, Join, JoinReply, NODES, Reason};
 use crate::codec::Malformed;
 use crate::error::ErrorCode;
 use crate::id::{Incarnation, NodeId};
@@ -66,13 +66,13 @@ pub(super) struct Service {
 }
 
 struct State {
-    table: Table,
+    table: RouteTable,
     uplinks: Option<Uplinks>,
     /// The nodes that use this node as their hub.
     joined: BTreeMap<NodeId, Behind>,
     /// Neighbours that are being polled.
     polled: BTreeSet<(NodeId, Incarnation)>,
-    linked: Vec<Link>,
+    linked: Vec<SiteLink>,
     /// The revision of the node's peer table from which `linked` was read.
     seen: Option<u64>,
 }
@@ -83,7 +83,7 @@ struct Behind {
 }
 
 /// A linked node.
-struct Link {
+struct SiteLink {
     node: NodeId,
     incarnation: Incarnation,
     labels: Arc<Labels>,
@@ -110,7 +110,7 @@ impl Service {
             address: own,
             settings,
             state: Mutex::new(State {
-                table: Table::new(node.id().clone()),
+                table: RouteTable::new(node.id().clone()),
                 uplinks,
                 joined: BTreeMap::new(),
                 polled: BTreeSet::new(),
@@ -211,27 +211,27 @@ impl Service {
         }
     }
 
-    fn perform(self: &Arc<Self>, node: &Node, actions: Vec<Action>) {
+    fn perform(self: &Arc<Self>, node: &Node, actions: Vec<UplinkAction>) {
         for action in actions {
             match action {
-                Action::Dial(address) => {
+                UplinkAction::Dial(address) => {
                     if let Err(error) = node.connect_outside(address) {
                         tracing::warn!(%error, "cannot dial hub");
                     }
                 }
-                Action::HangUp(address) => node.disconnect(&address),
-                Action::Join(hub) => self.join(node, hub),
-                Action::Lost(hub) => {
+                UplinkAction::HangUp(address) => node.disconnect(&address),
+                UplinkAction::Join(hub) => self.join(node, hub),
+                UplinkAction::Lost(hub) => {
                     self.outages.fetch_add(1, Ordering::Relaxed);
                     tracing::warn!(%hub, "lost the uplink: other sites are unreachable; retrying");
                 }
-                Action::Restored(hub, outage) => {
+                UplinkAction::Restored(hub, outage) => {
                     tracing::info!(%hub, ?outage, "the uplink is restored");
                 }
-                Action::Refused { address, reason: Reason::Loop, text } => {
+                UplinkAction::Refused { address, reason: Reason::Loop, text } => {
                     tracing::info!(%address, reason = text, "this uplink is not needed");
                 }
-                Action::Refused { address, text, .. } => {
+                UplinkAction::Refused { address, text, .. } => {
                     tracing::warn!(%address, reason = text, "refused by this hub");
                 }
             }
@@ -247,7 +247,7 @@ impl Service {
         let (service, own) = (Arc::clone(self), node.bare());
         node.spawn_task(async move {
             let answer = match request.await {
-                Ok(bytes) => Joined::decode(bytes).ok(),
+                Ok(bytes) => JoinReply::decode(bytes).ok(),
                 Err(error) => refusal(&error),
             };
             let mut state = service.state.lock();
@@ -269,7 +269,9 @@ impl Service {
             let Some(seen) = seen else { break };
             let request = node.system_request(&neighbour, NODES, seen.encode());
             let page = match request.timeout(POLL_TIMEOUT).await {
-                Ok(bytes) => Page::decode(bytes).map_err(|Malformed| "malformed response".into()),
+                Ok(bytes) => {
+                    RoutePage::decode(bytes).map_err(|Malformed| "malformed response".into())
+                }
                 Err(RequestError::Stopped) => break,
                 Err(error) => Err(error.to_string()),
             };
@@ -324,13 +326,13 @@ impl Service {
     }
 
     /// Admits a node behind this hub, or returns the reason for refusal and alternative hubs.
-    fn admit(self: &Arc<Self>, node: &Node, call: &Call) -> Result<Joined, HandlerError> {
+    fn admit(self: &Arc<Self>, node: &Node, call: &Call) -> Result<JoinReply, HandlerError> {
         let join = Join::decode(call.payload.clone()).map_err(malformed)?;
         let requester = call.peer.id();
         let mut state = self.state.lock();
         state.read_links(node);
         let link = state.linked.iter().find(|link| link.node == *requester && link.wants_hub);
-        let Some(Link { incarnation, labels, .. }) = link else {
+        let Some(SiteLink { incarnation, labels, .. }) = link else {
             let message = format!("announce the label {UPLINK_LABEL} to this node first");
             return Err(HandlerError::refused(message));
         };
@@ -366,7 +368,7 @@ impl Service {
         }
         let hubs = state.other_hubs(self.address.as_ref());
         self.propagate(node, &mut state);
-        Ok(Joined { refusal, hubs })
+        Ok(JoinReply { refusal, hubs })
     }
 
     /// Answers a neighbour's poll with this node's routes, as soon as there are changes.
@@ -405,7 +407,7 @@ impl State {
     fn read_links(&mut self, node: &Node) {
         let mut linked = Vec::new();
         let seen = node.for_each_linked(|link| {
-            linked.push(Link {
+            linked.push(SiteLink {
                 node: link.node.clone(),
                 incarnation: link.incarnation,
                 labels: Arc::new(for_other_sites(link.labels)),
@@ -427,16 +429,16 @@ impl State {
 
     /// Which site a linked node belongs to. `None` while one of the two nodes has dialed the other
     /// as a hub but has not been admitted yet.
-    fn side(&self, link: &Link) -> Option<Side> {
+    fn side(&self, link: &SiteLink) -> Option<SiteSide> {
         let hub = self.uplinks.as_ref().and_then(Uplinks::hub);
         let is_joined =
             self.joined.get(&link.node).is_some_and(|it| it.incarnation == link.incarnation);
         if is_joined || hub == Some(&link.node) {
-            return Some(Side::Outside);
+            return Some(SiteSide::Outside);
         }
         match link {
-            Link { is_visitor: true, .. } => Some(Side::Visitor),
-            Link { uplink: None, wants_hub: false, .. } => Some(Side::Inside),
+            SiteLink { is_visitor: true, .. } => Some(SiteSide::Visitor),
+            SiteLink { uplink: None, wants_hub: false, .. } => Some(SiteSide::Inside),
             _ => None,
         }
     }
@@ -454,9 +456,9 @@ impl State {
     /// polled.
     fn take_unpolled(&mut self) -> Vec<(NodeId, Incarnation)> {
         let to_poll = self.linked.iter().filter(|link| match self.side(link) {
-            Some(Side::Outside) => true,
-            Some(Side::Inside) => link.leads,
-            Some(Side::Visitor) | None => false,
+            Some(SiteSide::Outside) => true,
+            Some(SiteSide::Inside) => link.leads,
+            Some(SiteSide::Visitor) | None => false,
         });
         let to_poll: Vec<_> = to_poll.map(|link| (link.node.clone(), link.incarnation)).collect();
         to_poll.into_iter().filter(|one| self.polled.insert(one.clone())).collect()
@@ -465,7 +467,8 @@ impl State {
     /// Hubs that could replace this node: first the other nodes of its site, then the nodes that
     /// use it as their hub, unless their address is private to their site.
     fn other_hubs(&self, own: Option<&Address>) -> Vec<Address> {
-        let is_hub = |link: &&Link| !link.is_no_hub && self.side(link) == Some(Side::Inside);
+        let is_hub =
+            |link: &&SiteLink| !link.is_no_hub && self.side(link) == Some(SiteSide::Inside);
         let of_site = self.linked.iter().filter(is_hub);
         let of_site = of_site.filter_map(|link| link.address.clone());
         let behind = self.joined.values().filter_map(|behind| behind.address.clone());
@@ -474,13 +477,13 @@ impl State {
     }
 }
 
-/// The [`View`] of the node that is passed to [`Uplinks`].
+/// The [`UplinkView`] of the node that is passed to [`Uplinks`].
 struct NodeView<'a> {
-    table: &'a Table,
-    linked: &'a [Link],
+    table: &'a RouteTable,
+    linked: &'a [SiteLink],
 }
 
-impl View for NodeView<'_> {
+impl UplinkView for NodeView<'_> {
     fn linked(&self, address: &Address) -> Option<NodeId> {
         let at = self.linked.iter().find(|link| link.uplink.as_ref() == Some(address));
         at.map(|link| link.node.clone())
@@ -498,14 +501,14 @@ impl View for NodeView<'_> {
 
 /// Maps a handler error to a refusal: the hub does not support the join request, or does not permit
 /// it.
-fn refusal(error: &RequestError) -> Option<Joined> {
+fn refusal(error: &RequestError) -> Option<JoinReply> {
     let RequestError::Handler { code, message, .. } = error else { return None };
     let text = if *code == ErrorCode::NoHandler {
         "it runs a build that cannot be a hub".to_owned()
     } else {
         message.clone()
     };
-    Some(Joined { refusal: Some((Reason::Rule, text)), hubs: Vec::new() })
+    Some(JoinReply { refusal: Some((Reason::Rule, text)), hubs: Vec::new() })
 }
 
 /// Formats a route for humans.

@@ -35,7 +35,7 @@ const PAGE_BYTES_MAX: usize = 256 * 1024;
 
 /// Which site a neighbour belongs to.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Side {
+pub(crate) enum SiteSide {
     /// This node's site.
     Inside,
     /// Another site.
@@ -48,13 +48,13 @@ pub(crate) enum Side {
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Neighbour {
     pub(crate) incarnation: Incarnation,
-    pub(crate) side: Side,
+    pub(crate) side: SiteSide,
     pub(crate) labels: Arc<Labels>,
 }
 
 /// An advertised route to a node.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) struct Offer {
+pub(crate) struct RouteOffer {
     pub(crate) incarnation: Incarnation,
     /// The relays between the advertiser and the node itself.
     pub(crate) path: Vec<NodeId>,
@@ -63,7 +63,7 @@ pub(crate) struct Offer {
 
 /// One response to a poll for this node's routes.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) struct Page {
+pub(crate) struct RoutePage {
     /// Whether this page starts a full list instead of a delta.
     pub(crate) is_full: bool,
     /// The last revision included in this page.
@@ -71,7 +71,7 @@ pub(crate) struct Page {
     /// The table's latest revision. If it is greater than `revision`, another page follows.
     pub(crate) last: u64,
     /// Nodes with their routes; `None` for a withdrawn route.
-    pub(crate) nodes: Vec<(NodeId, Option<Offer>)>,
+    pub(crate) nodes: Vec<(NodeId, Option<RouteOffer>)>,
 }
 
 /// A position in another node's sequence of changes.
@@ -93,12 +93,12 @@ pub(crate) struct Duplicate {
 
 /// The offers of all neighbours, and the chosen route to each node.
 #[derive(Debug)]
-pub(crate) struct Table {
+pub(crate) struct RouteTable {
     own: NodeId,
     neighbours: BTreeMap<NodeId, Offering>,
     /// The neighbours that have offered something; most never do.
     offering: BTreeSet<NodeId>,
-    nodes: BTreeMap<NodeId, Known>,
+    nodes: BTreeMap<NodeId, KnownRoutes>,
     /// The latest change of each node, by revision.
     changes: BTreeMap<u64, NodeId>,
     gone: usize,
@@ -114,26 +114,26 @@ pub(crate) struct Table {
 #[derive(Debug)]
 struct Offering {
     neighbour: Neighbour,
-    offers: BTreeMap<NodeId, Offer>,
+    offers: BTreeMap<NodeId, RouteOffer>,
     /// Offers that have not been repeated since the current full list started.
     stale: BTreeSet<NodeId>,
     seen: Seen,
 }
 
 #[derive(Debug)]
-struct Known {
+struct KnownRoutes {
     changed: u64,
-    route: Option<Route>,
+    route: Option<SiteRoute>,
 }
 
 /// A route to a node.
 #[derive(Clone, Debug, Eq, PartialEq)]
-struct Route {
+struct SiteRoute {
     via: NodeId,
-    offer: Offer,
+    offer: RouteOffer,
 }
 
-impl Table {
+impl RouteTable {
     pub(crate) fn new(own: NodeId) -> Self {
         Self {
             own,
@@ -194,7 +194,7 @@ impl Table {
         neighbour: &NodeId,
         incarnation: Incarnation,
         seen: Seen,
-        page: Page,
+        page: RoutePage,
     ) -> usize {
         let Some(offering) = self.neighbours.get_mut(neighbour) else { return 0 };
         // The neighbour may have reconnected since the poll was sent.
@@ -231,12 +231,12 @@ impl Table {
     // ---- routes ----------------------------------------------------------------------------
 
     /// All routes to a node: its direct link, and the neighbours that offer it.
-    fn routes<'a>(&'a self, node: &'a NodeId) -> impl Iterator<Item = Route> + 'a {
+    fn routes<'a>(&'a self, node: &'a NodeId) -> impl Iterator<Item = SiteRoute> + 'a {
         let linked = self.neighbours.get(node).map(|offering| &offering.neighbour);
-        let linked = linked.filter(|neighbour| neighbour.side != Side::Visitor);
-        let linked = linked.map(|Neighbour { incarnation, labels, .. }| Route {
+        let linked = linked.filter(|neighbour| neighbour.side != SiteSide::Visitor);
+        let linked = linked.map(|Neighbour { incarnation, labels, .. }| SiteRoute {
             via: node.clone(),
-            offer: Offer {
+            offer: RouteOffer {
                 incarnation: *incarnation,
                 path: Vec::new(),
                 labels: Arc::clone(labels),
@@ -249,12 +249,12 @@ impl Table {
                 .offers
                 .get(node)
                 .filter(|offer| self.is_usable(via, offer))?;
-            Some(Route { via: via.clone(), offer: offer.clone() })
+            Some(SiteRoute { via: via.clone(), offer: offer.clone() })
         });
         linked.into_iter().chain(offered)
     }
 
-    fn is_usable(&self, via: &NodeId, offer: &Offer) -> bool {
+    fn is_usable(&self, via: &NodeId, offer: &RouteOffer) -> bool {
         offer.path.len() < usize::from(HOPS_MAX)
             && !offer.path.contains(&self.own)
             && !offer.path.contains(via)
@@ -267,7 +267,7 @@ impl Table {
             return;
         }
         let present = self.nodes.get(node).and_then(|known| known.route.as_ref());
-        let rank = |route: &Route| {
+        let rank = |route: &SiteRoute| {
             let is_linked = route.via == *node;
             let is_other =
                 present.is_some_and(|present| present.offer.incarnation != route.offer.incarnation);
@@ -291,7 +291,7 @@ impl Table {
         }
         self.gone += usize::from(best.is_none());
         self.changes.insert(self.revision, node.clone());
-        self.nodes.insert(node.clone(), Known { changed: self.revision, route: best });
+        self.nodes.insert(node.clone(), KnownRoutes { changed: self.revision, route: best });
         self.remote_changed.insert(node.clone());
         self.forget();
     }
@@ -311,7 +311,12 @@ impl Table {
         }
     }
 
-    fn note_duplicate(&mut self, node: &NodeId, best: Option<&Route>, other: Option<&Route>) {
+    fn note_duplicate(
+        &mut self,
+        node: &NodeId,
+        best: Option<&SiteRoute>,
+        other: Option<&SiteRoute>,
+    ) {
         let (Some(best), Some(other)) = (best, other) else {
             self.duplicates.remove(node);
             return;
@@ -350,7 +355,7 @@ impl Table {
 
     /// Whether this node links its site to another.
     pub(crate) fn leads_outside(&self) -> bool {
-        self.neighbours.values().any(|offering| offering.neighbour.side == Side::Outside)
+        self.neighbours.values().any(|offering| offering.neighbour.side == SiteSide::Outside)
     }
 
     /// Returns the nodes whose route changed since the last call, with the route if it is indirect.
@@ -372,7 +377,7 @@ impl Table {
     // ---- outgoing offers -------------------------------------------------------------------
 
     /// The response to a neighbour's poll from `seen`; `None` if it is not linked.
-    pub(crate) fn page(&self, requester: &NodeId, seen: Seen) -> Option<Page> {
+    pub(crate) fn page(&self, requester: &NodeId, seen: Seen) -> Option<RoutePage> {
         let side = self.neighbours.get(requester)?.neighbour.side;
         // Tombstones from before the current full list started are not needed, because that list
         // already omits their nodes.
@@ -380,7 +385,7 @@ impl Table {
         let is_full = seen.revision == 0 || seen.revision > self.revision || has_missed;
         let since = if is_full { 0 } else { seen.revision };
         let last = self.revision;
-        let mut page = Page { is_full, revision: last, last, nodes: Vec::new() };
+        let mut page = RoutePage { is_full, revision: last, last, nodes: Vec::new() };
         let mut bytes = 0;
         for (revision, node) in self.changes.range(since + 1..) {
             if page.nodes.len() >= PAGE_NODES_MAX || bytes > PAGE_BYTES_MAX {
@@ -395,28 +400,34 @@ impl Table {
             if is_full && offer.is_none() {
                 continue;
             }
-            bytes += NODE_BYTES + offer.as_ref().map_or(0, Offer::bytes);
+            bytes += NODE_BYTES + offer.as_ref().map_or(0, RouteOffer::bytes);
             page.nodes.push((node.clone(), offer));
         }
         Some(page)
     }
 
     /// The offer of `node` to `requester`, if the requester can use it.
-    fn offer(&self, requester: &NodeId, side: Side, node: &NodeId, route: &Route) -> Option<Offer> {
+    fn offer(
+        &self,
+        requester: &NodeId,
+        side: SiteSide,
+        node: &NodeId,
+        route: &SiteRoute,
+    ) -> Option<RouteOffer> {
         let via = self.neighbours.get(&route.via)?;
-        let crosses_sites = side == Side::Outside || via.neighbour.side == Side::Outside;
+        let crosses_sites = side == SiteSide::Outside || via.neighbour.side == SiteSide::Outside;
         if route.via == *requester || !crosses_sites || route.offer.path.contains(requester) {
             return None;
         }
         let relay = (route.via != *node).then(|| route.via.clone());
         let path: Vec<NodeId> = relay.into_iter().chain(route.offer.path.iter().cloned()).collect();
-        let Offer { incarnation, labels, .. } = &route.offer;
+        let RouteOffer { incarnation, labels, .. } = &route.offer;
         let is_near = path.len() < usize::from(HOPS_MAX);
-        is_near.then(|| Offer { incarnation: *incarnation, path, labels: Arc::clone(labels) })
+        is_near.then(|| RouteOffer { incarnation: *incarnation, path, labels: Arc::clone(labels) })
     }
 }
 
-impl Offer {
+impl RouteOffer {
     fn bytes(&self) -> usize {
         let labels = self.labels.iter().map(|(name, value)| name.len() + value.len() + 4);
         self.path.len() * NODE_BYTES + labels.sum::<usize>()
@@ -427,7 +438,7 @@ impl Offer {
 const NODE_BYTES: usize = 24;
 
 /// The nodes on a route, including the destination.
-fn whole_path(node: &NodeId, route: &Route) -> Vec<NodeId> {
+fn whole_path(node: &NodeId, route: &SiteRoute) -> Vec<NodeId> {
     let mut path = Vec::new();
     if route.via != *node {
         path.push(route.via.clone());

@@ -15,13 +15,13 @@
 //! another route. If two concurrent uplinks create a cycle, both ends detect it shortly afterwards,
 //! and the first to do so disconnects.
 //!
-//! Pure: time enters as `now`, and the node's links and routes as a [`View`].
+//! Pure: time enters as `now`, and the node's links and routes as a [`UplinkView`].
 
 use std::fmt;
 use std::time::Duration;
 
 use super::scope::is_shared;
-use super::wire::{HUBS_MAX, Joined, Reason};
+use super::wire::{HUBS_MAX, JoinReply, Reason};
 use crate::id::NodeId;
 use crate::time::{Time, earliest};
 use crate::transport::Address;
@@ -40,7 +40,7 @@ const ROUTE_WAIT: Duration = Duration::from_secs(1);
 const SECOND_ROUTE_GRACE: Duration = Duration::from_secs(3);
 
 /// The node's links and routes.
-pub(super) trait View {
+pub(super) trait UplinkView {
     /// The node that is linked at a hub address.
     fn linked(&self, address: &Address) -> Option<NodeId>;
     /// Whether a node is reachable other than through the uplink dialed to it.
@@ -51,7 +51,7 @@ pub(super) trait View {
 
 /// An action for the shell to perform.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(super) enum Action {
+pub(super) enum UplinkAction {
     Dial(Address),
     HangUp(Address),
     /// Ask this node to be the hub.
@@ -196,7 +196,7 @@ impl Uplinks {
     }
 
     /// Advances the state machine for the current view and time.
-    pub(super) fn step(&mut self, now: Time, view: &impl View) -> Vec<Action> {
+    pub(super) fn step(&mut self, now: Time, view: &impl UplinkView) -> Vec<UplinkAction> {
         let address = self.address().clone();
         let linked = view.linked(&address);
         match &mut self.state {
@@ -224,14 +224,14 @@ impl Uplinks {
                     let grace = SECOND_ROUTE_GRACE.mul_f64(1.0 + self.rng.f64());
                     if now >= *leave_at.get_or_insert(now + grace) {
                         self.state = State::StandingBy { hub, until: Some(now + BACKOFF) };
-                        return vec![Action::HangUp(address)];
+                        return vec![UplinkAction::HangUp(address)];
                     }
                 }
                 if now < *renew_at {
                     return Vec::new();
                 }
                 *renew_at = now + RENEW_INTERVAL;
-                vec![Action::Join(hub)]
+                vec![UplinkAction::Join(hub)]
             }
             State::Resting { until } if now >= *until => self.dial(now),
             State::StandingBy { hub, until } if until.is_none_or(|until| now >= until) => {
@@ -247,21 +247,24 @@ impl Uplinks {
 
     /// Starts over with a hub that was lost. A connection that went silent may never recover, so
     /// it is replaced.
-    fn lost(&mut self, now: Time, hub: NodeId, address: Address) -> Vec<Action> {
+    fn lost(&mut self, now: Time, hub: NodeId, address: Address) -> Vec<UplinkAction> {
         self.state = State::Dialing { until: now + HEAD_START };
-        let mut actions =
-            vec![Action::Lost(hub), Action::HangUp(address.clone()), Action::Dial(address.clone())];
+        let mut actions = vec![
+            UplinkAction::Lost(hub),
+            UplinkAction::HangUp(address.clone()),
+            UplinkAction::Dial(address.clone()),
+        ];
         // A fallback hub must not delay the return to the preferred one.
         if !self.configured.contains(&address) {
             self.kept.push(self.configured[0].clone());
-            actions.push(Action::Dial(self.configured[0].clone()));
+            actions.push(UplinkAction::Dial(self.configured[0].clone()));
         }
         self.outage = Some((address, now));
         actions
     }
 
     /// Joins the first dialed hub that is linked, and hangs up on the others.
-    fn join_first(&mut self, view: &impl View) -> Option<Vec<Action>> {
+    fn join_first(&mut self, view: &impl UplinkView) -> Option<Vec<UplinkAction>> {
         let dialed: Vec<Address> = self.kept.iter().chain([self.address()]).cloned().collect();
         let (address, hub) = dialed.iter().find_map(|it| Some((it, view.linked(it)?)))?;
         let at = self.hubs().position(|known| known == address)?;
@@ -269,7 +272,7 @@ impl Uplinks {
         self.kept.clear();
         self.state = State::Joining { hub: hub.clone() };
         let others = dialed.iter().filter(|other| *other != address).cloned();
-        Some(others.map(Action::HangUp).chain([Action::Join(hub)]).collect())
+        Some(others.map(UplinkAction::HangUp).chain([UplinkAction::Join(hub)]).collect())
     }
 
     fn stays_dialed(&self, hub: &Address) -> bool {
@@ -281,9 +284,9 @@ impl Uplinks {
         &mut self,
         now: Time,
         from: &NodeId,
-        answer: Option<Joined>,
-        view: &impl View,
-    ) -> Vec<Action> {
+        answer: Option<JoinReply>,
+        view: &impl UplinkView,
+    ) -> Vec<UplinkAction> {
         let (State::Joining { hub } | State::Joined { hub, .. }) = &self.state else {
             return Vec::new();
         };
@@ -292,7 +295,7 @@ impl Uplinks {
         }
         let (hub, address) = (hub.clone(), self.address().clone());
         let was_joined = matches!(self.state, State::Joined { .. });
-        let Some(Joined { refusal, hubs }) = answer else {
+        let Some(JoinReply { refusal, hubs }) = answer else {
             // A hub that we have already joined may just be slow. If the hub is really lost, its
             // link goes down, which triggers failover.
             return if was_joined { Vec::new() } else { self.refused(now, address) };
@@ -305,16 +308,16 @@ impl Uplinks {
                 self.state = State::Joined { hub: hub.clone(), renew_at, leave_at: None };
             }
             let outage = self.outage.take().map(|(_, since)| now.saturating_since(since));
-            return outage.map(|outage| Action::Restored(hub, outage)).into_iter().collect();
+            return outage.map(|outage| UplinkAction::Restored(hub, outage)).into_iter().collect();
         };
-        let refused = Action::Refused { address: address.clone(), reason, text };
+        let refused = UplinkAction::Refused { address: address.clone(), reason, text };
         let mut actions = match reason {
             Reason::Loop => {
                 // This node's table may not have the other route yet.
                 let until = now + ROUTE_WAIT.mul_f64(1.0 + self.rng.f64());
                 self.state = State::StandingBy { hub, until: Some(until) };
                 self.outage = None;
-                vec![Action::HangUp(address)]
+                vec![UplinkAction::HangUp(address)]
             }
             Reason::Full | Reason::Rule => self.refused(now, address),
         };
@@ -323,7 +326,7 @@ impl Uplinks {
     }
 
     /// Stores the hubs that the current hub advertises, keeping the position in the list.
-    fn set_advertised(&mut self, present: &Address, hubs: Vec<Address>, view: &impl View) {
+    fn set_advertised(&mut self, present: &Address, hubs: Vec<Address>, view: &impl UplinkView) {
         let is_usable = |hub: &Address| {
             !self.configured.contains(hub) && is_shared(hub, present) && !view.is_of_site(hub)
         };
@@ -335,18 +338,18 @@ impl Uplinks {
         });
     }
 
-    fn refused(&mut self, now: Time, address: Address) -> Vec<Action> {
+    fn refused(&mut self, now: Time, address: Address) -> Vec<UplinkAction> {
         self.refusals += 1;
         if self.refusals < self.hubs().count() {
             return self.next(now, false);
         }
         (self.refusals, self.at) = (0, 0);
         self.state = State::Resting { until: now + BACKOFF.mul_f64(1.0 + self.rng.f64()) };
-        vec![Action::HangUp(address)]
+        vec![UplinkAction::HangUp(address)]
     }
 
     /// Fails over to the next hub in the list. `keep` leaves the current one dialed.
-    fn next(&mut self, now: Time, keep: bool) -> Vec<Action> {
+    fn next(&mut self, now: Time, keep: bool) -> Vec<UplinkAction> {
         let former = self.address().clone();
         self.at = (self.at + 1) % self.hubs().count();
         if self.own.as_ref() == Some(self.address()) {
@@ -363,18 +366,18 @@ impl Uplinks {
         if keep {
             self.kept.push(former);
         } else {
-            actions.push(Action::HangUp(former));
+            actions.push(UplinkAction::HangUp(former));
         }
         match self.kept.iter().position(|kept| *kept == next) {
             Some(position) => drop(self.kept.remove(position)),
-            None => actions.push(Action::Dial(next)),
+            None => actions.push(UplinkAction::Dial(next)),
         }
         actions
     }
 
-    fn dial(&mut self, now: Time) -> Vec<Action> {
+    fn dial(&mut self, now: Time) -> Vec<UplinkAction> {
         self.state = State::Dialing { until: now + DIAL_TIMEOUT };
-        vec![Action::Dial(self.address().clone())]
+        vec![UplinkAction::Dial(self.address().clone())]
     }
 
     /// When [`step`](Self::step) is due even if the view does not change.

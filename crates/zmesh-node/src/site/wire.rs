@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::table::{Offer, Page, Seen};
+use super::table::{RouteOffer, RoutePage, Seen};
 use crate::codec::{Malformed, Reader, Writer};
 use crate::id::{Incarnation, NodeId};
 use crate::link::greeting::labels_within_limits;
@@ -30,7 +30,7 @@ pub(super) struct Join {
 
 /// A hub's response to a [`Join`].
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(super) struct Joined {
+pub(super) struct JoinReply {
     /// The reason and a message, if the hub refuses.
     pub(super) refusal: Option<(Reason, String)>,
     /// Alternative hubs, in the order in which to try them if this hub refuses or is lost.
@@ -74,7 +74,7 @@ impl Join {
     }
 }
 
-impl Joined {
+impl JoinReply {
     pub(super) fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
         let (number, text) = match &self.refusal {
@@ -116,7 +116,7 @@ impl Seen {
     }
 }
 
-impl Page {
+impl RoutePage {
     pub(super) fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
         out.put_u8(u8::from(self.is_full));
@@ -149,14 +149,14 @@ impl Page {
     }
 }
 
-fn offer(input: &mut Bytes) -> Result<Offer, Malformed> {
+fn offer(input: &mut Bytes) -> Result<RouteOffer, Malformed> {
     let incarnation = Incarnation(input.u64()?);
     let path = input.list(name)?;
     let text = |input: &mut Bytes| String::from_utf8(input.key()?.into()).map_err(|_| Malformed);
     let labels = input.list(|input| Ok((text(input)?, text(input)?)))?;
     let labels: Labels = labels.into_iter().collect();
     if labels_within_limits(&labels) {
-        Ok(Offer { incarnation, path, labels: Arc::new(labels) })
+        Ok(RouteOffer { incarnation, path, labels: Arc::new(labels) })
     } else {
         Err(Malformed)
     }
@@ -174,12 +174,12 @@ fn address(text: &[u8]) -> Result<Address, Malformed> {
 mod tests {
     use super::*;
 
-    fn page() -> Page {
+    fn page() -> RoutePage {
         let labels: Labels = [("zone".to_owned(), "b".to_owned())].into_iter().collect();
         let path = vec!["hub".parse().unwrap()];
-        let offer = Offer { incarnation: Incarnation(0x1122), path, labels: Arc::new(labels) };
+        let offer = RouteOffer { incarnation: Incarnation(0x1122), path, labels: Arc::new(labels) };
         let nodes = vec![("ada".parse().unwrap(), Some(offer)), ("bob".parse().unwrap(), None)];
-        Page { is_full: true, revision: 3, last: 4, nodes }
+        RoutePage { is_full: true, revision: 3, last: 4, nodes }
     }
 
     /// `docs/internals/sites.md` shows these bytes: clients in other languages are tested with
@@ -189,8 +189,8 @@ mod tests {
         let document = include_str!("../../../../docs/internals/sites.md");
         let hub: Address = "tcp://hub:7700".parse().unwrap();
         let join = Join { address: Some(hub.clone()) };
-        let joined = Joined { refusal: None, hubs: vec![hub.clone()] };
-        let refused = Joined { refusal: Some((Reason::Full, "full".into())), hubs: vec![hub] };
+        let joined = JoinReply { refusal: None, hubs: vec![hub.clone()] };
+        let refused = JoinReply { refusal: Some((Reason::Full, "full".into())), hubs: vec![hub] };
         let seen = Seen { revision: 3, began: 2 };
         for (name, bytes) in [
             ("join", join.encode()),
@@ -204,10 +204,10 @@ mod tests {
             assert!(document.contains(&row), "docs/internals/sites.md lacks {row}");
         }
         assert_eq!(Join::decode(join.encode()), Ok(join));
-        assert_eq!(Joined::decode(joined.encode()), Ok(joined));
-        assert_eq!(Joined::decode(refused.encode()), Ok(refused));
+        assert_eq!(JoinReply::decode(joined.encode()), Ok(joined));
+        assert_eq!(JoinReply::decode(refused.encode()), Ok(refused));
         assert_eq!(Seen::decode(seen.encode()), Ok(seen));
-        assert_eq!(Page::decode(page().encode()), Ok(page()));
+        assert_eq!(RoutePage::decode(page().encode()), Ok(page()));
     }
 
     /// Later builds may append fields; truncated input is rejected.
@@ -215,11 +215,11 @@ mod tests {
     fn trailing_bytes_are_ignored_and_truncation_is_rejected() {
         let whole = page().encode();
         for end in 0..whole.len() {
-            assert_eq!(Page::decode(whole.slice(..end)), Err(Malformed), "{end} bytes");
+            assert_eq!(RoutePage::decode(whole.slice(..end)), Err(Malformed), "{end} bytes");
         }
-        assert_eq!(Page::decode([&whole[..], b"more"].concat().into()), Ok(page()));
+        assert_eq!(RoutePage::decode([&whole[..], b"more"].concat().into()), Ok(page()));
         // A bogus list length of four billion allocates no memory.
         let announced = [&[0; 17][..], &[0xff; 4]].concat();
-        assert_eq!(Page::decode(announced.into()), Err(Malformed));
+        assert_eq!(RoutePage::decode(announced.into()), Err(Malformed));
     }
 }

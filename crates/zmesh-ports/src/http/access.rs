@@ -11,16 +11,16 @@ use std::net::IpAddr;
 use hyper::header::{AUTHORIZATION, HOST, HeaderMap, ORIGIN};
 use hyper::{Method, StatusCode, Version};
 
-use super::problem::Problem;
-use super::site::Site;
+use super::problem::HttpProblem;
+use super::site::PublicSite;
 use crate::error::{Effect, ErrorCode};
 
 /// Rejects a request whose `Host` a proxy could read differently. HTTP/1.0 may omit the header.
-pub(super) fn check_host(version: Version, headers: &HeaderMap) -> Result<(), Problem> {
+pub(super) fn check_host(version: Version, headers: &HeaderMap) -> Result<(), HttpProblem> {
     match headers.get_all(HOST).iter().count() {
         1 => Ok(()),
         0 if version < Version::HTTP_11 => Ok(()),
-        count => Err(Problem::invalid(format!("the request has {count} Host headers"))
+        count => Err(HttpProblem::invalid(format!("the request has {count} Host headers"))
             .next("send the header Host once")),
     }
 }
@@ -28,11 +28,11 @@ pub(super) fn check_host(version: Version, headers: &HeaderMap) -> Result<(), Pr
 /// Rejects cross-site requests, except from the origins that `site` allows. `is_open` means that no
 /// token is required.
 pub(super) fn check_site(
-    site: &Site,
+    site: &PublicSite,
     method: &Method,
     headers: &HeaderMap,
     is_open: bool,
-) -> Result<(), Problem> {
+) -> Result<(), HttpProblem> {
     let header = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or("?"));
     let (host, public) = (header(HOST.as_str()), site.public.as_ref());
     // A proxy may drop the port.
@@ -81,7 +81,7 @@ pub(super) fn token(headers: &HeaderMap) -> Option<&[u8]> {
 }
 
 /// Returns the error for a missing or invalid token.
-pub(super) fn unauthorized(was_presented: bool) -> Problem {
+pub(super) fn unauthorized(was_presented: bool) -> HttpProblem {
     let message = if was_presented { "the token is not valid" } else { "a token is required" };
     refused(message.to_owned()).status(StatusCode::UNAUTHORIZED).next(
         "send the header `Authorization: Bearer TOKEN`, with the token of an identity or one from \
@@ -89,8 +89,8 @@ pub(super) fn unauthorized(was_presented: bool) -> Problem {
     )
 }
 
-fn refused(message: String) -> Problem {
-    Problem::new(ErrorCode::Refused, Effect::None, message)
+fn refused(message: String) -> HttpProblem {
+    HttpProblem::new(ErrorCode::Refused, Effect::None, message)
 }
 
 /// Returns whether `host` is immune to DNS rebinding: an IP address or a `localhost` name.
@@ -124,7 +124,8 @@ mod tests {
             (hyper::header::HeaderName::from_static(name), value.parse().unwrap())
         });
         let origins = ["https://app.example".to_owned()];
-        let site = Site::new(Some("https://ops.example:8443/zmesh"), &origins, !is_open).unwrap();
+        let site =
+            PublicSite::new(Some("https://ops.example:8443/zmesh"), &origins, !is_open).unwrap();
         check_site(&site, &method, &headers.collect(), is_open).is_ok()
     }
 

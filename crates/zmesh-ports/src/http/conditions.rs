@@ -10,7 +10,7 @@ use hyper::StatusCode;
 use hyper::header::HeaderValue;
 use uuid::Uuid;
 
-use super::problem::Problem;
+use super::problem::HttpProblem;
 use super::request::Request;
 use crate::error::{Effect, ErrorCode};
 use crate::kv::{Comparison, Condition, Field, OPERATIONS_MAX, Revision};
@@ -57,7 +57,7 @@ pub(super) fn etag(revision: Revision) -> HeaderValue {
 
 impl Preconditions {
     /// Parses the preconditions of a request to `cluster`.
-    pub(super) fn of(request: &Request, cluster: Option<Uuid>) -> Result<Self, Problem> {
+    pub(super) fn of(request: &Request, cluster: Option<Uuid>) -> Result<Self, HttpProblem> {
         let (required, excluded) =
             (Tags::of(request, "If-Match")?, Tags::of(request, "If-None-Match")?);
         // A damaged tag, or `"*"` in quotes, matches nothing and would let every write through.
@@ -83,7 +83,7 @@ impl Preconditions {
     }
 
     /// Returns whether a read of a key at `revision` responds with 304 instead of the key.
-    pub(super) fn is_unmodified(&self, revision: u64) -> Result<bool, Problem> {
+    pub(super) fn is_unmodified(&self, revision: u64) -> Result<bool, HttpProblem> {
         if self.is_matched(revision) {
             Ok(self.is_excluded(revision))
         } else {
@@ -100,7 +100,7 @@ impl Preconditions {
     ///
     /// The store tests that all conditions hold, and a list asks for any one. So a write expects
     /// one revision at a time: see [`next_guess`](Self::next_guess).
-    pub(super) fn first_guess(&self) -> Result<Option<u64>, Problem> {
+    pub(super) fn first_guess(&self) -> Result<Option<u64>, HttpProblem> {
         match &self.required {
             None | Some(Revisions::Existing) => Ok(None),
             Some(Revisions::Listed(all)) => {
@@ -144,13 +144,13 @@ impl Preconditions {
     }
 
     /// Returns the error for an `If-Match` without a matching tag.
-    fn unmatched(&self) -> Problem {
+    fn unmatched(&self) -> HttpProblem {
         let (code, message) = if self.has_foreign_tag {
             (ErrorCode::OtherCluster, "If-Match has an ETag of another cluster")
         } else {
             (ErrorCode::CasFailed, "If-Match lacks the key's ETag; a weak tag never matches")
         };
-        Problem::new(code, Effect::None, message).status(StatusCode::PRECONDITION_FAILED)
+        HttpProblem::new(code, Effect::None, message).status(StatusCode::PRECONDITION_FAILED)
     }
 }
 
@@ -164,7 +164,7 @@ impl Revisions {
 }
 
 impl Tags {
-    fn of(request: &Request, name: &str) -> Result<Option<Self>, Problem> {
+    fn of(request: &Request, name: &str) -> Result<Option<Self>, HttpProblem> {
         let Some(text) = request.single(name)? else { return Ok(None) };
         match Self::parse(text) {
             Some(tags) if tags.listed().len() > TAGS_MAX => {
@@ -216,8 +216,8 @@ impl Tag {
     }
 }
 
-fn malformed(name: &str, fault: &str) -> Problem {
-    Problem::invalid(format!("{name} {fault}"))
+fn malformed(name: &str, fault: &str) -> HttpProblem {
+    HttpProblem::invalid(format!("{name} {fault}"))
         .next("send the ETag of an earlier response unchanged, or * without quotes")
 }
 

@@ -31,14 +31,14 @@ pub(super) struct Consumers {
 
 /// Where a Raft group of the log is read.
 #[derive(Debug)]
-pub(super) enum Source {
+pub(super) enum GroupSource {
     /// This node's replica, which answers also without a quorum.
     Local(Replica),
     /// The leader.
     Remote(Client),
 }
 
-impl Source {
+impl GroupSource {
     async fn ask(&self, query: Bytes) -> Option<Answer> {
         let applied = match self {
             Self::Local(replica) => replica.read_stale(query).await.ok()?,
@@ -50,7 +50,7 @@ impl Source {
 
 impl Consumers {
     /// Queries the given Raft groups of the log, and skips those that do not respond.
-    pub(super) async fn of(sources: &[Source]) -> Self {
+    pub(super) async fn of(sources: &[GroupSource]) -> Self {
         let mut all = Self::default();
         for source in sources {
             all.add_topics(source).await;
@@ -59,7 +59,7 @@ impl Consumers {
         all
     }
 
-    async fn add_topics(&mut self, source: &Source) {
+    async fn add_topics(&mut self, source: &GroupSource) {
         let mut last = Bytes::new();
         loop {
             let query = Query::Topics { prefix: Bytes::new(), after: last, limit: PAGE_ROWS_MAX };
@@ -83,14 +83,14 @@ impl Consumers {
     }
 
     /// One page covers every topic that has a series.
-    async fn add_scheduled(&mut self, source: &Source) {
+    async fn add_scheduled(&mut self, source: &GroupSource) {
         let Ok(query) = (CountScheduled { after: NamePrefix::EMPTY }).request() else { return };
         if let Some(Answer::Cursors { cursors: counts, .. }) = source.ask(query).await {
             self.scheduled.extend(counts.iter().map(|(topic, count)| (text(topic), *count)));
         }
     }
 
-    async fn add_groups(&mut self, source: &Source, topic: &Bytes) {
+    async fn add_groups(&mut self, source: &GroupSource, topic: &Bytes) {
         #[expect(clippy::cast_possible_truncation, reason = "it is a small constant")]
         let query = GroupQuery::Groups { after: String::new(), max: BATCH_MAX as u32 };
         let query = Query::Group { topic: topic.clone(), query: query.encode() };
@@ -101,7 +101,7 @@ impl Consumers {
         self.groups.extend(groups.into_iter().take(room).map(|group| (text(topic), group)));
     }
 
-    async fn add_cursors(&mut self, source: &Source, topic: &Bytes, view: &TopicView) {
+    async fn add_cursors(&mut self, source: &GroupSource, topic: &Bytes, view: &TopicView) {
         let (after, limit) = (Bytes::new(), PAGE_ROWS_MAX);
         let query = Query::Cursors { topic: topic.clone(), after, limit };
         let Some(Answer::Cursors { cursors, more }) = ask(source, &query).await else { return };
@@ -113,7 +113,7 @@ impl Consumers {
     }
 }
 
-async fn ask(source: &Source, query: &Query) -> Option<Answer> {
+async fn ask(source: &GroupSource, query: &Query) -> Option<Answer> {
     source.ask(query.encode().ok()?).await
 }
 

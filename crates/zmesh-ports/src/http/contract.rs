@@ -10,9 +10,9 @@ use hyper::header::{CONTENT_ENCODING, CONTENT_TYPE, HeaderName, IF_NONE_MATCH, T
 use hyper::{Method, StatusCode};
 
 use super::conditions::Preconditions;
-use super::problem::Problem;
+use super::problem::HttpProblem;
 use super::request::{Form, Request};
-use super::routes::Route;
+use super::routes::HttpRoute;
 
 /// What one method of a route accepts.
 #[derive(Clone, Debug)]
@@ -57,62 +57,66 @@ const GROUP_OPTIONS: &[&str] = &[
 ];
 
 /// Returns the contract of each method of a route.
-fn contracts(route: Route<'_>) -> Vec<Contract> {
+fn contracts(route: HttpRoute<'_>) -> Vec<Contract> {
     let [get, put, post, delete] =
         [Method::GET, Method::PUT, Method::POST, Method::DELETE].map(|method| {
             move |parameters: &'static [&'static str]| Contract::new(method.clone(), parameters)
         });
     match route {
-        Route::Console
-        | Route::ConsoleFile { .. }
-        | Route::Livez
-        | Route::Metrics
-        | Route::OpenApi
-        | Route::Readyz => vec![Contract { parameters: None, ..get(&[]) }],
-        Route::DeadLetter { .. } => vec![get(&[]), post(&[]), delete(&[])],
-        Route::DeadLetters { .. } => {
+        HttpRoute::Console
+        | HttpRoute::ConsoleFile { .. }
+        | HttpRoute::Livez
+        | HttpRoute::Metrics
+        | HttpRoute::OpenApi
+        | HttpRoute::Readyz => vec![Contract { parameters: None, ..get(&[]) }],
+        HttpRoute::DeadLetter { .. } => vec![get(&[]), post(&[]), delete(&[])],
+        HttpRoute::DeadLetters { .. } => {
             vec![get(&["from", "limit"]), post(&["offsets", "all"]), delete(&["offsets", "all"])]
         }
-        Route::Deliveries { .. } => vec![post(&["member", "limit", "wait"])],
-        Route::Delivery { .. } => vec![post(&["verdict", "after"])],
-        Route::Group { .. } => vec![get(&[]), put(GROUP_OPTIONS), delete(&[])],
-        Route::Feed { .. } => {
+        HttpRoute::Deliveries { .. } => vec![post(&["member", "limit", "wait"])],
+        HttpRoute::Delivery { .. } => vec![post(&["verdict", "after"])],
+        HttpRoute::Group { .. } => vec![get(&[]), put(GROUP_OPTIONS), delete(&[])],
+        HttpRoute::Feed { .. } => {
             vec![get(&[]), put(&["prefix", "topic", "current_keys"]), delete(&[])]
         }
-        Route::Feeds | Route::Outbox => vec![get(&[])],
-        Route::MonitorHistory => vec![get(&["node", "topic", "group"])],
-        Route::MonitorNodes | Route::MonitorRules | Route::MonitorTopics => vec![get(&[])],
-        Route::Tree => vec![get(&["prefix", "from", "limit"])],
-        Route::Whoami => vec![get(&["key", "topic"])],
-        Route::OutboxTopic { .. } => vec![get(&[]), delete(&["through"])],
-        Route::Key { .. } => vec![
+        HttpRoute::Feeds | HttpRoute::Outbox => vec![get(&[])],
+        HttpRoute::MonitorHistory => vec![get(&["node", "topic", "group"])],
+        HttpRoute::MonitorNodes | HttpRoute::MonitorRules | HttpRoute::MonitorTopics => {
+            vec![get(&[])]
+        }
+        HttpRoute::Tree => vec![get(&["prefix", "from", "limit"])],
+        HttpRoute::Whoami => vec![get(&["key", "topic"])],
+        HttpRoute::OutboxTopic { .. } => vec![get(&[]), delete(&["through"])],
+        HttpRoute::Key { .. } => vec![
             get(&["at"]).guards(CONDITIONAL_READ).stream(&["after"]),
             put(&["ttl", "lease"]).guards(CONDITIONAL_WRITE).body(),
             delete(&[]).guards(CONDITIONAL_WRITE),
         ],
-        Route::Keys => {
+        HttpRoute::Keys => {
             vec![get(&["prefix", "from", "at", "limit", "keys_only"]).stream(&["prefix", "after"])]
         }
-        Route::Lease { .. } => vec![post(&[]).guards(IDEMPOTENT), delete(&[]).guards(IDEMPOTENT)],
-        Route::Leases => vec![post(&["ttl"]).guards(IDEMPOTENT)],
-        Route::Lock { .. } => vec![get(&[]), put(&["lease", "wait"]), delete(&["lease"])],
-        Route::Publications { .. } => {
+        HttpRoute::Lease { .. } => {
+            vec![post(&[]).guards(IDEMPOTENT), delete(&[]).guards(IDEMPOTENT)]
+        }
+        HttpRoute::Leases => vec![post(&["ttl"]).guards(IDEMPOTENT)],
+        HttpRoute::Lock { .. } => vec![get(&[]), put(&["lease", "wait"]), delete(&["lease"])],
+        HttpRoute::Publications { .. } => {
             vec![get(&["group", "topic", "from"]), post(&["topic"]).body()]
         }
-        Route::Record { .. } | Route::Topic { .. } => vec![get(&[])],
-        Route::Records { .. } => vec![
+        HttpRoute::Record { .. } | HttpRoute::Topic { .. } => vec![get(&[])],
+        HttpRoute::Records { .. } => vec![
             get(&["from", "limit"]).stream(&["from"]),
             post(&["key", "at", "deliver_at", "deliver_after"]).guards(IDEMPOTENT).body(),
         ],
-        Route::Call { .. } => vec![post(&["idempotent", "timeout"]).body()],
-        Route::Request { .. } => vec![post(&["to", "any", "timeout"]).body()],
-        Route::Schedule { .. } => vec![get(&["after", "limit", "records"])],
-        Route::Scheduled { .. } => vec![delete(&[])],
-        Route::Status => vec![get(&["all"])],
-        Route::Tick { .. } => vec![post(&["to", "any", "all"]).body()],
-        Route::Topics => vec![get(&["prefix", "after", "limit"])],
-        Route::Transactions => vec![post(&[]).guards(IDEMPOTENT).body()],
-        Route::Ttl { .. } => vec![
+        HttpRoute::Call { .. } => vec![post(&["idempotent", "timeout"]).body()],
+        HttpRoute::Request { .. } => vec![post(&["to", "any", "timeout"]).body()],
+        HttpRoute::Schedule { .. } => vec![get(&["after", "limit", "records"])],
+        HttpRoute::Scheduled { .. } => vec![delete(&[])],
+        HttpRoute::Status => vec![get(&["all"])],
+        HttpRoute::Tick { .. } => vec![post(&["to", "any", "all"]).body()],
+        HttpRoute::Topics => vec![get(&["prefix", "after", "limit"])],
+        HttpRoute::Transactions => vec![post(&[]).guards(IDEMPOTENT).body()],
+        HttpRoute::Ttl { .. } => vec![
             get(&[]).guards(CONDITIONAL_READ),
             put(&["ttl"]).guards(CONDITIONAL_WRITE),
             delete(&[]).guards(CONDITIONAL_WRITE),
@@ -121,7 +125,7 @@ fn contracts(route: Route<'_>) -> Vec<Contract> {
 }
 
 /// Rejects a request that has anything which the route's handler would ignore.
-pub(super) fn check(route: Route<'_>, request: &Request) -> Result<(), Problem> {
+pub(super) fn check(route: HttpRoute<'_>, request: &Request) -> Result<(), HttpProblem> {
     let all = contracts(route);
     let method = if request.is_read() { &Method::GET } else { &request.method };
     let Some(mut contract) = all.iter().find(|it| it.method == *method).cloned() else {
@@ -129,7 +133,7 @@ pub(super) fn check(route: Route<'_>, request: &Request) -> Result<(), Problem> 
             Method::GET => "GET, HEAD".to_owned(),
             _ => it.method.to_string(),
         };
-        return Err(Problem::method(all.iter().map(name).collect::<Vec<_>>().join(", ")));
+        return Err(HttpProblem::method(all.iter().map(name).collect::<Vec<_>>().join(", ")));
     };
     if contract.stream_parameters.is_some() && request.form() == Form::Events {
         contract = Contract { parameters: contract.stream_parameters, guards: &[], ..contract };
@@ -178,7 +182,7 @@ impl Contract {
         Self { stream_parameters: Some(parameters), ..self }
     }
 
-    fn check_guards(&self, route: Route<'_>, request: &Request) -> Result<(), Problem> {
+    fn check_guards(&self, route: HttpRoute<'_>, request: &Request) -> Result<(), HttpProblem> {
         // A response without an ETag satisfies any list of tags in `If-None-Match`, but not `*`.
         let excludes_all = Preconditions::of(request, None)?.excludes_all();
         let is_dropped = |name: &&HeaderName| {
@@ -189,20 +193,20 @@ impl Contract {
         let (method, path) = (&request.method, route.pattern());
         let next = match (name.as_str(), route) {
             ("content-range", _) => "send the whole body, without this header".to_owned(),
-            ("if-match" | "if-none-match", Route::Transactions) => {
+            ("if-match" | "if-none-match", HttpRoute::Transactions) => {
                 "put the condition in the transaction's \"if\" list".to_owned()
             }
-            ("if-match" | "if-none-match", Route::Records { .. }) if !request.is_read() => {
+            ("if-match" | "if-none-match", HttpRoute::Records { .. }) if !request.is_read() => {
                 "use ?at=OFFSET for a conditional append".to_owned()
             }
             _ if self.guards.is_empty() => "omit the header if it is not needed".to_owned(),
             _ => format!("this route supports {}", self.guards.join(", ")),
         };
         let message = format!("{method} {path} does not support the header {name}");
-        Err(Problem::invalid(message).next(next))
+        Err(HttpProblem::invalid(message).next(next))
     }
 
-    fn check_body(&self, request: &Request) -> Result<(), Problem> {
+    fn check_body(&self, request: &Request) -> Result<(), HttpProblem> {
         for (name, plain, status) in [
             (CONTENT_ENCODING, "identity", StatusCode::UNSUPPORTED_MEDIA_TYPE),
             (TRANSFER_ENCODING, "chunked", StatusCode::NOT_IMPLEMENTED),
@@ -213,7 +217,7 @@ impl Contract {
                 |it: &&[u8]| !it.is_empty() && !it.eq_ignore_ascii_case(plain.as_bytes());
             if let Some(coding) = codings.map(<[u8]>::trim_ascii).find(is_other) {
                 let message = format!("{name} {} is not supported", coding.escape_ascii());
-                return Err(Problem::invalid(message).status(status).next("send a plain body"));
+                return Err(HttpProblem::invalid(message).status(status).next("send a plain body"));
             }
         }
         if self.has_body {
@@ -225,7 +229,7 @@ impl Contract {
         if is_empty || self.method == Method::DELETE {
             Ok(())
         } else {
-            Err(Problem::invalid("this route accepts no body")
+            Err(HttpProblem::invalid("this route accepts no body")
                 .next("put the parameters in the URL, after ?"))
         }
     }
@@ -256,7 +260,7 @@ mod tests {
         let owned =
             |names: &[&str]| names.iter().map(|it| (*it).to_owned()).collect::<BTreeSet<_>>();
         for (path, methods) in document["paths"].as_object().unwrap() {
-            for contract in contracts(Route::of(path).unwrap()) {
+            for contract in contracts(HttpRoute::of(path).unwrap()) {
                 let operation = &methods[contract.method.as_str().to_lowercase()];
                 let parameters = [contract.parameters, contract.stream_parameters];
                 let parameters = parameters.map(Option::unwrap_or_default).concat();

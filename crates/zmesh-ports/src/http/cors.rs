@@ -1,4 +1,4 @@
-//! Cross-origin resource sharing (CORS) for the origins that the [`Site`] allows.
+//! Cross-origin resource sharing (CORS) for the origins that the [`PublicSite`] allows.
 //!
 //! Credentials are never allowed: a page sends its token explicitly, and there are no cookies.
 //!
@@ -12,14 +12,14 @@ use hyper::header::{
 use hyper::{Method, Response, StatusCode};
 
 use super::response::{self, Body};
-use super::site::Site;
+use super::site::PublicSite;
 
 /// How long a browser may cache the response to a preflight, in seconds.
 const PREFLIGHT_SECONDS: HeaderValue = HeaderValue::from_static("600");
 const METHODS: HeaderValue = HeaderValue::from_static("GET, HEAD, PUT, POST, DELETE");
 
 /// Returns the origin of a request, if it is an allowed one.
-pub(super) fn allowed_origin(site: &Site, headers: &HeaderMap) -> Option<HeaderValue> {
+pub(super) fn allowed_origin(site: &PublicSite, headers: &HeaderMap) -> Option<HeaderValue> {
     headers.get(ORIGIN).filter(|it| it.to_str().is_ok_and(|it| site.allows(it))).cloned()
 }
 
@@ -40,7 +40,7 @@ pub(super) fn preflight(method: &Method, headers: &HeaderMap) -> Option<Response
 }
 
 /// Lets the page of an allowed `origin` read a response, including an error.
-pub(super) fn share(site: &Site, origin: Option<HeaderValue>, headers: &mut HeaderMap) {
+pub(super) fn share(site: &PublicSite, origin: Option<HeaderValue>, headers: &mut HeaderMap) {
     if site.has_origins() {
         headers.append(VARY, HeaderValue::from_static("origin"));
     }

@@ -12,8 +12,8 @@ use parking_lot::Mutex;
 use tokio::task::AbortHandle;
 use tokio::time::sleep;
 
-use super::output::Replies;
-use super::watchers::{Backlog, Keys, Watchers};
+use super::output::ReplyBudget;
+use super::watchers::{ChangeBacklog, WatchedKeys, Watchers};
 use crate::kv::{
     Error, EventQuery, KeyRange, Kv, PAGE_BYTES_MAX, PAGE_LIMIT_MAX, Position, Revision,
 };
@@ -26,9 +26,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// The watchers of a gateway and the task that feeds them.
 #[derive(Debug)]
-pub(super) struct Feed {
+pub(super) struct WatchFeed {
     kv: Kv,
-    replies: Replies,
+    replies: ReplyBudget,
     watchers: Mutex<Watchers>,
     task: Mutex<Option<AbortHandle>>,
 }
@@ -36,16 +36,16 @@ pub(super) struct Feed {
 /// A registered watcher. Dropping it unregisters the watcher.
 #[derive(Debug)]
 pub(super) struct WatcherHandle {
-    feed: Arc<Feed>,
+    feed: Arc<WatchFeed>,
     id: u64,
 }
 
-impl Feed {
-    pub(super) fn new(kv: Kv, replies: Replies) -> Self {
+impl WatchFeed {
+    pub(super) fn new(kv: Kv, replies: ReplyBudget) -> Self {
         Self { kv, replies, watchers: Mutex::default(), task: Mutex::default() }
     }
 
-    pub(super) fn watch(self: &Arc<Self>, keys: Keys) -> WatcherHandle {
+    pub(super) fn watch(self: &Arc<Self>, keys: WatchedKeys) -> WatcherHandle {
         WatcherHandle { feed: Arc::clone(self), id: self.change(|watchers| watchers.add(keys)) }
     }
 
@@ -114,7 +114,7 @@ impl WatcherHandle {
     }
 
     /// Takes this watcher's backlog; see [`Watchers::take`].
-    pub(super) fn take(&self) -> Option<(Backlog, Revision)> {
+    pub(super) fn take(&self) -> Option<(ChangeBacklog, Revision)> {
         self.feed.watchers.lock().take(self.id)
     }
 }

@@ -7,11 +7,11 @@ use hyper::header::{HeaderMap, HeaderName, HeaderValue};
 use hyper::{Method, Uri, Version};
 
 use super::conditions::Preconditions;
-use super::input::{self, Payload};
-use super::output::Replies;
+use super::input::{self, HttpPayload};
+use super::output::ReplyBudget;
 use super::request::Request;
-use super::routes::Route;
-use super::site::Site;
+use super::routes::HttpRoute;
+use super::site::PublicSite;
 use super::{access, contract};
 use crate::memory::{Budget, Priority};
 use crate::port::charge::FREE_BYTES;
@@ -28,7 +28,7 @@ pub fn parse_request(data: &[u8], budget_bytes: usize) {
     let budget = Budget::new(budget_bytes);
     if let Some(request) = request(data, &budget) {
         parse_head(&request);
-        parse_body(&request, &Replies::new(budget.clone()));
+        parse_body(&request, &ReplyBudget::new(budget.clone()));
     }
     assert!(Priority::ALL.iter().all(|priority| budget.usage(*priority).used == 0));
 }
@@ -59,14 +59,14 @@ fn split(line: &[u8], separator: u8) -> Option<(&[u8], &[u8])> {
 
 fn parse_head(request: &Request) {
     let Request { method, uri, headers, .. } = request;
-    let _ = Route::of(uri.path()).and_then(|route| contract::check(route, request));
+    let _ = HttpRoute::of(uri.path()).and_then(|route| contract::check(route, request));
     let _ = (access::check_host(Version::HTTP_11, headers), access::token(headers));
-    let _ = (access::check_site(&Site::default(), method, headers, true), request.form());
+    let _ = (access::check_site(&PublicSite::default(), method, headers, true), request.form());
     let _ = Preconditions::of(request, None).and_then(|conditions| conditions.first_guess());
     let _ = request.query().map(|query| (query.wait("wait"), query.flag("keys_only")));
 }
 
-fn parse_body(request: &Request, replies: &Replies) {
+fn parse_body(request: &Request, replies: &ReplyBudget) {
     let fits = |bytes: usize| assert!(bytes <= request.memory.lock().bytes().max(FREE_BYTES));
     let _ = input::script(request);
     if let Ok(records) = input::records(request, request.forwarded_headers().unwrap_or_default()) {
@@ -78,7 +78,7 @@ fn parse_body(request: &Request, replies: &Replies) {
             assert_eq!(output.bytes(), output.map(|chunk| chunk.len()).sum::<usize>());
         }
     }
-    if let Ok(Payload::Json(value)) = input::payload(request) {
+    if let Ok(HttpPayload::Json(value)) = input::payload(request) {
         let packed = payload::encode(&value).expect("its depth and size were checked");
         fits(packed.len());
         let _ = replies.write(|writer| {

@@ -53,8 +53,8 @@ impl HalfClose {
     }
 
     /// Wraps the connection's stream.
-    pub(super) fn watch<S>(&self, stream: S) -> Watched<'_, S> {
-        Watched { stream, state: self }
+    pub(super) fn watch<S>(&self, stream: S) -> HalfClosable<'_, S> {
+        HalfClosable { stream, state: self }
     }
 
     fn milliseconds(&self, later: Duration) -> u64 {
@@ -65,12 +65,12 @@ impl HalfClose {
 
 /// A stream whose input stays pending after a half-close.
 #[derive(Debug)]
-pub(super) struct Watched<'a, S> {
+pub(super) struct HalfClosable<'a, S> {
     stream: S,
     state: &'a HalfClose,
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Watched<'_, S> {
+impl<S: AsyncRead + Unpin> AsyncRead for HalfClosable<'_, S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -91,7 +91,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Watched<'_, S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Watched<'_, S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for HalfClosable<'_, S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,

@@ -16,7 +16,7 @@ use crate::status::{ReplicaStatus, Status};
 
 /// The result of one check.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize)]
-pub(super) struct Check {
+pub(super) struct HealthCheck {
     name: &'static str,
     ok: bool,
     reason: String,
@@ -26,18 +26,18 @@ pub(super) struct Check {
 #[derive(Clone, Debug, Eq, PartialEq, Serialize)]
 pub(super) struct Health {
     pub(super) ok: bool,
-    checks: Vec<Check>,
+    checks: Vec<HealthCheck>,
 }
 
 impl Health {
-    fn new(checks: Vec<Check>) -> Self {
+    fn new(checks: Vec<HealthCheck>) -> Self {
         Self { ok: checks.iter().all(|check| check.ok), checks }
     }
 
     /// Formats the result as text, one line per check.
     pub(super) fn to_text(&self) -> String {
-        let line = |check: &Check| {
-            let Check { name, ok, reason } = check;
+        let line = |check: &HealthCheck| {
+            let HealthCheck { name, ok, reason } = check;
             format!("[{}] {name}: {reason}\n", if *ok { '+' } else { '-' })
         };
         let end = if self.ok { "ok\n" } else { "not ok\n" };
@@ -49,9 +49,9 @@ impl Health {
 pub(super) fn live(status: &Status) -> Health {
     let check = |(name, replica): (&'static str, &ReplicaStatus)| {
         if let ReplicaStatus::Stopped(stopped) = replica {
-            Check { name, ok: false, reason: format!("stopped: {}", stopped.reason) }
+            HealthCheck { name, ok: false, reason: format!("stopped: {}", stopped.reason) }
         } else {
-            Check { name, ok: true, reason: "running".to_owned() }
+            HealthCheck { name, ok: true, reason: "running".to_owned() }
         }
     };
     Health::new(std::iter::once(node()).chain(replicas(status).map(check)).collect())
@@ -61,24 +61,24 @@ pub(super) fn live(status: &Status) -> Health {
 pub(super) fn ready(status: &Status, usage: Option<&Usage>) -> Health {
     let check = |(name, replica): (&'static str, &ReplicaStatus)| {
         let (ok, reason) = readiness(replica, status);
-        Check { name, ok, reason }
+        HealthCheck { name, ok, reason }
     };
     let checks = std::iter::once(node()).chain(replicas(status).map(check));
     Health::new(checks.chain(usage.filter(|it| it.is_full).map(full)).collect())
 }
 
 /// Reports a full store. The check passes, because the deletes that free space must reach the node.
-fn full(usage: &Usage) -> Check {
+fn full(usage: &Usage) -> HealthCheck {
     let (bytes, limit) = (usage.state.bytes, usage.state.limits.bytes_max);
     let reason = format!(
         "full ({bytes} of {limit} bytes): writes that need space are rejected; reads, deletes, \
          locks and leases continue"
     );
-    Check { name: "store", ok: true, reason }
+    HealthCheck { name: "store", ok: true, reason }
 }
 
-fn node() -> Check {
-    Check { name: "node", ok: true, reason: "responding".to_owned() }
+fn node() -> HealthCheck {
+    HealthCheck { name: "node", ok: true, reason: "responding".to_owned() }
 }
 
 fn replicas(status: &Status) -> impl Iterator<Item = (&'static str, &ReplicaStatus)> {

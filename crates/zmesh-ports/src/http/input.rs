@@ -11,7 +11,7 @@ use std::fmt;
 use bytes::Bytes;
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Unexpected, Visitor};
 
-use super::problem::Problem;
+use super::problem::HttpProblem;
 use super::request::Request;
 use crate::kv::script::{InvalidScript, Script};
 use crate::log::{self, BATCH_BYTES_MAX, BATCH_RECORDS_MAX, InvalidRecord, Record, WithHeaders};
@@ -30,17 +30,17 @@ const VALUE_FIELDS: &[&str] = &["value", "encoding"];
 const RECORD_FIELDS: &[&str] = &["key", "key_encoding", "value", "encoding", "headers"];
 
 /// The payload of a request, a tick or a publication.
-pub(super) enum Payload<'a> {
+pub(super) enum HttpPayload<'a> {
     Json(Checked<'a>),
     Raw(Bytes),
 }
 
 /// Returns the body as a payload. An empty JSON body is `null`.
-pub(super) fn payload(request: &Request) -> Result<Payload<'_>, Problem> {
+pub(super) fn payload(request: &Request) -> Result<HttpPayload<'_>, HttpProblem> {
     if request.is_bytes() {
-        return raw(request).map(Payload::Raw);
+        return raw(request).map(HttpPayload::Raw);
     }
-    let advise = |problem: Problem| {
+    let advise = |problem: HttpProblem| {
         problem.next(format!(
             "send JSON ({}), or raw bytes with `Content-Type: application/octet-stream`",
             InvalidJson::ADVICE
@@ -50,42 +50,46 @@ pub(super) fn payload(request: &Request) -> Result<Payload<'_>, Problem> {
     let shape = Shape::of(text, usize::try_from(ELEMENTS_MAX).unwrap_or(usize::MAX));
     let shape = shape.ok_or_else(|| advise(invalid(PayloadError::Elements)))?;
     request.reserve(shape.parser_bytes() + COPIES * shape.packed_bytes())?;
-    Checked::new(text).map(Payload::Json).map_err(|error| advise(invalid(error)))
+    Checked::new(text).map(HttpPayload::Json).map_err(|error| advise(invalid(error)))
 }
 
 /// Returns the body as the value of a key.
-pub(super) fn value(request: &Request) -> Result<Bytes, Problem> {
+pub(super) fn value(request: &Request) -> Result<Bytes, HttpProblem> {
     if !request.is_json() {
         return raw(request);
     }
     // First the parser's buffer, the string and its decoded bytes; then those and their copies.
     request.reserve((1 + COPIES) * request.body.len())?;
-    let fields = Fields { known: VALUE_FIELDS, headers: &Headers::new() };
+    let fields = RecordVisitor { known: VALUE_FIELDS, headers: &Headers::new() };
     Ok(parse_with(fields, text(request)).map_err(invalid_json)?.record.value)
 }
 
 /// Returns the body as a transaction.
-pub(super) fn script(request: &Request) -> Result<Script, Problem> {
-    let invalid = |error: InvalidScript| Problem::invalid(format!("invalid transaction: {error}"));
+pub(super) fn script(request: &Request) -> Result<Script, HttpProblem> {
+    let invalid =
+        |error: InvalidScript| HttpProblem::invalid(format!("invalid transaction: {error}"));
     request.reserve(Script::bytes_needed(&request.body).map_err(invalid)?)?;
     Script::parse(&request.body).map_err(invalid)
 }
 
 /// Returns the body as records. The own headers of a record override `headers`.
-pub(super) fn records(request: &Request, headers: Headers) -> Result<Vec<WithHeaders>, Problem> {
+pub(super) fn records(
+    request: &Request,
+    headers: Headers,
+) -> Result<Vec<WithHeaders>, HttpProblem> {
     let key = request.query()?.bytes("key");
     if !request.is_json() {
         return Ok(vec![Record { key, value: raw(request)? }.with_headers(headers)]);
     }
     if key.is_some() {
-        return Err(Problem::invalid("with a JSON body, put the key in the record"));
+        return Err(HttpProblem::invalid("with a JSON body, put the key in the record"));
     }
     let bytes = request.body.len();
     let count = BATCH_RECORDS_MAX.min(bytes / RECORD_TEXT_BYTES_MIN + 1);
     let inherited = BATCH_BYTES_MAX.min(count * headers.as_bytes().len());
     request.reserve(2 * bytes + inherited + count * size_of::<WithHeaders>())?;
-    let fields = Fields { known: RECORD_FIELDS, headers: &headers };
-    let mut batch = Batch { fields, records: Vec::new(), bytes: 0, refusal: None };
+    let fields = RecordVisitor { known: RECORD_FIELDS, headers: &headers };
+    let mut batch = BatchVisitor { fields, records: Vec::new(), bytes: 0, refusal: None };
     let parsed = parse_with(&mut batch, text(request));
     if let Some(refusal) = batch.refusal {
         return Err(log::Error::from(refusal).into());
@@ -95,7 +99,7 @@ pub(super) fn records(request: &Request, headers: Headers) -> Result<Vec<WithHea
     Ok(batch.records)
 }
 
-fn raw(request: &Request) -> Result<Bytes, Problem> {
+fn raw(request: &Request) -> Result<Bytes, HttpProblem> {
     request.reserve(COPIES * request.body.len())?;
     Ok(request.body.clone())
 }
@@ -105,11 +109,11 @@ fn text(request: &Request) -> &[u8] {
     request.body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&request.body)
 }
 
-fn invalid(error: impl fmt::Display) -> Problem {
-    Problem::invalid(format!("invalid request body: {error}"))
+fn invalid(error: impl fmt::Display) -> HttpProblem {
+    HttpProblem::invalid(format!("invalid request body: {error}"))
 }
 
-fn invalid_json(error: InvalidJson) -> Problem {
+fn invalid_json(error: InvalidJson) -> HttpProblem {
     invalid(error).next(
         "send {\"value\": \"TEXT\"}; to store the body as it is, use another Content-Type \
          than application/json",
@@ -145,15 +149,15 @@ macro_rules! reader {
 }
 
 /// Reads one record, or a list of them, and stops at the limits of a batch.
-struct Batch<'a> {
-    fields: Fields<'a>,
+struct BatchVisitor<'a> {
+    fields: RecordVisitor<'a>,
     records: Vec<WithHeaders>,
     /// The encoded size of `records`.
     bytes: usize,
     refusal: Option<InvalidRecord>,
 }
 
-impl Batch<'_> {
+impl BatchVisitor<'_> {
     fn push<E: Error>(&mut self, record: WithHeaders) -> Result<(), E> {
         self.bytes += record.encoded_bytes();
         if self.records.len() == BATCH_RECORDS_MAX {
@@ -168,7 +172,7 @@ impl Batch<'_> {
 }
 
 reader! {
-    &mut Batch<'_>, (), "a record or a list of records",
+    &mut BatchVisitor<'_>, (), "a record or a list of records",
 
     fn visit_map<A: MapAccess<'de>>(self, from: A) -> Result<(), A::Error> {
         self.push(self.fields.visit_map(from)?)
@@ -184,13 +188,13 @@ reader! {
 
 /// Reads a record, or the value of a key, which has fewer fields.
 #[derive(Clone, Copy)]
-struct Fields<'a> {
+struct RecordVisitor<'a> {
     known: &'static [&'static str],
     headers: &'a Headers,
 }
 
 reader! {
-    Fields<'_>, WithHeaders, "an object with a value",
+    RecordVisitor<'_>, WithHeaders, "an object with a value",
 
     fn visit_map<A: MapAccess<'de>>(self, mut from: A) -> Result<WithHeaders, A::Error> {
         let (mut key, mut value, mut headers) = (None, None, None);

@@ -9,9 +9,9 @@ use std::sync::{Arc, OnceLock};
 use tokio::sync::Semaphore;
 use zmesh_protocol::codec::Row;
 
-use super::feed::Feed;
+use super::feed::WatchFeed;
 use super::monitor::Monitor;
-use super::output::Replies;
+use super::output::ReplyBudget;
 use super::ttl_leases::TtlLeases;
 use crate::access::Identity;
 use crate::host::Host;
@@ -31,7 +31,7 @@ const TAILS_MAX: usize = 64;
 const CATCHING_UP_MAX: usize = 16;
 
 /// Request metrics by method, route and response status.
-pub(super) type Traffic = traffic::Latencies<(&'static str, &'static str, u16)>;
+pub(super) type RouteMetrics = traffic::Latencies<(&'static str, &'static str, u16)>;
 
 /// A node and the services reachable through it.
 #[derive(Clone, Debug)]
@@ -44,10 +44,10 @@ pub(super) struct Mesh {
     build: Build,
     /// The data directory of the replicas.
     pub(super) data_dir: Option<PathBuf>,
-    pub(super) feed: Arc<Feed>,
+    pub(super) feed: Arc<WatchFeed>,
     pub(super) monitor: Arc<Monitor>,
     pub(super) ttl_leases: Arc<TtlLeases>,
-    pub(super) replies: Replies,
+    pub(super) replies: ReplyBudget,
     /// This semaphore and the next two enforce the `*_MAX` limits.
     pub(super) streams: Arc<Semaphore>,
     pub(super) tails: Arc<Semaphore>,
@@ -75,11 +75,11 @@ impl Mesh {
         let (kv, log) = Host::clients(host, node);
         let [streams, tails, catching_up] =
             [STREAMS_MAX, TAILS_MAX, CATCHING_UP_MAX].map(|limit| Arc::new(Semaphore::new(limit)));
-        let replies = Replies::new(node.budget().clone());
+        let replies = ReplyBudget::new(node.budget().clone());
         Self {
             node: node.clone(),
             host: host.cloned(),
-            feed: Arc::new(Feed::new(kv.clone(), replies.clone())),
+            feed: Arc::new(WatchFeed::new(kv.clone(), replies.clone())),
             replies,
             monitor: Arc::new(Monitor::new(node, host, build.clone())),
             ttl_leases: Arc::default(),

@@ -27,10 +27,10 @@ use crate::service::Service;
 use crate::status::{Running, Status};
 use crate::wal::{Disk, RealDisk};
 
-use super::consumers::{Consumers, Source};
-use super::mesh::{Mesh, Traffic};
+use super::consumers::{Consumers, GroupSource};
+use super::mesh::{Mesh, RouteMetrics};
 pub(super) use text::Format;
-use text::{Number, Text};
+use text::{MetricsText, Number};
 
 /// The data from which the metrics are rendered.
 struct Numbers {
@@ -43,7 +43,7 @@ struct Numbers {
 }
 
 /// Renders the node's metrics without querying other nodes.
-pub(super) async fn metrics(mesh: &Mesh, traffic: &Traffic, format: Format) -> String {
+pub(super) async fn metrics(mesh: &Mesh, traffic: &RouteMetrics, format: Format) -> String {
     let status = mesh.status().await;
     let store = mesh.local_usage().await;
     let (mut clock_skew_ms, mut mirrors, mut log_leaders) = (None, Vec::new(), Vec::new());
@@ -56,7 +56,7 @@ pub(super) async fn metrics(mesh: &Mesh, traffic: &Traffic, format: Format) -> S
             }
             Service::Log(_) => {
                 let leads = status.running().is_some_and(|it| it.role == Role::Leader);
-                log_leaders.extend(leads.then(|| Source::Local(replica.clone())));
+                log_leaders.extend(leads.then(|| GroupSource::Local(replica.clone())));
             }
         }
     }
@@ -64,7 +64,7 @@ pub(super) async fn metrics(mesh: &Mesh, traffic: &Traffic, format: Format) -> S
     let disk_free = mesh.data_dir.as_ref().and_then(|dir| RealDisk.free_bytes(dir).ok().flatten());
     let mut numbers = Numbers { status, store, clock_skew_ms, consumers, mirrors, disk_free };
     numbers.restrict(&rights_of(&mesh.node));
-    let mut text = Text::new(format);
+    let mut text = MetricsText::new(format);
     numbers.node(&mut text);
     memory::memory(mesh.node.budget(), &mut text);
     messaging::publications(&mesh.node, &mut text);
@@ -98,7 +98,7 @@ impl Numbers {
         });
     }
 
-    fn node(&self, text: &mut Text) {
+    fn node(&self, text: &mut MetricsText) {
         let Status { node, cluster, build, peers, .. } = &self.status;
         text.gauge("zmesh_node_info", "The node and its build; always 1.")
             .with(&[("node", node.as_str()), ("mesh", cluster), ("version", &build.version)], true);
@@ -132,7 +132,7 @@ impl Numbers {
         }
     }
 
-    fn replicas(&self, text: &mut Text) {
+    fn replicas(&self, text: &mut MetricsText) {
         let replicas =
             Vec::from_iter(self.status.replicas().map(|(service, it)| (service.name(), it)));
         if replicas.is_empty() {
@@ -174,7 +174,7 @@ impl Numbers {
         }
     }
 
-    fn store(&self, text: &mut Text) {
+    fn store(&self, text: &mut MetricsText) {
         if let Some(skew) = self.clock_skew_ms {
             let seconds = Duration::from_millis(skew.unsigned_abs()).as_secs_f64();
             let help = "How far this node's clock is ahead of the cluster's; negative if behind.";
@@ -198,7 +198,7 @@ impl Numbers {
             .value(usage.evicted);
     }
 
-    fn consumers(&self, text: &mut Text) {
+    fn consumers(&self, text: &mut MetricsText) {
         let Consumers { topics, groups, cursors, scheduled, is_cut } = &self.consumers;
         if self.status.log.is_empty() {
             return;
@@ -292,7 +292,7 @@ const GROUP_GAUGES: &[Of<GroupStatus>] = &[
 ];
 
 /// Writes the latency histograms: one series for the node, and one per replica.
-fn durations(mesh: &Mesh, text: &mut Text) {
+fn durations(mesh: &Mesh, text: &mut MetricsText) {
     let help = "Duration of request handlers on this node.";
     text.histogram("zmesh_handler_duration_seconds", help).durations(&[], &mesh.node.handled());
     let Some(host) = &mesh.host else { return };
@@ -312,7 +312,7 @@ fn durations(mesh: &Mesh, text: &mut Text) {
     }
 }
 
-fn requests(mesh: &Mesh, traffic: &Traffic, text: &mut Text) {
+fn requests(mesh: &Mesh, traffic: &RouteMetrics, text: &mut MetricsText) {
     let connections = mesh.connections.get();
     text.gauge("zmesh_http_connections", "Open HTTP connections.")
         .value(connections.map_or(0, Connections::connections));
@@ -329,7 +329,7 @@ fn requests(mesh: &Mesh, traffic: &Traffic, text: &mut Text) {
 }
 
 /// Writes the metrics of the plain TCP servers.
-fn tcp(servers: &[Connections], text: &mut Text) {
+fn tcp(servers: &[Connections], text: &mut MetricsText) {
     if servers.is_empty() {
         return;
     }

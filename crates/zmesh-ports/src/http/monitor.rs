@@ -25,9 +25,9 @@ use crate::node::Node;
 use crate::status::Build;
 use crate::time::{Clock, Time, Wall};
 use conditions::Facts;
-use history::{History, STEP, Subject};
+use history::{FigureHistory, STEP, SeriesSubject};
 use lags::Lags;
-use roster::Roster;
+use roster::NodeRoster;
 use survey::Surveyor;
 use warnings::Warnings;
 
@@ -52,9 +52,9 @@ pub(super) struct Monitor {
 /// The results of the surveys.
 #[derive(Debug, Default)]
 pub(super) struct State {
-    pub(super) roster: Roster,
+    pub(super) roster: NodeRoster,
     pub(super) lags: Lags,
-    pub(super) history: History,
+    pub(super) history: FigureHistory,
     pub(super) warnings: Warnings,
 }
 
@@ -76,7 +76,7 @@ impl Monitor {
             let now = self.clock.now();
             tokio::join!(self.survey_nodes(), self.survey_topics());
             self.state().record(now);
-            sleep_until(self.clock.instant(History::next_step(now))).await;
+            sleep_until(self.clock.instant(FigureHistory::next_step(now))).await;
         }
     }
 
@@ -122,12 +122,12 @@ impl State {
         self.roster.step();
         self.lags.step();
         self.history.advance(now);
-        self.history.record(&Subject::Mesh, &self.roster.totals());
-        self.history.record(&Subject::Mesh, &self.lags.totals());
+        self.history.record(&SeriesSubject::Mesh, &self.roster.totals());
+        self.history.record(&SeriesSubject::Mesh, &self.lags.totals());
         // If the history is full, the first of these have priority.
         let nodes = |is_member: bool| {
             let nodes = self.roster.nodes().filter(move |it| it.is_member == is_member);
-            nodes.map(|it| (Subject::Node(it.node.to_string()), &it.figures))
+            nodes.map(|it| (SeriesSubject::Node(it.node.to_string()), &it.figures))
         };
         for (subject, figures) in nodes(true).chain(self.lags.figures()).chain(nodes(false)) {
             self.history.record(&subject, figures);

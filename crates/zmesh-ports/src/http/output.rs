@@ -30,7 +30,7 @@ const ENCODED_BYTES_MAX: usize = 8 * PIECE_BYTES;
 
 /// The reply budget, and the large values that responses currently refer to.
 #[derive(Clone, Debug)]
-pub(super) struct Replies {
+pub(super) struct ReplyBudget {
     budget: Budget,
     shared: Arc<Mutex<Vec<Weak<Shared>>>>,
 }
@@ -44,22 +44,25 @@ struct Shared {
 }
 
 /// Keeps a [`Shared`] alive from within [`Bytes`].
-struct Owner(Arc<Shared>);
+struct BytesOwner(Arc<Shared>);
 
-impl AsRef<[u8]> for Owner {
+impl AsRef<[u8]> for BytesOwner {
     fn as_ref(&self) -> &[u8] {
         &self.0.bytes
     }
 }
 
-impl Replies {
+impl ReplyBudget {
     pub(super) fn new(budget: Budget) -> Self {
         Self { budget, shared: Arc::default() }
     }
 
     /// Returns the text that `write` produces. A connection has one such output at a time, so a
     /// short one needs no reservation.
-    pub(super) fn write(&self, write: impl FnOnce(&mut Writer<'_>)) -> Result<Output, Dropped> {
+    pub(super) fn write(
+        &self,
+        write: impl FnOnce(&mut Writer<'_>),
+    ) -> Result<Output, ReplyDropped> {
         self.write_beyond(FREE_BYTES, write)
     }
 
@@ -67,7 +70,7 @@ impl Replies {
     pub(super) fn write_queued(
         &self,
         write: impl FnOnce(&mut Writer<'_>),
-    ) -> Result<Output, Dropped> {
+    ) -> Result<Output, ReplyDropped> {
         self.write_beyond(0, write)
     }
 
@@ -75,7 +78,7 @@ impl Replies {
         &self,
         free: usize,
         write: impl FnOnce(&mut Writer<'_>),
-    ) -> Result<Output, Dropped> {
+    ) -> Result<Output, ReplyDropped> {
         let (text, values, memory) = (Vec::new(), Vec::new(), self.reserve(0)?);
         let mut writer = Writer { replies: self, text, values, free, memory, failure: None };
         write(&mut writer);
@@ -83,22 +86,22 @@ impl Replies {
     }
 
     /// Charges existing bytes to the budget until the result is dropped.
-    pub(super) fn hold(&self, bytes: Bytes) -> Result<Bytes, Dropped> {
+    pub(super) fn hold(&self, bytes: Bytes) -> Result<Bytes, ReplyDropped> {
         if bytes.len() < SHARED_BYTES_MIN {
             Ok(self.reserve(bytes.len())?.attach(bytes))
         } else {
-            self.budget.share(bytes, Priority::Reply).map_err(Dropped)
+            self.budget.share(bytes, Priority::Reply).map_err(ReplyDropped)
         }
     }
 
     /// Reserves memory for other buffers of a response.
-    pub(super) fn reserve(&self, bytes: usize) -> Result<Reservation, Dropped> {
+    pub(super) fn reserve(&self, bytes: usize) -> Result<Reservation, ReplyDropped> {
         // Grow instead of queueing: a reply that is sent frees memory for those who wait.
-        let mut memory = self.budget.try_reserve(0, Priority::Reply).map_err(Dropped)?;
-        memory.try_grow(bytes).map(|()| memory).map_err(Dropped)
+        let mut memory = self.budget.try_reserve(0, Priority::Reply).map_err(ReplyDropped)?;
+        memory.try_grow(bytes).map(|()| memory).map_err(ReplyDropped)
     }
 
-    fn share(&self, bytes: &Bytes) -> Result<Arc<Shared>, Dropped> {
+    fn share(&self, bytes: &Bytes) -> Result<Arc<Shared>, ReplyDropped> {
         let bytes = self.hold(bytes.clone())?;
         let mut all = self.shared.lock();
         all.retain(|known| known.strong_count() > 0);
@@ -114,10 +117,10 @@ impl Replies {
 
 /// The budget has no memory for a reply. The request itself has been handled.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Dropped(Exhausted);
+pub(super) struct ReplyDropped(Exhausted);
 
-impl From<Dropped> for Problem {
-    fn from(Dropped(cause): Dropped) -> Self {
+impl From<ReplyDropped> for Problem {
+    fn from(ReplyDropped(cause): ReplyDropped) -> Self {
         Self {
             message: format!("the response was dropped: {cause}"),
             ..Self::from(cause).in_part()
@@ -126,16 +129,16 @@ impl From<Dropped> for Problem {
 }
 
 /// Writes JSON or events. Once the budget is exhausted, it ignores further input, and
-/// [`Replies::write`] returns the error.
+/// [`ReplyBudget::write`] returns the error.
 pub(super) struct Writer<'a> {
-    replies: &'a Replies,
+    replies: &'a ReplyBudget,
     text: Vec<u8>,
     /// The large values, each with its position in `text`.
-    values: Vec<(usize, Part)>,
+    values: Vec<(usize, BodyPart)>,
     /// The bytes that it may still allocate without a reservation.
     free: usize,
     memory: Reservation,
-    failure: Option<Dropped>,
+    failure: Option<ReplyDropped>,
 }
 
 impl Writer<'_> {
@@ -217,7 +220,11 @@ impl Writer<'_> {
             writer.text("\"");
             match (shared, coding) {
                 (Some(shared), _) => {
-                    writer.refer(Part { source: Bytes::from_owner(Owner(shared)), coding, bytes });
+                    writer.refer(BodyPart {
+                        source: Bytes::from_owner(BytesOwner(shared)),
+                        coding,
+                        bytes,
+                    });
                 }
                 (None, Some(coding)) => writer.text(encode(coding, value)),
                 (None, None) => writer.text(value),
@@ -263,7 +270,7 @@ impl Writer<'_> {
         write(self)
     }
 
-    fn refer(&mut self, part: Part) {
+    fn refer(&mut self, part: BodyPart) {
         let is_first_encoded = self.values.iter().all(|(_, it)| it.coding.is_none());
         if part.coding.is_some() && is_first_encoded {
             self.reserve(ENCODED_BYTES_MAX);
@@ -274,25 +281,26 @@ impl Writer<'_> {
     fn reserve(&mut self, bytes: usize) -> bool {
         let charged = bytes.saturating_sub(self.free);
         self.free -= bytes - charged;
-        self.failure = self.failure.or_else(|| self.memory.try_grow(charged).err().map(Dropped));
+        self.failure =
+            self.failure.or_else(|| self.memory.try_grow(charged).err().map(ReplyDropped));
         self.failure.is_none()
     }
 
-    fn check<T>(&mut self, result: Result<T, Dropped>) -> Option<T> {
+    fn check<T>(&mut self, result: Result<T, ReplyDropped>) -> Option<T> {
         result.inspect_err(|error| self.failure = self.failure.or(Some(*error))).ok()
     }
 
-    fn finish(self) -> Result<Output, Dropped> {
+    fn finish(self) -> Result<Output, ReplyDropped> {
         let Self { text, values, memory, failure, .. } = self;
         failure.map_or(Ok(()), Err)?;
         let text = Bytes::from(text);
         let mut text = if memory.bytes() == 0 { text } else { memory.attach(text) };
         let mut rest = VecDeque::with_capacity(2 * values.len());
         for (position, part) in values.into_iter().rev() {
-            rest.push_front(Part::plain(text.split_off(position)));
+            rest.push_front(BodyPart::plain(text.split_off(position)));
             rest.push_front(part);
         }
-        Ok(Output { first: Part::plain(text), rest })
+        Ok(Output { first: BodyPart::plain(text), rest })
     }
 }
 
@@ -311,12 +319,12 @@ impl io::Write for Writer<'_> {
 #[derive(Debug, Default)]
 pub(super) struct Output {
     /// Most outputs have one part, which then needs no allocation.
-    first: Part,
-    rest: VecDeque<Part>,
+    first: BodyPart,
+    rest: VecDeque<BodyPart>,
 }
 
 #[derive(Clone, Debug, Default)]
-struct Part {
+struct BodyPart {
     source: Bytes,
     /// How `source` becomes the content of a JSON string. `None` sends it as it is.
     coding: Option<Coding>,
@@ -331,10 +339,10 @@ impl Output {
     }
 }
 
-/// Bytes that are small, static or [held](Replies::hold).
+/// Bytes that are small, static or [held](ReplyBudget::hold).
 impl From<Bytes> for Output {
     fn from(bytes: Bytes) -> Self {
-        Self { first: Part::plain(bytes), rest: VecDeque::new() }
+        Self { first: BodyPart::plain(bytes), rest: VecDeque::new() }
     }
 }
 
@@ -345,7 +353,7 @@ impl Iterator for Output {
         while self.first.source.is_empty() {
             self.first = self.rest.pop_front()?;
         }
-        let Part { source, coding, bytes } = &mut self.first;
+        let BodyPart { source, coding, bytes } = &mut self.first;
         let piece = match coding {
             None => std::mem::take(source),
             Some(coding) => encode(*coding, &source.split_to(source.len().min(PIECE_BYTES))).into(),
@@ -355,7 +363,7 @@ impl Iterator for Output {
     }
 }
 
-impl Part {
+impl BodyPart {
     fn plain(source: Bytes) -> Self {
         Self { bytes: source.len(), source, coding: None }
     }
@@ -409,13 +417,13 @@ mod tests {
 
     use super::*;
 
-    fn write(replies: &Replies, value: &Bytes) -> Result<Output, Dropped> {
+    fn write(replies: &ReplyBudget, value: &Bytes) -> Result<Output, ReplyDropped> {
         replies.write(|writer| writer.valued(json!({ "a": 1, "version": 2 }), value))
     }
 
     #[test]
     fn streamed_values_are_what_serde_would_write() {
-        let replies = Replies::new(Budget::new(4 << 20));
+        let replies = ReplyBudget::new(Budget::new(4 << 20));
         let special: String = ('\0'..='\u{7f}').chain(['é', '€']).collect();
         for unit in [b"plain", special.as_bytes(), b"\xff\x00"] {
             for count in [0, 1, SHARED_BYTES_MIN / unit.len() + 2] {
@@ -438,7 +446,7 @@ mod tests {
 
     #[test]
     fn readers_of_one_value_share_its_reservation() {
-        let replies = Replies::new(Budget::new(4 << 20));
+        let replies = ReplyBudget::new(Budget::new(4 << 20));
         let [value, other] = [b'a', b'b'].map(|byte| Bytes::from(vec![byte; 1 << 20]));
         let outputs: Vec<_> = (0..300).map(|_| write(&replies, &value).unwrap()).collect();
         let raw = replies.hold(value).unwrap();
@@ -449,7 +457,7 @@ mod tests {
 
     #[test]
     fn text_beyond_the_budget_is_refused() {
-        let replies = Replies::new(Budget::new(1 << 20));
+        let replies = ReplyBudget::new(Budget::new(1 << 20));
         let zeros = vec![0; 100_000];
         let written = replies.write(|writer| writer.payload(Format::Raw, &zeros).unwrap());
         assert!(!written.unwrap_err().0.is_temporary());

@@ -5,7 +5,7 @@
 use hyper::header::{CONTENT_SECURITY_POLICY, HeaderValue};
 use hyper::{Response, StatusCode};
 
-use super::problem::Problem;
+use super::problem::HttpProblem;
 use super::response::{self, Body};
 
 /// The path of the document that loads the other files.
@@ -55,8 +55,8 @@ pub(super) fn file(path: &str) -> Option<(&'static str, &'static str)> {
 }
 
 /// Serves the file at `path`.
-pub(super) fn respond(path: &str) -> Result<Response<Body>, Problem> {
-    let (_, text) = file(path).ok_or_else(|| Problem::no_such_path(path))?;
+pub(super) fn respond(path: &str) -> Result<Response<Body>, HttpProblem> {
+    let (_, text) = file(path).ok_or_else(|| HttpProblem::no_such_path(path))?;
     let kind = match path.rsplit('.').next() {
         Some("css") => "text/css; charset=utf-8",
         Some("html") => "text/html; charset=utf-8",

@@ -15,12 +15,12 @@ use crate::port::problem;
 
 /// The `Retry-After` value for retryable errors, in seconds.
 const RETRY_AFTER_SECONDS: HeaderValue = HeaderValue::from_static("1");
-/// The length of a [shortened](Problem::shortened) message.
+/// The length of a [shortened](HttpProblem::shortened) message.
 const MESSAGE_CHARS_MAX: usize = 600;
 
 /// The error response to a request.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(super) struct Problem {
+pub(super) struct HttpProblem {
     pub(super) status: StatusCode,
     pub(super) code: ErrorCode,
     pub(super) message: String,
@@ -30,7 +30,7 @@ pub(super) struct Problem {
     allow: Option<HeaderValue>,
 }
 
-impl Problem {
+impl HttpProblem {
     /// Creates an error with the default status and advice for `code`.
     pub(super) fn new(code: ErrorCode, effect: Effect, message: impl Into<String>) -> Self {
         problem::Problem::new(code, effect, message).into()
@@ -121,7 +121,7 @@ impl Problem {
     }
 }
 
-impl<E> From<E> for Problem
+impl<E> From<E> for HttpProblem
 where
     problem::Problem: From<E>,
 {
@@ -262,21 +262,21 @@ mod tests {
     fn status_shows_whether_the_request_may_have_taken_effect() {
         for code in ErrorCode::ALL {
             for effect in [Effect::None, Effect::Unknown] {
-                let problem = Problem::new(*code, effect, "");
+                let problem = HttpProblem::new(*code, effect, "");
                 assert!(problem.status.as_u16() >= 400, "{code}");
                 let certain = effect == Effect::None;
                 assert!(certain || problem.status.is_server_error(), "{code}: {}", problem.status);
                 assert!(certain || problem.next.is_some(), "{code} has no next step");
             }
         }
-        let done = Problem::new(ErrorCode::NotOnAll, Effect::Unknown, "");
+        let done = HttpProblem::new(ErrorCode::NotOnAll, Effect::Unknown, "");
         assert_eq!(done.next.as_deref(), Some("the write was applied: do not retry"));
     }
 
     #[test]
     fn code_appears_once_and_reads_have_no_effect() {
         let late =
-            Problem::new(ErrorCode::RequestTimeout, Effect::Unknown, "REQUEST_TIMEOUT: late");
+            HttpProblem::new(ErrorCode::RequestTimeout, Effect::Unknown, "REQUEST_TIMEOUT: late");
         assert_eq!((late.message.as_str(), late.effect), ("late", Effect::Unknown));
         let read = late.of_read();
         assert_eq!((read.effect, read.next.as_deref()), (Effect::None, Some(TRY_AGAIN)));

@@ -14,7 +14,7 @@ use hyper::{Method, Uri};
 use parking_lot::Mutex;
 use percent_encoding::percent_decode_str;
 
-use super::problem::Problem;
+use super::problem::HttpProblem;
 use super::response::{BYTES, EVENTS, JSON};
 use crate::memory::Reservation;
 use crate::port::charge::FREE_BYTES;
@@ -83,7 +83,7 @@ impl Request {
     }
 
     /// Sets the memory that is reserved for the parsed body, until the request ends.
-    pub(super) fn reserve(&self, bytes: usize) -> Result<(), Problem> {
+    pub(super) fn reserve(&self, bytes: usize) -> Result<(), HttpProblem> {
         let total = Some(self.body.len() + bytes).filter(|it| *it > FREE_BYTES).unwrap_or(0);
         let mut memory = self.memory.lock();
         memory.shrink_to(total);
@@ -93,16 +93,16 @@ impl Request {
 
     /// Returns the value of a header that must not be misread: it is an error if the header is not
     /// ASCII, or is repeated with another value.
-    pub(super) fn single(&self, name: &str) -> Result<Option<&str>, Problem> {
+    pub(super) fn single(&self, name: &str) -> Result<Option<&str>, HttpProblem> {
         let mut values = self.headers.get_all(name).iter();
         let Some(value) = values.next() else { return Ok(None) };
         if values.any(|other| other != value) {
-            let problem = Problem::invalid(format!("the header {name} has several values"));
+            let problem = HttpProblem::invalid(format!("the header {name} has several values"));
             return Err(problem.next("send the header once"));
         }
         value.to_str().map(|text| Some(text.trim())).map_err(|_| {
             let value = value.as_bytes().escape_ascii();
-            Problem::invalid(format!("the header {name} is not ASCII: {value}"))
+            HttpProblem::invalid(format!("the header {name} is not ASCII: {value}"))
                 .next("check the header for typographic quotes and spaces")
         })
     }
@@ -115,25 +115,25 @@ impl Request {
 
     /// Returns the headers meant for the message's recipients: `Zmesh-Header-Tenant` becomes
     /// `Tenant`.
-    pub(super) fn message_headers(&self) -> Result<Headers, Problem> {
+    pub(super) fn message_headers(&self) -> Result<Headers, HttpProblem> {
         let mut own = Headers::new();
         for (name, value) in &self.headers {
             if let Some(name) = name.as_str().strip_prefix(FORWARDED_PREFIX) {
-                add(&mut own, name, value).map_err(Problem::invalid)?;
+                add(&mut own, name, value).map_err(HttpProblem::invalid)?;
             }
         }
         Ok(own)
     }
 
     /// Returns the recipients' headers plus the trace context.
-    pub(super) fn forwarded_headers(&self) -> Result<Headers, Problem> {
+    pub(super) fn forwarded_headers(&self) -> Result<Headers, HttpProblem> {
         let mut forwarded = self.message_headers()?;
         add_trace(&mut forwarded, &self.headers);
         Ok(forwarded)
     }
 
     /// Parses the query parameters, which must all be in `known`.
-    pub(super) fn parameters(&self, known: &[&str]) -> Result<Parameters, Problem> {
+    pub(super) fn parameters(&self, known: &[&str]) -> Result<Parameters, HttpProblem> {
         let given = self.query()?;
         let Some(name) = given.0.keys().find(|name| !known.contains(&name.as_str())) else {
             return Ok(given);
@@ -142,17 +142,17 @@ impl Request {
             [] => "this route has no parameters".to_owned(),
             known => format!("expected one of {}", known.join(", ")),
         };
-        Err(Problem::invalid(format!("unknown parameter {name:?}: {known}")))
+        Err(HttpProblem::invalid(format!("unknown parameter {name:?}: {known}")))
     }
 
     /// Parses the query parameters. The route's [contract](super::contract) limits their names.
-    pub(super) fn query(&self) -> Result<Parameters, Problem> {
+    pub(super) fn query(&self) -> Result<Parameters, HttpProblem> {
         let mut given = BTreeMap::new();
         for pair in self.uri.query().unwrap_or_default().split('&').filter(|it| !it.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             let (name, value) = (decode_text(name)?, decode_bytes(&value.replace('+', " ")));
             if given.contains_key(&name) {
-                return Err(Problem::invalid(format!("duplicate parameter {name:?}")));
+                return Err(HttpProblem::invalid(format!("duplicate parameter {name:?}")));
             }
             given.insert(name, value);
         }
@@ -216,47 +216,47 @@ impl Parameters {
     }
 
     /// Returns a parameter as text.
-    pub(super) fn get(&self, name: &str) -> Result<Option<&str>, Problem> {
+    pub(super) fn get(&self, name: &str) -> Result<Option<&str>, HttpProblem> {
         let text = self.0.get(name).map(|value| std::str::from_utf8(value)).transpose();
-        text.map_err(|_| Problem::invalid(format!("parameter {name:?} is not UTF-8")))
+        text.map_err(|_| HttpProblem::invalid(format!("parameter {name:?} is not UTF-8")))
     }
 
     /// Parses a parameter with [`FromStr`].
-    pub(super) fn parsed<T: FromStr>(&self, name: &str) -> Result<Option<T>, Problem> {
+    pub(super) fn parsed<T: FromStr>(&self, name: &str) -> Result<Option<T>, HttpProblem> {
         let Some(text) = self.get(name)? else { return Ok(None) };
-        let wrong = |_| Problem::invalid(format!("parameter {name:?} cannot be {text:?}"));
+        let wrong = |_| HttpProblem::invalid(format!("parameter {name:?} cannot be {text:?}"));
         text.trim().parse().map(Some).map_err(wrong)
     }
 
     /// Parses a boolean parameter. A parameter without a value is `true`.
-    pub(super) fn flag(&self, name: &str) -> Result<bool, Problem> {
+    pub(super) fn flag(&self, name: &str) -> Result<bool, HttpProblem> {
         match self.get(name)? {
             None | Some("false") => Ok(false),
             Some("" | "true") => Ok(true),
             Some(other) => {
-                Err(Problem::invalid(format!("{name:?} must be true or false, not {other:?}")))
+                Err(HttpProblem::invalid(format!("{name:?} must be true or false, not {other:?}")))
             }
         }
     }
 
     /// Parses a wait time of at most [`WAIT_MAX`].
-    pub(super) fn wait(&self, name: &str) -> Result<Option<Duration>, Problem> {
+    pub(super) fn wait(&self, name: &str) -> Result<Option<Duration>, HttpProblem> {
         match self.duration(name)? {
             Some(wait) if wait > WAIT_MAX => {
-                Err(Problem::invalid(format!("{name:?} must be at most {WAIT_MAX:?}")))
+                Err(HttpProblem::invalid(format!("{name:?} must be at most {WAIT_MAX:?}")))
             }
             wait => Ok(wait),
         }
     }
 
     /// Parses a duration such as `30s`. A plain number is in seconds.
-    pub(super) fn duration(&self, name: &str) -> Result<Option<Duration>, Problem> {
+    pub(super) fn duration(&self, name: &str) -> Result<Option<Duration>, HttpProblem> {
         let Some(text) = self.get(name)?.map(str::trim) else { return Ok(None) };
         let seconds = text.parse().map(Duration::from_secs).ok();
         match seconds.or_else(|| humantime::parse_duration(text).ok()) {
-            Some(Duration::ZERO) => Err(Problem::invalid(format!("{name:?} must not be 0"))),
+            Some(Duration::ZERO) => Err(HttpProblem::invalid(format!("{name:?} must not be 0"))),
             Some(duration) => Ok(Some(duration)),
-            None => Err(Problem::invalid(format!(
+            None => Err(HttpProblem::invalid(format!(
                 "{name:?} must be a duration such as 30s, not {text:?}"
             ))),
         }
@@ -272,9 +272,9 @@ pub(super) fn decode_bytes(part: &str) -> Bytes {
 }
 
 /// Percent-decodes a path segment to text.
-pub(super) fn decode_text(part: &str) -> Result<String, Problem> {
+pub(super) fn decode_text(part: &str) -> Result<String, HttpProblem> {
     let text = percent_decode_str(part).decode_utf8();
-    text.map(Cow::into_owned).map_err(|_| Problem::invalid("a name in the path is not UTF-8"))
+    text.map(Cow::into_owned).map_err(|_| HttpProblem::invalid("a name in the path is not UTF-8"))
 }
 
 /// Returns whether `given`, without its parameters, is the media type `kind`.

@@ -13,7 +13,7 @@ use hyper::{Response, StatusCode};
 use serde::Serialize;
 use tokio::sync::mpsc::Receiver;
 
-use super::output::{Dropped, Output, Replies, Writer};
+use super::output::{Output, ReplyBudget, ReplyDropped, Writer};
 use crate::port::charge::FREE_BYTES;
 
 /// The media type of JSON.
@@ -68,7 +68,7 @@ impl hyper::body::Body for Body {
 impl Body {
     /// Charges a buffered body to the budget until it is sent. Such a body is a value that exists
     /// already, or a report of limited size.
-    pub(super) fn hold(&mut self, replies: &Replies) -> Result<(), Dropped> {
+    pub(super) fn hold(&mut self, replies: &ReplyBudget) -> Result<(), ReplyDropped> {
         if let Self::Buffered(bytes) = self
             && bytes.len() > FREE_BYTES
         {
@@ -140,9 +140,9 @@ pub(super) fn json(status: StatusCode, value: &impl Serialize) -> Response<Body>
 
 /// Builds a successful JSON response whose size depends on stored data or on a peer.
 pub(super) fn written(
-    replies: &Replies,
+    replies: &ReplyBudget,
     write: impl FnOnce(&mut Writer<'_>),
-) -> Result<Response<Body>, Dropped> {
+) -> Result<Response<Body>, ReplyDropped> {
     let output = replies.write(|writer| {
         write(writer);
         writer.text("\n");

@@ -3,11 +3,11 @@
 //! Pure.
 
 use super::page;
-use super::problem::Problem;
+use super::problem::HttpProblem;
 
 /// A route. Its path parameters are still percent-encoded.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Route<'a> {
+pub(super) enum HttpRoute<'a> {
     Call { subject: &'a str },
     DeadLetter { topic: &'a str, group: &'a str, offset: &'a str },
     DeadLetters { topic: &'a str, group: &'a str },
@@ -49,9 +49,9 @@ pub(super) enum Route<'a> {
     Whoami,
 }
 
-impl<'a> Route<'a> {
+impl<'a> HttpRoute<'a> {
     /// Returns the route that matches `path`.
-    pub(super) fn of(path: &'a str) -> Result<Self, Problem> {
+    pub(super) fn of(path: &'a str) -> Result<Self, HttpProblem> {
         // Keys and lock names may contain slashes, which need not be encoded.
         if let Some(key) = path.strip_prefix("/v1/keys/").filter(|key| !key.is_empty()) {
             return Ok(Self::Key { key });
@@ -107,7 +107,7 @@ impl<'a> Route<'a> {
             ["v1", "whoami"] => Self::Whoami,
             _ => match page::file(path) {
                 Some((path, _)) => Self::ConsoleFile { path },
-                None => return Err(Problem::no_such_path(path)),
+                None => return Err(HttpProblem::no_such_path(path)),
             },
         })
     }
@@ -177,15 +177,15 @@ mod tests {
     #[test]
     fn paths_map_to_routes() {
         for (path, route) in [
-            ("/v1/keys/", Route::Keys),
-            ("/v1/keys/a/b%2Fc/", Route::Key { key: "a/b%2Fc/" }),
-            ("/v1/topics/t/records/7", Route::Record { topic: "t", offset: "7" }),
-            ("/livez/", Route::Livez),
+            ("/v1/keys/", HttpRoute::Keys),
+            ("/v1/keys/a/b%2Fc/", HttpRoute::Key { key: "a/b%2Fc/" }),
+            ("/v1/topics/t/records/7", HttpRoute::Record { topic: "t", offset: "7" }),
+            ("/livez/", HttpRoute::Livez),
         ] {
-            assert_eq!(Route::of(path), Ok(route), "{path}");
+            assert_eq!(HttpRoute::of(path), Ok(route), "{path}");
         }
         for path in ["/v2/keys", "/v1", "/v1/topics/a/b", "/v1/requests"] {
-            Route::of(path).unwrap_err();
+            HttpRoute::of(path).unwrap_err();
         }
     }
 }

@@ -28,18 +28,18 @@ use tokio::time::sleep;
 use super::access;
 use super::api::{self, events::EventSource};
 use super::half_close::HalfClose;
-use super::mesh::{Mesh, Traffic};
-use super::problem::Problem;
+use super::mesh::{Mesh, RouteMetrics};
+use super::problem::HttpProblem;
 use super::request::{self, Request};
 use super::response::{self, Body, JSON};
-use super::routes::Route;
-use super::site::{Site, Target};
+use super::routes::HttpRoute;
+use super::site::{PublicSite, UriTarget};
 use super::{cors, upload};
 use crate::error::{Effect, ErrorCode};
 use crate::memory::Priority;
 use crate::node::trace::Span;
 use crate::port::caller::{Caller, Rejection};
-use crate::port::credentials::{Credentials, Proof};
+use crate::port::credentials::{Credential, Credentials};
 use crate::port::grace::{GRACE, WAIT_GRACE, cut_off};
 use crate::port::per_identity::PerIdentity;
 use crate::port::{self, Connection, Port};
@@ -50,15 +50,15 @@ const HEADER_BYTES_MAX: usize = 32 << 10;
 const HEADERS_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The state shared by all connections.
-pub(super) struct Server {
+pub(super) struct HttpServer {
     /// It has the node's own handles, so no handler gets it.
     mesh: Mesh,
     of_callers: PerIdentity<Mesh>,
-    site: Site,
-    traffic: Traffic,
+    site: PublicSite,
+    traffic: RouteMetrics,
 }
 
-impl Port for Server {
+impl Port for HttpServer {
     const NAME: &'static str = "http";
     const THREAD: &'static str = "zmesh-http";
     const CONNECTIONS_MAX: usize = 2_048;
@@ -73,16 +73,16 @@ impl Port for Server {
     }
 
     fn refusal(&self, problem: &port::problem::Problem) -> Bytes {
-        let body = Problem::from(problem.clone()).to_json().to_string();
+        let body = HttpProblem::from(problem.clone()).to_json().to_string();
         let head = "HTTP/1.1 503 Service Unavailable\r\nconnection: close\r\nretry-after: 1";
         let length = body.len();
         format!("{head}\r\ncontent-type: {JSON}\r\ncontent-length: {length}\r\n\r\n{body}").into()
     }
 }
 
-impl Server {
-    pub(super) fn new(mesh: Mesh, site: Site) -> Self {
-        Self { mesh, of_callers: PerIdentity::default(), site, traffic: Traffic::default() }
+impl HttpServer {
+    pub(super) fn new(mesh: Mesh, site: PublicSite) -> Self {
+        Self { mesh, of_callers: PerIdentity::default(), site, traffic: RouteMetrics::default() }
     }
 
     async fn serve_requests(
@@ -154,9 +154,9 @@ impl Server {
         let prefix = self.site.prefix(request.headers());
         let mut early =
             origin.as_ref().and_then(|_| cors::preflight(request.method(), request.headers()));
-        match prefix.as_ref().and_then(|prefix| Target::of(request.uri(), prefix)) {
-            Some(Target::Below(uri)) => *request.uri_mut() = uri,
-            Some(Target::Prefix) => early = early.or_else(|| prefix.as_deref().map(redirect)),
+        match prefix.as_ref().and_then(|prefix| UriTarget::of(request.uri(), prefix)) {
+            Some(UriTarget::Below(uri)) => *request.uri_mut() = uri,
+            Some(UriTarget::Prefix) => early = early.or_else(|| prefix.as_deref().map(redirect)),
             None => {}
         }
         let mut response = match early {
@@ -191,7 +191,7 @@ impl Server {
     ) -> Response<Body> {
         let started = caller.clock().now();
         let path = request.uri().path().to_owned();
-        let route = Route::of(&path);
+        let route = HttpRoute::of(&path);
         let method = name(request.method());
         let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
         let source = EventSource::of(request.method(), request.headers());
@@ -218,11 +218,11 @@ impl Server {
         &self,
         request: hyper::Request<Incoming>,
         prefix: Option<Arc<str>>,
-        route: Route<'_>,
+        route: HttpRoute<'_>,
         caller: &Caller,
         half_close: &HalfClose,
         stop: &watch::Receiver<()>,
-    ) -> Result<Response<Body>, Problem> {
+    ) -> Result<Response<Body>, HttpProblem> {
         let (head, body) = request.into_parts();
         let credentials = admit(&self.site, &head, route, caller)?;
         let mesh = self.of_callers.get(credentials.identity(), |it| self.mesh.on_behalf_of(it));
@@ -235,7 +235,7 @@ impl Server {
         let request =
             Request { method, uri, prefix, headers, body, credentials, memory: memory.into() };
         // Records and locks must not be handed to a client that may have gone long before.
-        let is_queued = matches!(route, Route::Deliveries { .. } | Route::Lock { .. });
+        let is_queued = matches!(route, HttpRoute::Deliveries { .. } | HttpRoute::Lock { .. });
         let waits = is_queued && request.query().is_ok_and(|query| query.bytes("wait").is_some());
         if waits {
             half_close.rule_out();
@@ -255,7 +255,7 @@ impl Server {
     }
 
     /// Converts an error to a response. A long message, as from a handler, needs memory too.
-    fn report(&self, problem: Problem, source: Option<EventSource>) -> Response<Body> {
+    fn report(&self, problem: HttpProblem, source: Option<EventSource>) -> Response<Body> {
         if let Some(stream) = source.and_then(|source| source.interrupt(&problem)) {
             return stream;
         }
@@ -269,15 +269,15 @@ impl Server {
 
 /// Checks the head of a request, and authenticates its client if the route requires that.
 fn admit(
-    site: &Site,
+    site: &PublicSite,
     head: &Parts,
-    route: Route<'_>,
+    route: HttpRoute<'_>,
     caller: &Caller,
-) -> Result<Credentials, Problem> {
+) -> Result<Credentials, HttpProblem> {
     let headers = head.headers.iter().map(|(name, value)| name.as_str().len() + value.len());
     if head.uri.to_string().len() + headers.sum::<usize>() > HEADER_BYTES_MAX {
         let message = format!("the URL and headers are larger than {HEADER_BYTES_MAX} bytes");
-        let large = Problem::new(ErrorCode::PayloadTooLarge, Effect::None, message);
+        let large = HttpProblem::new(ErrorCode::PayloadTooLarge, Effect::None, message);
         return Err(large.status(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE));
     }
     access::check_host(head.version, &head.headers)?;
@@ -288,7 +288,7 @@ fn admit(
         return Ok(Credentials::default());
     }
     let token = access::token(&head.headers);
-    let authenticated = caller.authenticate(token.map_or(Proof::Nothing, Proof::Token));
+    let authenticated = caller.authenticate(token.map_or(Credential::Nothing, Credential::Token));
     authenticated.map_err(|rejection| match rejection {
         Rejection::Full(problem) | Rejection::Pending(problem) => problem.into(),
         Rejection::Invalid => access::unauthorized(token.is_some()),

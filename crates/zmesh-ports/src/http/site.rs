@@ -16,7 +16,7 @@ const FORWARDED_PREFIX: &str = "x-forwarded-prefix";
 
 /// The gateway's public address, and the origins of the pages that may call it.
 #[derive(Debug, Default)]
-pub(super) struct Site {
+pub(super) struct PublicSite {
     pub(super) public: Option<Origin>,
     /// The path of the public URL, without a trailing slash.
     prefix: Option<Arc<str>>,
@@ -24,7 +24,7 @@ pub(super) struct Site {
     allows_any: bool,
 }
 
-impl Site {
+impl PublicSite {
     /// Parses the settings. Any origin may only be allowed if clients need a token, because every
     /// web page could otherwise read and write.
     pub(super) fn new(
@@ -64,14 +64,14 @@ impl Site {
 
 /// Where a request's URI leads, once the prefix of the gateway is removed.
 #[derive(Debug, Eq, PartialEq)]
-pub(super) enum Target {
+pub(super) enum UriTarget {
     /// To a route.
     Below(Uri),
     /// To the prefix without its slash, from where the console's relative links would be wrong.
     Prefix,
 }
 
-impl Target {
+impl UriTarget {
     pub(super) fn of(uri: &Uri, prefix: &str) -> Option<Self> {
         if uri.path() == prefix {
             return Some(Self::Prefix);
@@ -87,15 +87,15 @@ mod tests {
 
     #[test]
     fn only_a_whole_prefix_is_removed() {
-        let target = |uri: &str| Target::of(&uri.parse().unwrap(), "/a/b");
-        assert_eq!(target("/a/b/v1/keys?x"), Some(Target::Below("/v1/keys?x".parse().unwrap())));
-        assert_eq!(target("/a/b?x"), Some(Target::Prefix));
+        let target = |uri: &str| UriTarget::of(&uri.parse().unwrap(), "/a/b");
+        assert_eq!(target("/a/b/v1/keys?x"), Some(UriTarget::Below("/v1/keys?x".parse().unwrap())));
+        assert_eq!(target("/a/b?x"), Some(UriTarget::Prefix));
         assert_eq!((target("/a/bc"), target("/v1/keys/a/b/c")), (None, None));
     }
 
     #[test]
     fn forwarded_prefix_cannot_lead_to_another_host() {
-        let site = Site::new(Some("https://ops.example/own/"), &[], true).unwrap();
+        let site = PublicSite::new(Some("https://ops.example/own/"), &[], true).unwrap();
         for (given, prefix) in [
             ("/zmesh/", "/zmesh"),
             ("//other.example", "/own"),
@@ -111,7 +111,7 @@ mod tests {
     #[test]
     fn any_origin_requires_tokens() {
         let any = ["*".to_owned()];
-        assert!(Site::new(None, &any, true).unwrap().allows("https://site.example"));
-        Site::new(None, &any, false).unwrap_err();
+        assert!(PublicSite::new(None, &any, true).unwrap().allows("https://site.example"));
+        PublicSite::new(None, &any, false).unwrap_err();
     }
 }

@@ -16,7 +16,7 @@ use tokio::time::{timeout, timeout_at};
 use super::contract;
 use super::half_close::HalfClose;
 use super::input::COPIES;
-use super::problem::Problem;
+use super::problem::HttpProblem;
 use crate::error::{Effect, ErrorCode};
 use crate::memory::{Priority, Reservation, SMALL_BYTES_MAX};
 use crate::port::REQUEST_TIMEOUT;
@@ -33,7 +33,7 @@ pub(super) async fn read(
     body: Incoming,
     caller: &Caller,
     half_close: &HalfClose,
-) -> Result<(Bytes, Reservation), Problem> {
+) -> Result<(Bytes, Reservation), HttpProblem> {
     // Such a client sends nothing before the first read.
     let is_sending = !headers.contains_key(EXPECT);
     let mut upload = Upload { body, half_close, received: 0 };
@@ -49,7 +49,7 @@ pub(super) async fn read(
     };
     timeout(REQUEST_TIMEOUT, read).await.unwrap_or_else(|_late| {
         let message = format!("the body did not arrive within {REQUEST_TIMEOUT:?}");
-        let late = Problem::new(ErrorCode::Expired, Effect::None, message);
+        let late = HttpProblem::new(ErrorCode::Expired, Effect::None, message);
         Err(late.status(StatusCode::REQUEST_TIMEOUT))
     })
 }
@@ -61,7 +61,7 @@ struct Upload<'a> {
 }
 
 impl Upload<'_> {
-    async fn read(&mut self, caller: &Caller) -> Result<(Bytes, Reservation), Problem> {
+    async fn read(&mut self, caller: &Caller) -> Result<(Bytes, Reservation), HttpProblem> {
         let declared = self.length()?;
         let largest = caller.budget().largest(Priority::Request);
         let usual = match (1 + COPIES) * declared {
@@ -95,7 +95,7 @@ impl Upload<'_> {
         &mut self,
         whole: &mut Vec<u8>,
         clock: Clock,
-    ) -> Result<bool, Problem> {
+    ) -> Result<bool, HttpProblem> {
         let reserved_at = clock.now();
         while !self.body.is_end_stream() {
             let slow_at = clock.instant(charge::slow_at(reserved_at, self.received));
@@ -107,7 +107,7 @@ impl Upload<'_> {
     }
 
     /// Returns the next part of the body. Cancel safe.
-    async fn next(&mut self) -> Result<Option<Bytes>, Problem> {
+    async fn next(&mut self) -> Result<Option<Bytes>, HttpProblem> {
         self.length()?;
         let frame = poll_fn(|cx| match Pin::new(&mut self.body).poll_frame(cx) {
             Poll::Pending if self.half_close.has_happened() => Poll::Ready(Some(None)),
@@ -115,10 +115,10 @@ impl Upload<'_> {
             Poll::Ready(frame) => Poll::Ready(frame.map(Result::ok)),
         });
         let Some(frame) = frame.await else { return Ok(None) };
-        let frame = frame.ok_or_else(|| Problem::invalid("the body is truncated"))?;
+        let frame = frame.ok_or_else(|| HttpProblem::invalid("the body is truncated"))?;
         let mut trailers = frame.trailers_ref().into_iter().flat_map(HeaderMap::keys);
         if let Some(name) = trailers.find(|name| contract::is_guard(name, false)) {
-            return Err(Problem::invalid(format!("{name} is not supported as a trailer")));
+            return Err(HttpProblem::invalid(format!("{name} is not supported as a trailer")));
         }
         let part = frame.into_data().unwrap_or_default();
         self.received += part.len();
@@ -126,12 +126,12 @@ impl Upload<'_> {
     }
 
     /// Returns the length of the body as far as it is known, unless that exceeds the limit.
-    fn length(&self) -> Result<usize, Problem> {
+    fn length(&self) -> Result<usize, HttpProblem> {
         let rest = usize::try_from(self.body.size_hint().lower()).unwrap_or(usize::MAX);
         Some(self.received.saturating_add(rest)).filter(|it| *it <= BODY_BYTES_MAX).ok_or_else(
             || {
                 let message = format!("the body is larger than {BODY_BYTES_MAX} bytes");
-                Problem::new(ErrorCode::PayloadTooLarge, Effect::None, message)
+                HttpProblem::new(ErrorCode::PayloadTooLarge, Effect::None, message)
             },
         )
     }

@@ -14,7 +14,7 @@ use std::task::Waker;
 use bytes::Bytes;
 
 use super::entries::change;
-use super::output::{Output, Replies};
+use super::output::{Output, ReplyBudget};
 use crate::kv::{Event, KeyRange, Revision};
 
 /// The size at which a watcher's backlog is full, in bytes. Its last change may be of any size.
@@ -22,26 +22,26 @@ pub(super) const BACKLOG_BYTES_MAX: u32 = 64 << 10;
 
 /// The keys that a watcher watches.
 #[derive(Clone, Debug)]
-pub(super) enum Keys {
+pub(super) enum WatchedKeys {
     One(Bytes),
     Prefix(Bytes),
 }
 
 /// The revision and the JSON of a change.
-pub(super) type Change = (u64, Arc<Output>);
+pub(super) type JsonChange = (u64, Arc<Output>);
 
 /// A watcher's pending changes.
 #[derive(Debug, Default)]
-pub(super) struct Backlog {
+pub(super) struct ChangeBacklog {
     pub(super) from: u64,
-    pub(super) changes: Vec<Change>,
+    pub(super) changes: Vec<JsonChange>,
     bytes: usize,
 }
 
 #[derive(Debug)]
 struct Watcher {
-    keys: Keys,
-    backlog: Backlog,
+    keys: WatchedKeys,
+    backlog: ChangeBacklog,
     has_update: bool,
     waker: Option<Waker>,
 }
@@ -60,7 +60,7 @@ pub(super) struct Watchers {
     pub(super) seen: Option<Revision>,
 }
 
-impl Keys {
+impl WatchedKeys {
     fn prefix(&self) -> &Bytes {
         let (Self::One(prefix) | Self::Prefix(prefix)) = self;
         prefix
@@ -74,7 +74,7 @@ impl Keys {
     }
 }
 
-impl Backlog {
+impl ChangeBacklog {
     fn after(from: u64) -> Self {
         Self { from, ..Self::default() }
     }
@@ -88,13 +88,13 @@ impl Watcher {
 }
 
 impl Watchers {
-    pub(super) fn add(&mut self, keys: Keys) -> u64 {
+    pub(super) fn add(&mut self, keys: WatchedKeys) -> u64 {
         let own = keys.prefix();
         let common = self.prefix.get_or_insert_with(|| own.clone());
         common.truncate(common.iter().zip(own).take_while(|(one, other)| one == other).count());
         self.last_id += 1;
         self.index.entry(own.len()).or_default().entry(own.clone()).or_default().push(self.last_id);
-        let backlog = Backlog::after(self.seen.map_or(0, |seen| seen.number));
+        let backlog = ChangeBacklog::after(self.seen.map_or(0, |seen| seen.number));
         self.all.insert(
             self.last_id,
             Watcher { keys, backlog, has_update: self.seen.is_some(), waker: None },
@@ -120,21 +120,21 @@ impl Watchers {
     pub(super) fn begin(&mut self, revision: Revision) {
         self.seen = Some(revision);
         for watcher in self.all.values_mut() {
-            watcher.backlog = Backlog::after(revision.number);
+            watcher.backlog = ChangeBacklog::after(revision.number);
             watcher.wake();
         }
     }
 
     /// Distributes `events`, which must be all new changes under [`prefix`](Self::prefix) up to
     /// `seen`. Each is written once, for all its watchers.
-    pub(super) fn feed(&mut self, events: &[Event], seen: Revision, replies: &Replies) {
+    pub(super) fn feed(&mut self, events: &[Event], seen: Revision, replies: &ReplyBudget) {
         self.seen = Some(seen);
         for event in events {
             let mut text = None;
             let shorter = self.index.range(..=event.key.len());
             for id in shorter.filter_map(|(length, ids)| ids.get(&event.key[..*length])).flatten() {
                 let Some(watcher) = self.all.get_mut(id) else { continue };
-                let is_other = matches!(&watcher.keys, Keys::One(key) if *key != event.key);
+                let is_other = matches!(&watcher.keys, WatchedKeys::One(key) if *key != event.key);
                 if is_other || event.revision <= watcher.backlog.from {
                     continue;
                 }
@@ -144,7 +144,7 @@ impl Watchers {
                         watcher.backlog.bytes += text.bytes();
                         watcher.backlog.changes.push((event.revision, Arc::clone(text)));
                     }
-                    Ok(_) | Err(_) => watcher.backlog = Backlog::after(seen.number),
+                    Ok(_) | Err(_) => watcher.backlog = ChangeBacklog::after(seen.number),
                 }
                 watcher.wake();
             }
@@ -160,10 +160,10 @@ impl Watchers {
     }
 
     /// Takes a watcher's backlog, with the revision up to which it is complete.
-    pub(super) fn take(&mut self, id: u64) -> Option<(Backlog, Revision)> {
+    pub(super) fn take(&mut self, id: u64) -> Option<(ChangeBacklog, Revision)> {
         let (watcher, seen) = (self.all.get_mut(&id)?, self.seen?);
         watcher.has_update = false;
-        Some((std::mem::replace(&mut watcher.backlog, Backlog::after(seen.number)), seen))
+        Some((std::mem::replace(&mut watcher.backlog, ChangeBacklog::after(seen.number)), seen))
     }
 }
 
@@ -183,8 +183,12 @@ mod tests {
     #[test]
     fn watcher_gets_its_changes_or_a_revision_to_catch_up_to() {
         let mut watchers = Watchers::default();
-        let replies = Replies::new(crate::memory::Budget::new(1 << 20));
-        let ids = [Keys::One("a/b".into()), Keys::Prefix("a/b".into()), Keys::Prefix("a/c".into())];
+        let replies = ReplyBudget::new(crate::memory::Budget::new(1 << 20));
+        let ids = [
+            WatchedKeys::One("a/b".into()),
+            WatchedKeys::Prefix("a/b".into()),
+            WatchedKeys::Prefix("a/c".into()),
+        ];
         let ids = ids.map(|keys| watchers.add(keys));
         assert_eq!(watchers.prefix, Some("a/".into()));
         watchers.begin(1.into());

@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use super::decoder::Message;
 use super::headers;
 use super::hub::decoded;
-use super::router::{Reach, Router};
+use super::router::{Destinations, Router};
 use super::service_error;
 use super::table::{Audience, InterestId};
 use crate::access::Verb;
@@ -39,11 +39,11 @@ const ABANDONED_TIMEOUT: Duration = Duration::from_secs(1);
 const CALL_BYTES: usize = 4 << 10;
 
 /// The calls for the requests of one client. Dropping it tells them that the client has left.
-pub(super) struct Calls {
+pub(super) struct ClientCalls {
     is_cut_off: watch::Sender<bool>,
 }
 
-impl Calls {
+impl ClientCalls {
     pub(super) fn new() -> Self {
         Self { is_cut_off: watch::Sender::new(false) }
     }
@@ -60,7 +60,7 @@ impl Calls {
 
 /// How a request becomes a call.
 #[derive(Clone, Copy)]
-pub(super) struct Terms<'a> {
+pub(super) struct CallTerms<'a> {
     /// The handle on behalf of the client.
     pub(super) node: &'a Node,
     /// Whether NATS subscribers have already got the request as a publication.
@@ -73,9 +73,9 @@ pub(super) struct Terms<'a> {
 pub(super) fn request(
     router: &Arc<Router>,
     caller: &Caller,
-    calls: &Calls,
+    calls: &ClientCalls,
     message: &Message<'_>,
-    Terms { node, is_published, wants_status }: Terms<'_>,
+    CallTerms { node, is_published, wants_status }: CallTerms<'_>,
 ) -> bool {
     if !node.is_served(&escape(message.subject), is_published.then_some(TAG)) {
         return false;
@@ -96,7 +96,7 @@ pub(super) fn request(
     let node = node.clone();
     // The port's own runtime starts its tasks in order, and ends them with the port.
     tokio::spawn(async move {
-        let terms = Terms { node: &node, is_published, wants_status };
+        let terms = CallTerms { node: &node, is_published, wants_status };
         let request = Request { router: &router, subject: &subject, reply: &reply, terms };
         let result = match admitted {
             Ok((_held, headers, payload)) => tokio::select! {
@@ -118,7 +118,7 @@ struct Request<'a> {
     router: &'a Router,
     subject: &'a [u8],
     reply: &'a [u8],
-    terms: Terms<'a>,
+    terms: CallTerms<'a>,
 }
 
 impl Request<'_> {
@@ -157,7 +157,7 @@ impl Request<'_> {
         loop {
             sleep(ABANDONED_TIMEOUT).await;
             let is_awaited = router.with(|hub| hub.is_awaited(reply, router.node.id()));
-            if !is_awaited && router.reach(reply) != Reach::Mesh {
+            if !is_awaited && router.reach(reply) != Destinations::Mesh {
                 let message = "the request was cancelled because its client had disconnected";
                 return Problem::new(ErrorCode::PeerLost, Effect::Unknown, message);
             }
@@ -214,7 +214,7 @@ async fn serve(router: Weak<Router>, id: InterestId, call: Call) -> Result<Answe
         let payload = for_client(hub.outboxes.caller(), format, payload).map_err(failed)?;
         Ok::<_, HandlerError>((payload, member, hub.awaited.open(member)))
     })?;
-    let inbox = Inbox { router: &router, subject: inbox };
+    let inbox = CallInbox { router: &router, subject: inbox };
     let (subject, headers) = (decoded(peer.subject()), headers::block(peer.headers()));
     let subject = subject.as_deref().unwrap_or_else(|| peer.subject().as_bytes());
     let request = Message { subject, reply: &inbox.subject, headers: &headers, payload: &payload };
@@ -223,7 +223,7 @@ async fn serve(router: Weak<Router>, id: InterestId, call: Call) -> Result<Answe
         // One plain subscriber may be a monitor, so all of them get the request.
         None => {
             let may_publish = peer.rights().allows(Verb::Publish, peer.subject());
-            let reach = if may_publish { router.reach(subject) } else { Reach::Port };
+            let reach = if may_publish { router.reach(subject) } else { Destinations::Port };
             router.publish(&request, Audience::All, reach).await.map_err(failed)?
         }
     };
@@ -246,12 +246,12 @@ async fn serve(router: Weak<Router>, id: InterestId, call: Call) -> Result<Answe
 }
 
 /// The inbox of a call. Dropping it closes the inbox.
-struct Inbox<'a> {
+struct CallInbox<'a> {
     router: &'a Router,
     subject: Vec<u8>,
 }
 
-impl Drop for Inbox<'_> {
+impl Drop for CallInbox<'_> {
     fn drop(&mut self) {
         self.router.with(|hub| hub.awaited.close(&self.subject));
     }

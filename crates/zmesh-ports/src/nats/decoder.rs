@@ -37,7 +37,7 @@ pub(super) struct Message<'a> {
 
 /// What the start of the input holds.
 #[derive(Debug, Eq, PartialEq)]
-pub(super) enum Decoded<'a> {
+pub(super) enum NatsInput<'a> {
     /// An operation, and its size.
     Complete(Operation<'a>, usize),
     /// Part of an operation of at least this size.
@@ -58,13 +58,13 @@ pub(super) enum Violation {
 }
 
 /// Decodes the first operation of `input`.
-pub(super) fn decode(input: &[u8], payload_max: usize) -> Result<Decoded<'_>, Violation> {
+pub(super) fn decode(input: &[u8], payload_max: usize) -> Result<NatsInput<'_>, Violation> {
     let Some(end) = input.iter().take(LINE_BYTES_MAX + 2).position(|byte| *byte == b'\n') else {
         let is_long = input.len() >= LINE_BYTES_MAX + 2;
         return if is_long {
             Err(Violation::LongLine)
         } else {
-            Ok(Decoded::Wants(input.len() + 1))
+            Ok(NatsInput::Wants(input.len() + 1))
         };
     };
     let line = &input[..end];
@@ -94,7 +94,7 @@ pub(super) fn decode(input: &[u8], payload_max: usize) -> Result<Decoded<'_>, Vi
     } else {
         return Err(Violation::Unknown);
     };
-    Ok(Decoded::Complete(operation, end + 1))
+    Ok(NatsInput::Complete(operation, end + 1))
 }
 
 /// Decodes a message whose control line has these `words`, and whose body begins at `start`.
@@ -104,7 +104,7 @@ fn publish<'a>(
     input: &'a [u8],
     start: usize,
     payload_max: usize,
-) -> Result<Decoded<'a>, Violation> {
+) -> Result<NatsInput<'a>, Violation> {
     let (subject, reply, header_bytes, bytes) = match (has_headers, words) {
         (false, &[subject, bytes]) => (subject, &[][..], 0, bytes),
         (false, &[subject, reply, bytes]) => (subject, reply, 0, bytes),
@@ -114,11 +114,11 @@ fn publish<'a>(
     };
     let bytes = usize::try_from(number(bytes)?).ok().filter(|bytes| *bytes <= payload_max);
     let end = start.saturating_add(bytes.ok_or(Violation::TooLarge)?).saturating_add(2);
-    let Some(body) = input.get(start..end) else { return Ok(Decoded::Wants(end)) };
+    let Some(body) = input.get(start..end) else { return Ok(NatsInput::Wants(end)) };
     let body = body.strip_suffix(b"\r\n").ok_or(Violation::Unknown)?;
     let parts = usize::try_from(header_bytes).ok().and_then(|at| body.split_at_checked(at));
     let (headers, payload) = parts.ok_or(Violation::Malformed)?;
-    Ok(Decoded::Complete(Operation::Publish(Message { subject, reply, headers, payload }), end))
+    Ok(NatsInput::Complete(Operation::Publish(Message { subject, reply, headers, payload }), end))
 }
 
 fn split<'a, 'w>(line: &'a [u8], words: &'w mut [&'a [u8]]) -> Result<&'w [&'a [u8]], Violation> {
@@ -147,7 +147,9 @@ mod tests {
     use super::*;
 
     fn operation(input: &[u8]) -> Operation<'_> {
-        let Ok(Decoded::Complete(operation, size)) = decode(input, 16) else { panic!("{input:?}") };
+        let Ok(NatsInput::Complete(operation, size)) = decode(input, 16) else {
+            panic!("{input:?}")
+        };
         assert_eq!(size, input.len());
         operation
     }

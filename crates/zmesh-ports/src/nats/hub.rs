@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::decoder::{self, Decoded, Message, Operation, is_space};
+use super::decoder::{self, Message, NatsInput, Operation, is_space};
 use super::headers;
-use super::inboxes::{self, Awaited, Origins};
+use super::inboxes::{self, Awaited, ReplyOrigins};
 use super::outboxes::{Outboxes, Pause};
-use super::table::{Audience, ClientId, InterestId, Table};
+use super::table::{Audience, ClientId, InterestId, SubjectTable};
 use super::trie::is_subject;
 use crate::id::NodeId;
 use crate::port::caller::Caller;
@@ -18,10 +18,10 @@ use crate::publish::{self, Bridge, PatternId};
 
 /// The state that the sessions of a port share.
 #[derive(Debug)]
-pub(super) struct Hub {
-    pub(super) table: Table,
+pub(super) struct SessionHub {
+    pub(super) table: SubjectTable,
     pub(super) outboxes: Outboxes,
-    pub(super) origins: Origins,
+    pub(super) origins: ReplyOrigins,
     pub(super) awaited: Awaited,
     /// The interest of each pattern that the mesh may send messages for.
     pub(super) by_pattern: BTreeMap<PatternId, InterestId>,
@@ -31,7 +31,7 @@ pub(super) struct Hub {
 
 /// The outcome of a message.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Delivered {
+pub(super) struct HubOutcome {
     /// The number of recipients.
     pub(super) count: usize,
     /// Whether the subject is an inbox whose owner is at this port.
@@ -43,12 +43,12 @@ pub(super) struct Delivered {
 
 /// Who chooses the members of queue groups.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Chooser {
+pub(super) enum QueueChooser {
     Hub,
     Mesh,
 }
 
-impl Hub {
+impl SessionHub {
     /// Creates a hub. `id` distinguishes its inboxes from those of all other ports.
     pub(super) fn new(caller: Caller, id: u64) -> Self {
         let (table, origins, by_pattern, found) = Default::default();
@@ -61,10 +61,10 @@ impl Hub {
         &mut self,
         message: &Message<'_>,
         audience: Audience,
-        chooser: Chooser,
-    ) -> Delivered {
+        chooser: QueueChooser,
+    ) -> HubOutcome {
         let Self { table, outboxes, awaited, found, .. } = self;
-        let mut delivered = Delivered::default();
+        let mut delivered = HubOutcome::default();
         if awaited.owns(message.subject) {
             (delivered.count, delivered.is_owned) = (awaited.complete(message).into(), true);
         }
@@ -73,7 +73,7 @@ impl Hub {
             for &id in found.iter() {
                 let Some(interest) = table.interest(id) else { continue };
                 let (is_owner, before) = (inboxes::is_owner(&interest.pattern), delivered.count);
-                if chooser == Chooser::Mesh && interest.group.is_some() {
+                if chooser == QueueChooser::Mesh && interest.group.is_some() {
                     delivered.has_members = true;
                 } else {
                     delivered.count += table.deliver(id, audience, &mut *send);
@@ -87,7 +87,7 @@ impl Hub {
 
     /// Delivers a message for which the mesh has chosen an interest. If that is a member who has
     /// left its queue group, another member takes its place.
-    pub(super) fn deliver(&mut self, mut id: InterestId, message: &Message<'_>) -> Delivered {
+    pub(super) fn deliver(&mut self, mut id: InterestId, message: &Message<'_>) -> HubOutcome {
         let Self { table, outboxes, awaited, found, .. } = self;
         let left = table.interest(id).filter(|it| it.is_retired && it.group.is_some());
         if let Some(left) = left {
@@ -96,7 +96,7 @@ impl Hub {
                 |id: &InterestId| table.interest(*id).is_some_and(|it| it.group == left.group);
             id = found.iter().copied().find(is_peer).unwrap_or(id);
         }
-        let (was_for_member, mut delivered) = (left.is_some(), Delivered::default());
+        let (was_for_member, mut delivered) = (left.is_some(), HubOutcome::default());
         delivered.pause = outboxes.with_message(message, awaited.owns(message.reply), |send| {
             delivered.count = table.deliver(id, Audience::All, send);
         });
@@ -107,7 +107,7 @@ impl Hub {
     /// Delivers a message from the mesh.
     pub(super) fn receive(&mut self, received: &publish::Message) -> Option<Pause> {
         if Bridge::is_mailbox(received.subject()) {
-            let Ok(Decoded::Complete(Operation::Publish(message), _)) =
+            let Ok(NatsInput::Complete(Operation::Publish(message), _)) =
                 decoder::decode(&received.payload, usize::MAX)
             else {
                 return None;
@@ -116,7 +116,7 @@ impl Hub {
                 return None;
             }
             self.origins.remember(message.reply, &received.from);
-            return self.publish(&message, Audience::All, Chooser::Hub).pause;
+            return self.publish(&message, Audience::All, QueueChooser::Hub).pause;
         }
         let id = *self.by_pattern.get(&received.pattern)?;
         let payload = for_client(self.outboxes.caller(), received.format, received.payload.clone());

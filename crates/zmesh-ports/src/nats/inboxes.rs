@@ -30,9 +30,9 @@ pub(super) fn is_owner(pattern: &[u8]) -> bool {
 
 /// The nodes of recent reply subjects, each with the subject's hash.
 #[derive(Debug, Default)]
-pub(super) struct Origins(Vec<Option<(u64, NodeId)>>);
+pub(super) struct ReplyOrigins(Vec<Option<(u64, NodeId)>>);
 
-impl Origins {
+impl ReplyOrigins {
     pub(super) fn remember(&mut self, reply: &[u8], node: &NodeId) {
         if is_inbox(reply) {
             self.0.resize(SLOTS, None);

@@ -26,7 +26,7 @@ const BURST_BYTES: usize = 4 << 20;
 pub(super) struct Outboxes {
     /// The port's own caller, which reserves the memory.
     caller: Caller,
-    slots: Vec<Option<Outbox>>,
+    slots: Vec<Option<NodeOutbox>>,
     free: Vec<usize>,
     /// The current message with and without its headers, each encoded on first use.
     frames: [Frame; 2],
@@ -49,7 +49,7 @@ pub(super) enum Pause {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Outbox {
+pub(super) struct NodeOutbox {
     serial: u64,
     output: Output,
     /// The number of messages in `output`.
@@ -85,7 +85,7 @@ impl Outboxes {
             self.slots.push(None);
             self.slots.len() - 1
         });
-        self.slots[slot] = Some(Outbox { serial, ..Outbox::default() });
+        self.slots[slot] = Some(NodeOutbox { serial, ..NodeOutbox::default() });
         ClientId { slot, serial }
     }
 
@@ -95,7 +95,7 @@ impl Outboxes {
         self.caller.traffic().set_messages(self.totals);
     }
 
-    pub(super) fn get(&mut self, client: ClientId) -> Option<&mut Outbox> {
+    pub(super) fn get(&mut self, client: ClientId) -> Option<&mut NodeOutbox> {
         self.slots[client.slot].as_mut().filter(|it| it.serial == client.serial)
     }
 
@@ -114,7 +114,7 @@ impl Outboxes {
     /// Sends an `INFO` to all clients that accept one. `line` gets the client's serial number.
     pub(super) fn inform(&mut self, line: impl Fn(u64) -> Vec<u8>) {
         for slot in 0..self.slots.len() {
-            if let Some(Outbox { serial, accepts_info: true, .. }) = self.slots[slot] {
+            if let Some(NodeOutbox { serial, accepts_info: true, .. }) = self.slots[slot] {
                 self.send_line(ClientId { slot, serial }, &line(serial));
             }
         }
@@ -221,7 +221,7 @@ impl Outboxes {
     }
 }
 
-impl Outbox {
+impl NodeOutbox {
     /// Whether publishers should wait for the next exchange.
     pub(super) fn is_congested(&self) -> bool {
         self.output.len() > CONGESTED_BYTES && !self.is_stalled

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt;
 
-use super::hub::Hub;
+use super::hub::SessionHub;
 use super::info::{self, Info, LABEL, Notice};
 use super::router::Router;
 use super::session::{NO_SLOT, Session};
@@ -50,7 +50,7 @@ impl Nats {
         };
         let own_url = options.advertise.or_else(|| info::own_url(address, node.address()));
         node.set_system_label(LABEL, own_url.clone());
-        let router = Arc::new(Router::new(node, bridge, Hub::new(caller, id)));
+        let router = Arc::new(Router::new(node, bridge, SessionHub::new(caller, id)));
         let shared = Shared { router, access: node.access(), info, urls: Mutex::default() };
         Self { shared, tls_mode: options.tls_mode, own_url }
     }

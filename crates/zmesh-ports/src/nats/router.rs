@@ -1,4 +1,5 @@
-//! Shell: Connects the [`Hub`] with the mesh: announces its interests, and exchanges messages.
+//! Shell: Connects the [`SessionHub`] with the mesh: announces its interests, and exchanges
+//! messages.
 //!
 //! A message that nobody outside the port subscribes to never leaves the hub.
 //!
@@ -16,7 +17,7 @@ use tokio::task::yield_now;
 use tokio::time::timeout;
 
 use super::decoder::Message;
-use super::hub::{Chooser, Delivered, Hub};
+use super::hub::{HubOutcome, QueueChooser, SessionHub};
 use super::inboxes::is_inbox;
 use super::outboxes::Pause;
 use super::table::{Audience, ClientId, InterestId};
@@ -48,7 +49,7 @@ pub(super) struct Router {
 }
 
 struct State {
-    hub: Hub,
+    hub: SessionHub,
     announced: BTreeMap<InterestId, Announced>,
     /// The interests whose withdrawal is not confirmed yet.
     withdrawn: Vec<(InterestId, PatternId)>,
@@ -65,7 +66,7 @@ struct Announced {
 
 /// Where a message has to go, apart from the port's own clients.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Reach {
+pub(super) enum Destinations {
     /// To the port of the inbox's owner.
     Inbox,
     Mesh,
@@ -73,7 +74,7 @@ pub(super) enum Reach {
 }
 
 impl Router {
-    pub(super) fn new(node: &Node, bridge: Bridge, hub: Hub) -> Self {
+    pub(super) fn new(node: &Node, bridge: Bridge, hub: SessionHub) -> Self {
         let (announced, withdrawn, revision) = Default::default();
         let state = Mutex::new(State { hub, announced, withdrawn, revision });
         Self {
@@ -86,7 +87,7 @@ impl Router {
     }
 
     /// Runs `act` on the hub, and then withdraws the interests that have ended.
-    pub(super) fn with<T>(&self, act: impl FnOnce(&mut Hub) -> T) -> T {
+    pub(super) fn with<T>(&self, act: impl FnOnce(&mut SessionHub) -> T) -> T {
         let mut state = self.state.lock();
         let result = act(&mut state.hub);
         if !(state.hub.outboxes.evicted.is_empty() && state.hub.table.retired.is_empty()) {
@@ -159,13 +160,13 @@ impl Router {
     }
 
     /// Finds out where the messages of a valid subject have to go.
-    pub(super) fn reach(&self, subject: &[u8]) -> Reach {
+    pub(super) fn reach(&self, subject: &[u8]) -> Destinations {
         if is_inbox(subject) {
-            Reach::Inbox
+            Destinations::Inbox
         } else if self.bridge.has_others(&escape(subject)) {
-            Reach::Mesh
+            Destinations::Mesh
         } else {
-            Reach::Port
+            Destinations::Port
         }
     }
 
@@ -174,13 +175,13 @@ impl Router {
         &self,
         message: &Message<'_>,
         audience: Audience,
-        reach: Reach,
-    ) -> Result<Delivered, Problem> {
-        if reach == Reach::Mesh {
+        reach: Destinations,
+    ) -> Result<HubOutcome, Problem> {
+        if reach == Destinations::Mesh {
             return self.publish_to_mesh(message, audience).await;
         }
-        let mut delivered = self.with(|hub| hub.publish(message, audience, Chooser::Hub));
-        if reach == Reach::Inbox && !delivered.is_owned {
+        let mut delivered = self.with(|hub| hub.publish(message, audience, QueueChooser::Hub));
+        if reach == Destinations::Inbox && !delivered.is_owned {
             delivered.count += self.mail(message).await?;
         }
         Ok(delivered)
@@ -300,9 +301,9 @@ impl Router {
         &self,
         message: &Message<'_>,
         audience: Audience,
-    ) -> Result<Delivered, Problem> {
+    ) -> Result<HubOutcome, Problem> {
         let headers = headers::of_publication(message);
-        let chooser = if headers.is_ok() { Chooser::Mesh } else { Chooser::Hub };
+        let chooser = if headers.is_ok() { QueueChooser::Mesh } else { QueueChooser::Hub };
         let mut delivered = self.with(|hub| hub.publish(message, audience, chooser));
         let headers = headers.map_err(|error| {
             Problem::invalid(format!("only this port's clients got the message: {error}")).in_part()
@@ -355,6 +356,6 @@ impl Router {
 }
 
 /// Delivers a message. NATS cannot report a loss, which the node has counted.
-fn receive(hub: &mut Hub, received: Result<publish::Message, Loss>) -> Option<Pause> {
+fn receive(hub: &mut SessionHub, received: Result<publish::Message, Loss>) -> Option<Pause> {
     hub.receive(&received.ok()?)
 }

@@ -15,13 +15,13 @@ use bytes::Buf;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::calls::Calls;
-use super::decoder::{self, Decoded, Message, Operation};
-use super::hub::{Chooser, Delivered};
+use super::calls::ClientCalls;
+use super::decoder::{self, Message, NatsInput, Operation};
+use super::hub::{HubOutcome, QueueChooser};
 use super::inboxes::is_inbox;
 use super::info::{Connect, Notice};
 use super::outboxes::Pause;
-use super::router::Reach;
+use super::router::Destinations;
 use super::shared::Shared;
 use super::table::{self, Audience, ClientId};
 use super::trie::{is_pattern, is_subject, is_wildcard, words};
@@ -29,15 +29,15 @@ use super::{calls, frame, headers};
 use crate::access::Rights;
 use crate::memory::Priority;
 use crate::node::Node;
-use crate::port::Stream;
-use crate::port::caller::{Caller, Changes};
+use crate::port::ClientStream;
+use crate::port::caller::{Caller, RightsChanges};
 use crate::port::charge::Charge;
 use crate::port::credentials::Credentials;
 use crate::port::grace::GRACE;
 use crate::port::problem::Problem;
 use crate::port::socket::{Ended, Socket};
 use crate::time::Time;
-use rights::Recipients;
+use rights::AllowedTargets;
 
 /// How long a client may take to send its first operation.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -69,7 +69,7 @@ pub(super) struct Session<'a> {
     /// The handle on behalf of the client, and its rights as of the last of the `changes`.
     node: Node,
     rights: Rights,
-    changes: Changes<'a>,
+    changes: RightsChanges<'a>,
     /// The ports that the first `INFO` has listed, until the first `PING`.
     first_urls: Option<Vec<String>>,
     /// The memory of the subscriptions.
@@ -79,9 +79,9 @@ pub(super) struct Session<'a> {
     /// Whether a message of the client may be queued for a queue group member of this port.
     has_queued: bool,
     /// The last subject and its reach. That holds for everything that was received before.
-    last: (Vec<u8>, Option<Reach>),
+    last: (Vec<u8>, Option<Destinations>),
     pings: u8,
-    calls: Calls,
+    calls: ClientCalls,
     /// When a `PING` may next wait for an `UNSUB`. `None` until the client joins a queue group.
     next_drain_wait: Option<Time>,
     /// When the requests in flight are cut off. `None` until the port stops.
@@ -89,15 +89,15 @@ pub(super) struct Session<'a> {
 }
 
 /// Why a connection closes: the error for the client, if any.
-struct Closed(Option<String>);
+struct CloseReason(Option<String>);
 
-impl Closed {
+impl CloseReason {
     fn with(error: impl ToString) -> Self {
         Self(Some(error.to_string()))
     }
 }
 
-impl From<Ended> for Closed {
+impl From<Ended> for CloseReason {
     fn from(ended: Ended) -> Self {
         match ended {
             Ended::Gone => Self(None),
@@ -119,7 +119,7 @@ enum Wait {
 impl<'a> Session<'a> {
     pub(super) fn new(
         port: &'a Shared,
-        stream: &'a mut Stream,
+        stream: &'a mut ClientStream,
         caller: &'a Caller,
         notice: &Notice<'_>,
     ) -> Self {
@@ -140,7 +140,7 @@ impl<'a> Session<'a> {
             has_queued: false,
             last: (Vec::new(), None),
             pings: 0,
-            calls: Calls::new(),
+            calls: ClientCalls::new(),
             next_drain_wait: None,
             cut_off_at: None,
         }
@@ -148,7 +148,7 @@ impl<'a> Session<'a> {
 
     /// Serves the client until the connection should close.
     pub(super) async fn run(mut self, stop: watch::Receiver<()>) {
-        let Err(Closed(error)) = self.serve(stop).await;
+        let Err(CloseReason(error)) = self.serve(stop).await;
         self.port.router.with(|hub| hub.dismiss(self.client));
         if let Some(error) = &error {
             tracing::debug!(error, "NATS: closing a connection");
@@ -159,7 +159,7 @@ impl<'a> Session<'a> {
         }
     }
 
-    async fn serve(&mut self, mut stop: watch::Receiver<()>) -> Result<Infallible, Closed> {
+    async fn serve(&mut self, mut stop: watch::Receiver<()>) -> Result<Infallible, CloseReason> {
         let (port, client, clock) = (self.port, self.client, self.caller.clock());
         let (mut stopped, mut timer) = (pin!(stop.changed()), pin!(sleep(CONNECT_TIMEOUT)));
         loop {
@@ -177,7 +177,7 @@ impl<'a> Session<'a> {
     }
 
     /// Runs the complete operations and writes the outbox. Returns the least size of the next one.
-    async fn run_received(&mut self) -> Result<usize, Closed> {
+    async fn run_received(&mut self) -> Result<usize, CloseReason> {
         let (router, mut turn_bytes) = (&self.port.router, 0);
         loop {
             if self.changes.take() {
@@ -216,14 +216,14 @@ impl<'a> Session<'a> {
     }
 
     /// Runs operations and removes them from `input`, until one has to wait.
-    async fn run_operations(&mut self, input: &mut &[u8]) -> Result<Wait, Closed> {
+    async fn run_operations(&mut self, input: &mut &[u8]) -> Result<Wait, CloseReason> {
         self.last.1 = None;
         loop {
             let decoded =
-                decoder::decode(input, self.port.info.payload_max).map_err(Closed::with)?;
+                decoder::decode(input, self.port.info.payload_max).map_err(CloseReason::with)?;
             let (operation, size) = match decoded {
-                Decoded::Complete(operation, size) => (operation, size),
-                Decoded::Wants(size) => return Ok(Wait::Input(size)),
+                NatsInput::Complete(operation, size) => (operation, size),
+                NatsInput::Wants(size) => return Ok(Wait::Input(size)),
             };
             if self.credentials.is_none() && !matches!(operation, Operation::Connect(_)) {
                 self.authenticate(None, "")?;
@@ -251,8 +251,8 @@ impl<'a> Session<'a> {
         }
     }
 
-    fn connect(&mut self, json: &[u8]) -> Result<(), Closed> {
-        let mut options = Connect::decode(json).map_err(Closed::with)?;
+    fn connect(&mut self, json: &[u8]) -> Result<(), CloseReason> {
+        let mut options = Connect::decode(json).map_err(CloseReason::with)?;
         let (user, secret) = options.take_credentials();
         self.authenticate(user.as_deref(), &secret)?;
         self.port.router.with(|hub| {
@@ -285,22 +285,22 @@ impl<'a> Session<'a> {
         router.with(|hub| hub.outboxes.count_received(self.client, message));
         let audience =
             if self.options.echo { Audience::All } else { Audience::Except(self.client) };
-        let mut delivered = Delivered::default();
+        let mut delivered = HubOutcome::default();
         if let Some(reach) = self.reach(subject) {
             let recipients = self.admit(message);
-            let is_published = matches!(recipients, Ok(Recipients::Subscribers));
+            let is_published = matches!(recipients, Ok(AllowedTargets::Subscribers));
             let published = match recipients {
-                Ok(Recipients::OneServer) => Ok(delivered),
-                Ok(Recipients::Subscribers) => router.publish(message, audience, reach).await,
+                Ok(AllowedTargets::OneServer) => Ok(delivered),
+                Ok(AllowedTargets::Subscribers) => router.publish(message, audience, reach).await,
                 Err(problem) => Err(problem),
             };
             delivered = published
                 .map_err(|problem| self.send(&frame::refusal("Publish", subject, problem)))
                 .ok()?;
             self.has_queued |= delivered.has_members;
-            if reach != Reach::Inbox && is_subject(reply) {
+            if reach != Destinations::Inbox && is_subject(reply) {
                 let wants_status = delivered.count == 0 && self.options.no_responders;
-                let terms = calls::Terms { node: &self.node, is_published, wants_status };
+                let terms = calls::CallTerms { node: &self.node, is_published, wants_status };
                 let is_called = calls::request(router, self.caller, &self.calls, message, terms);
                 delivered.count += usize::from(is_called);
             }
@@ -308,18 +308,18 @@ impl<'a> Session<'a> {
         if delivered.count == 0 && self.options.no_responders && is_subject(reply) {
             let headers = headers::no_responders(subject);
             let status = Message { subject: reply, headers: &headers, ..Message::default() };
-            router.with(|hub| hub.publish(&status, Audience::Only(self.client), Chooser::Hub));
+            router.with(|hub| hub.publish(&status, Audience::Only(self.client), QueueChooser::Hub));
         }
         delivered.pause
     }
 
     /// Whether another node may react to a message: it is a request, or it leaves the port.
     fn may_be_answered(&self, message: &Message<'_>) -> bool {
-        !message.reply.is_empty() || self.port.router.reach(message.subject) != Reach::Port
+        !message.reply.is_empty() || self.port.router.reach(message.subject) != Destinations::Port
     }
 
     /// Returns where the messages of a subject have to go, or reports that it is invalid.
-    fn reach(&mut self, subject: &[u8]) -> Option<Reach> {
+    fn reach(&mut self, subject: &[u8]) -> Option<Destinations> {
         if self.last.1.is_none() || self.last.0 != subject {
             let is_valid = is_subject(subject);
             if !is_valid || self.options.pedantic && words(subject).any(is_wildcard) {
@@ -374,12 +374,12 @@ impl<'a> Session<'a> {
 
     /// Applies the `UNSUB`s that directly follow a `PING`. When `nats-py` drains, it writes them in
     /// that order, and discards the messages that arrive after the `PONG`.
-    async fn unsubscribe_early(&mut self) -> Result<(), Closed> {
+    async fn unsubscribe_early(&mut self) -> Result<(), CloseReason> {
         self.flush().await?;
         let _buffers_input = timeout(DRAIN_WAIT, self.socket.closed()).await;
         self.next_drain_wait = Some(self.caller.clock().now() + DRAIN_WAIT_INTERVAL);
         let (port, mut rest) = (self.port, &self.socket.input()[..]);
-        while let Ok(Decoded::Complete(operation, size)) =
+        while let Ok(NatsInput::Complete(operation, size)) =
             decoder::decode(rest, port.info.payload_max)
         {
             if let Operation::Unsubscribe { sid, after: 0 } = operation {
@@ -416,7 +416,7 @@ impl<'a> Session<'a> {
     }
 
     /// Closes the connection once no request is in flight. Returns the time until the next check.
-    fn continue_stop(&self, cut_off_at: Time) -> Result<Duration, Closed> {
+    fn continue_stop(&self, cut_off_at: Time) -> Result<Duration, CloseReason> {
         let now = self.caller.clock().now();
         if now >= cut_off_at {
             self.calls.cut_off();
@@ -426,23 +426,23 @@ impl<'a> Session<'a> {
             .router
             .with(|hub| hub.outboxes.get(self.client).is_none_or(|it| it.unanswered.is_empty(now)));
         if self.calls.is_empty() && (is_answered || now >= cut_off_at) {
-            Err(Closed(None))
+            Err(CloseReason(None))
         } else {
             Ok(IDLE_CHECK_INTERVAL)
         }
     }
 
     /// Handles the timer, and returns the time until it fires again.
-    fn time_out(&mut self) -> Result<Duration, Closed> {
+    fn time_out(&mut self) -> Result<Duration, CloseReason> {
         if let Some(cut_off_at) = self.cut_off_at {
             return self.continue_stop(cut_off_at);
         }
         match self.credentials {
             None if self.caller.needs_token() => {
-                return Err(Closed::with("Authentication Timeout"));
+                return Err(CloseReason::with("Authentication Timeout"));
             }
             _ if self.pings >= PINGS_UNANSWERED_MAX => {
-                return Err(Closed::with("Stale Connection"));
+                return Err(CloseReason::with("Stale Connection"));
             }
             None | Some(_) => self.send(b"PING\r\n"),
         }
@@ -468,7 +468,7 @@ impl<'a> Session<'a> {
     }
 
     /// Writes the outbox.
-    async fn flush(&mut self) -> Result<(), Closed> {
+    async fn flush(&mut self) -> Result<(), CloseReason> {
         let is_evicted = self.port.router.exchange(self.client, self.socket.output());
         loop {
             // A client must not keep a subscription by reading slowly.
@@ -480,11 +480,11 @@ impl<'a> Session<'a> {
             self.changes.take();
             self.refresh_rights()?;
         }
-        if is_evicted { Err(Closed(None)) } else { Ok(()) }
+        if is_evicted { Err(CloseReason(None)) } else { Ok(()) }
     }
 
     /// Waits for `future`, and writes the outbox meanwhile.
-    async fn flush_during(&mut self, future: impl Future<Output = ()>) -> Result<(), Closed> {
+    async fn flush_during(&mut self, future: impl Future<Output = ()>) -> Result<(), CloseReason> {
         let mut future = pin!(future);
         loop {
             self.flush().await?;

@@ -1,8 +1,8 @@
 //! The subscriptions of a port's clients, and who gets a message.
 //!
-//! An [`Interest`] is what the mesh knows as one subscription: all plain subscribers of a pattern,
-//! or one member of a queue group. It is *retired* when its last subscriber leaves, and kept until
-//! the mesh has stopped sending for it.
+//! An [`SubjectInterest`] is what the mesh knows as one subscription: all plain subscribers of a
+//! pattern, or one member of a queue group. It is *retired* when its last subscriber leaves, and
+//! kept until the mesh has stopped sending for it.
 //!
 //! Pure. Invariant: the trie has exactly the interests that are not retired.
 
@@ -44,9 +44,9 @@ impl Audience {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Table {
+pub(super) struct SubjectTable {
     trie: Trie<InterestId>,
-    interests: BTreeMap<InterestId, Interest>,
+    interests: BTreeMap<InterestId, SubjectInterest>,
     /// The interests without a queue group, by pattern.
     plain: BTreeMap<Box<[u8]>, InterestId>,
     clients: BTreeMap<ClientId, Client>,
@@ -57,17 +57,17 @@ pub(super) struct Table {
 }
 
 #[derive(Debug)]
-pub(super) struct Interest {
+pub(super) struct SubjectInterest {
     pub(super) pattern: Box<[u8]>,
     pub(super) group: Option<Box<[u8]>>,
     pub(super) is_retired: bool,
     /// A member of a queue group remains here after it has left.
-    subscribers: Vec<Subscriber>,
+    subscribers: Vec<NatsSubscriber>,
     /// When it last got a message.
     turn: u64,
 }
 
-impl Interest {
+impl SubjectInterest {
     /// The client, if this is a member of a queue group.
     pub(super) fn member(&self) -> Option<ClientId> {
         self.group.as_ref().and_then(|_| self.subscribers.first()).map(|it| it.client)
@@ -75,7 +75,7 @@ impl Interest {
 }
 
 #[derive(Debug)]
-struct Subscriber {
+struct NatsSubscriber {
     client: ClientId,
     sid: Box<[u8]>,
     delivered: u64,
@@ -88,7 +88,7 @@ struct Client {
     memory: usize,
 }
 
-impl Table {
+impl SubjectTable {
     /// Adds a subscription, unless the client already uses `sid`. Returns its interest, and whether
     /// that is new.
     pub(super) fn subscribe(
@@ -109,10 +109,10 @@ impl Table {
             self.trie.insert(pattern, id);
             self.plain.extend(group.is_none().then(|| (pattern.into(), id)));
             let (pattern, group) = (pattern.into(), group.map(Into::into));
-            Interest { pattern, group, is_retired: false, subscribers: Vec::new(), turn: 0 }
+            SubjectInterest { pattern, group, is_retired: false, subscribers: Vec::new(), turn: 0 }
         });
         let subscriber =
-            Subscriber { client, sid: sid.into(), delivered: 0, delivered_max: u64::MAX };
+            NatsSubscriber { client, sid: sid.into(), delivered: 0, delivered_max: u64::MAX };
         interest.subscribers.push(subscriber);
         own.sids.insert(sid.into(), id);
         own.memory += memory_of(sid, pattern);
@@ -124,7 +124,7 @@ impl Table {
         let Some(own) = self.clients.get_mut(&client) else { return };
         let Some(&id) = own.sids.get(sid) else { return };
         let Some(interest) = self.interests.get_mut(&id) else { return };
-        let is_it = |it: &Subscriber| it.client == client && *it.sid == *sid;
+        let is_it = |it: &NatsSubscriber| it.client == client && *it.sid == *sid;
         let Some(at) = interest.subscribers.iter().position(is_it) else { return };
         if interest.subscribers[at].delivered < after {
             interest.subscribers[at].delivered_max = after;
@@ -145,7 +145,11 @@ impl Table {
     }
 
     /// Ends those subscriptions of a client whose interest `ends`.
-    pub(super) fn unsubscribe_all(&mut self, client: ClientId, ends: impl Fn(&Interest) -> bool) {
+    pub(super) fn unsubscribe_all(
+        &mut self,
+        client: ClientId,
+        ends: impl Fn(&SubjectInterest) -> bool,
+    ) {
         let sids = self.clients.get(&client).into_iter().flat_map(|own| &own.sids);
         let sids = sids.filter(|(_, id)| self.interests.get(id).is_some_and(&ends));
         for sid in sids.map(|(sid, _)| sid.clone()).collect::<Vec<_>>() {
@@ -216,7 +220,7 @@ impl Table {
         found.truncate(chosen);
     }
 
-    pub(super) fn interest(&self, id: InterestId) -> Option<&Interest> {
+    pub(super) fn interest(&self, id: InterestId) -> Option<&SubjectInterest> {
         self.interests.get(&id)
     }
 
@@ -244,7 +248,7 @@ mod tests {
     }
 
     /// Delivers a message, and returns the slots of its recipients.
-    fn publish(table: &mut Table, subject: &[u8], audience: Audience) -> Vec<usize> {
+    fn publish(table: &mut SubjectTable, subject: &[u8], audience: Audience) -> Vec<usize> {
         let (mut found, mut slots) = (Vec::new(), Vec::new());
         table.choose(subject, audience, &mut found);
         for id in found {
@@ -259,7 +263,7 @@ mod tests {
 
     #[test]
     fn members_of_a_queue_group_take_turns_across_patterns() {
-        let mut table = Table::default();
+        let mut table = SubjectTable::default();
         table.subscribe(client(0), b"1", b"a.b", None);
         table.subscribe(client(1), b"1", b"a.*", Some(b"g"));
         table.subscribe(client(2), b"1", b"a.b", Some(b"g"));
@@ -271,7 +275,7 @@ mod tests {
 
     #[test]
     fn the_count_of_an_unsubscribe_includes_earlier_messages() {
-        let mut table = Table::default();
+        let mut table = SubjectTable::default();
         let (id, _) = table.subscribe(client(0), b"1", b"a", None).unwrap();
         assert_eq!(table.subscribe(client(1), b"1", b"a", None), Some((id, false)));
         assert_eq!(publish(&mut table, b"a", Audience::All), [0, 1]);
@@ -284,7 +288,7 @@ mod tests {
 
     #[test]
     fn a_member_that_has_left_gets_only_what_was_sent_to_it() {
-        let mut table = Table::default();
+        let mut table = SubjectTable::default();
         let (id, _) = table.subscribe(client(0), b"1", b"a", Some(b"g")).unwrap();
         table.unsubscribe_all(client(0), |_| true);
         assert!(publish(&mut table, b"a", Audience::All).is_empty());

@@ -16,7 +16,7 @@ const EXPIRY: Duration = Duration::from_secs(60);
 
 /// The unanswered requests in one direction of a connection.
 #[derive(Debug, Default)]
-struct Count {
+struct UnansweredCount {
     requests: u32,
     until: Time,
 }
@@ -24,8 +24,8 @@ struct Count {
 /// The requests that a client has sent, and those that it has received.
 #[derive(Debug, Default)]
 pub(super) struct Unanswered {
-    sent: Count,
-    received: Count,
+    sent: UnansweredCount,
+    received: UnansweredCount,
 }
 
 impl Unanswered {
@@ -44,7 +44,7 @@ impl Unanswered {
     }
 }
 
-impl Count {
+impl UnansweredCount {
     fn at(&self, now: Time) -> u32 {
         if now < self.until { self.requests } else { 0 }
     }
@@ -52,13 +52,13 @@ impl Count {
 
 fn record(
     message: &Message<'_>,
-    own: &mut Count,
-    opposite: &mut Count,
+    own: &mut UnansweredCount,
+    opposite: &mut UnansweredCount,
     now: impl FnOnce() -> Time,
 ) {
     if !message.reply.is_empty() {
         let now = now();
-        *own = Count { requests: own.at(now).saturating_add(1), until: now + EXPIRY };
+        *own = UnansweredCount { requests: own.at(now).saturating_add(1), until: now + EXPIRY };
     }
     if is_inbox(message.subject) {
         opposite.requests = opposite.requests.saturating_sub(1);

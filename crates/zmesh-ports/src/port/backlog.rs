@@ -27,7 +27,7 @@ const STALL_MAX: Duration = Duration::from_secs(2);
 
 /// Received bytes that follow those in the input buffer.
 #[derive(Debug, Default)]
-pub(super) struct Backlog {
+pub(super) struct InputBacklog {
     /// Only the last chunk can be empty.
     chunks: VecDeque<BytesMut>,
     charge: Charge,
@@ -37,7 +37,7 @@ pub(super) struct Backlog {
     has_overflowed: bool,
 }
 
-impl Backlog {
+impl InputBacklog {
     /// Whether the next input comes from here, and not from the stream.
     pub(super) fn is_next(&self) -> bool {
         self.has_overflowed || self.has_bytes()

@@ -1,7 +1,7 @@
 //! Shell: The client of a connection: who it is, and what it may use.
 //!
 //! One task per port follows the policy, the token file and the allow-list. After a change it wakes
-//! every connection, which then sees the change through its [`Changes`].
+//! every connection, which then sees the change through its [`RightsChanges`].
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 use tokio::time::sleep;
 
-use super::credentials::{Credentials, Issuer, Proof};
+use super::credentials::{Credential, Credentials, Issuer};
 use super::grace::{WAIT_GRACE, changed};
 use super::problem::Problem;
 use super::slots::Slots;
@@ -38,14 +38,14 @@ pub(crate) struct Caller {
 
 impl Caller {
     /// [Identifies](Self::identify) the client, and [admits](Self::admit) it.
-    pub(crate) fn authenticate(&self, proof: Proof<'_>) -> Result<Credentials, Rejection> {
+    pub(crate) fn authenticate(&self, proof: Credential<'_>) -> Result<Credentials, Rejection> {
         self.admit(self.identify(proof)?)
     }
 
     /// Returns the credentials that a proof is worth, without using them.
-    pub(crate) fn identify(&self, proof: Proof<'_>) -> Result<Credentials, Rejection> {
+    pub(crate) fn identify(&self, proof: Credential<'_>) -> Result<Credentials, Rejection> {
         self.gate.issuer.issue(proof).ok_or_else(|| {
-            let is_token = matches!(proof, Proof::Token(_));
+            let is_token = matches!(proof, Credential::Token(_));
             if is_token && self.gate.issuer.access().policy().is_pending() {
                 Rejection::Pending(Problem::busy(
                     "this node has not received the access policy yet",
@@ -81,12 +81,12 @@ impl Caller {
     }
 
     /// Starts to follow changes of rights and revocations, for use in the connection's own task.
-    pub(crate) fn changes(&self) -> Changes<'_> {
-        Changes { count: &self.gate.count, seen: self.gate.count.load(Ordering::Relaxed) }
+    pub(crate) fn changes(&self) -> RightsChanges<'_> {
+        RightsChanges { count: &self.gate.count, seen: self.gate.count.load(Ordering::Relaxed) }
     }
 
     /// Completes shortly after the credentials were revoked, which leaves the protocol time to send
-    /// its own error. Until then, it wakes the task for its [`Changes`].
+    /// its own error. Until then, it wakes the task for its [`RightsChanges`].
     pub(super) async fn cut_off(&self) {
         let is_revoked = || self.current.lock().as_ref().is_some_and(|it| !it.is_valid());
         let mut changes = self.gate.changes.subscribe();
@@ -170,12 +170,12 @@ pub(crate) enum Rejection {
 }
 
 /// Tells a connection that its rights may have changed, or that its credentials may be revoked.
-pub(crate) struct Changes<'a> {
+pub(crate) struct RightsChanges<'a> {
     count: &'a AtomicU64,
     seen: u64,
 }
 
-impl Changes<'_> {
+impl RightsChanges<'_> {
     /// Returns whether there was a change since the last call.
     pub(crate) fn take(&mut self) -> bool {
         let count = self.count.load(Ordering::Relaxed);

@@ -27,7 +27,7 @@ use crate::node::Node;
 
 /// What a client presents.
 #[derive(Clone, Copy)]
-pub(crate) enum Proof<'a> {
+pub(crate) enum Credential<'a> {
     /// A key that the client has proved to own.
     Key(PublicKey),
     Nothing,
@@ -43,7 +43,7 @@ pub(crate) struct Credentials {
 
 /// What all clients with the same proof share.
 struct Grant {
-    source: Source,
+    source: ListedIn,
     /// The token, or nothing.
     token: Zeroizing<Vec<u8>>,
     is_valid: AtomicBool,
@@ -52,7 +52,7 @@ struct Grant {
 
 /// Where a proof is listed.
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
-enum Source {
+enum ListedIn {
     AllowList(PublicKey),
     File(TokenHash),
     Nowhere,
@@ -66,7 +66,7 @@ impl Credentials {
 
     /// Returns the name of the identity if the client has proved it with a token of the store.
     pub(crate) fn user(&self) -> Option<&str> {
-        let grant = self.grant.as_ref().filter(|it| matches!(it.source, Source::Store(_)));
+        let grant = self.grant.as_ref().filter(|it| matches!(it.source, ListedIn::Store(_)));
         grant.map(|_| self.identity.name().as_str())
     }
 
@@ -118,7 +118,7 @@ pub(super) struct Issuer {
     pub(super) needs_token: bool,
     anonymous: Identity,
     of_file: Identity,
-    issued: Mutex<BTreeMap<(Source, Identity), Weak<Grant>>>,
+    issued: Mutex<BTreeMap<(ListedIn, Identity), Weak<Grant>>>,
 }
 
 impl Issuer {
@@ -129,13 +129,13 @@ impl Issuer {
     }
 
     /// Returns the credentials for a proof, if it is valid.
-    pub(super) fn issue(&self, proof: Proof<'_>) -> Option<Credentials> {
+    pub(super) fn issue(&self, proof: Credential<'_>) -> Option<Credentials> {
         let (source, identity) = self.identify(proof)?;
         let (mut issued, key) = (self.issued.lock(), (source, identity));
         let grant = issued.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
             let token = match proof {
-                Proof::Token(token) if source != Source::Nowhere => token.to_vec(),
-                Proof::Key(_) | Proof::Nothing | Proof::Token(_) => Vec::new(),
+                Credential::Token(token) if source != ListedIn::Nowhere => token.to_vec(),
+                Credential::Key(_) | Credential::Nothing | Credential::Token(_) => Vec::new(),
             };
             let (token, access) = (Zeroizing::new(token), self.access.clone());
             let grant = Arc::new(Grant { source, token, is_valid: AtomicBool::new(true), access });
@@ -151,9 +151,9 @@ impl Issuer {
         self.issued.lock().retain(|(source, identity), grant| {
             let Some(grant) = grant.upgrade() else { return false };
             let proof = match source {
-                Source::AllowList(key) => Proof::Key(*key),
-                Source::File(_) | Source::Store(_) => Proof::Token(&grant.token),
-                Source::Nowhere => Proof::Nothing,
+                ListedIn::AllowList(key) => Credential::Key(*key),
+                ListedIn::File(_) | ListedIn::Store(_) => Credential::Token(&grant.token),
+                ListedIn::Nowhere => Credential::Nothing,
             };
             let is_valid = self.identify(proof).is_some_and(|(_, now)| now == *identity);
             grant.is_valid.store(is_valid, Ordering::Relaxed);
@@ -172,20 +172,20 @@ impl Issuer {
         self.tokens.is_some() || self.node.keys().is_some()
     }
 
-    fn identify(&self, proof: Proof<'_>) -> Option<(Source, Identity)> {
-        let anonymous = || (!self.needs_token).then(|| (Source::Nowhere, self.anonymous.clone()));
+    fn identify(&self, proof: Credential<'_>) -> Option<(ListedIn, Identity)> {
+        let anonymous = || (!self.needs_token).then(|| (ListedIn::Nowhere, self.anonymous.clone()));
         let found = match proof {
-            Proof::Key(key) => {
+            Credential::Key(key) => {
                 let identity = self.node.allow_list().get(&key).map(Identity::from);
-                identity.map(|identity| (Source::AllowList(key), identity))
+                identity.map(|identity| (ListedIn::AllowList(key), identity))
             }
-            Proof::Nothing => anonymous(),
-            Proof::Token(token) => {
+            Credential::Nothing => anonymous(),
+            Credential::Token(token) => {
                 let (policy, hash) = (self.access.policy(), TokenHash::of(token));
                 let is_in_file = || self.tokens.as_ref().is_some_and(|it| it.has(token));
                 match policy.identify_hash(&hash) {
-                    Some(identity) => Some((Source::Store(hash), identity)),
-                    None if is_in_file() => Some((Source::File(hash), self.of_file.clone())),
+                    Some(identity) => Some((ListedIn::Store(hash), identity)),
+                    None if is_in_file() => Some((ListedIn::File(hash), self.of_file.clone())),
                     // Under a policy, a mistyped or revoked token must not pass for no token.
                     None => anonymous().filter(|_| !policy.is_enforced()),
                 }

@@ -23,7 +23,7 @@ use super::security::Security;
 use super::tls::Certificate;
 use super::tokens::Tokens;
 use super::traffic::Traffic;
-use super::{Connection, Port, Stream};
+use super::{ClientStream, Connection, Port};
 use crate::node::Node;
 use crate::transport::Address;
 
@@ -158,7 +158,7 @@ async fn accept<P: Port>(
         match accepted {
             Ok((stream, address)) => {
                 tune(&stream);
-                let stream = Stream::new(stream, address, certificate.clone());
+                let stream = ClientStream::new(stream, address, certificate.clone());
                 let (caller, evicted) = gate.enter();
                 connections.spawn(serve(Arc::clone(&port), stream, caller, evicted, stop.clone()));
             }
@@ -191,7 +191,7 @@ fn tune(stream: &TcpStream) {
 /// Serves a connection until it ends, is evicted, or its credentials are revoked.
 async fn serve<P: Port>(
     port: Arc<P>,
-    mut stream: Stream,
+    mut stream: ClientStream,
     caller: Caller,
     evicted: oneshot::Receiver<()>,
     stop: watch::Receiver<()>,

@@ -35,7 +35,7 @@ impl Output {
         caller: &Caller,
         encode: impl Fn(&mut dyn Sink),
     ) -> Result<(), Exhausted> {
-        let mut plan = Plan::default();
+        let mut plan = ReplyPlan::default();
         encode(&mut plan);
         for value in &mut plan.shared {
             *value = caller.budget().share(value.clone(), caller.priority(Priority::Reply))?;
@@ -100,12 +100,12 @@ impl Output {
 
 /// The memory that a reply needs.
 #[derive(Default)]
-struct Plan {
+struct ReplyPlan {
     copied: usize,
     shared: Vec<Bytes>,
 }
 
-impl Sink for Plan {
+impl Sink for ReplyPlan {
     fn copy(&mut self, bytes: &[u8]) {
         self.copied += bytes.len();
     }
@@ -119,7 +119,7 @@ impl Sink for Plan {
     }
 }
 
-/// Writes a reply according to its [`Plan`].
+/// Writes a reply according to its [`ReplyPlan`].
 struct Writer<'a> {
     output: &'a mut Output,
     shared: std::vec::IntoIter<Bytes>,

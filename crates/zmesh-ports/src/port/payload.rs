@@ -29,8 +29,13 @@ pub(crate) fn for_client(
 /// Returns the text of [`json::to_json`], without building its tree.
 fn text(caller: &Caller, payload: &[u8]) -> Result<Bytes, Problem> {
     let (bytes, charge, failure) = Default::default();
-    let mut text =
-        Text { caller, bytes, scratch: json::writing_bytes(payload.len()), charge, failure };
+    let mut text = ReservedText {
+        caller,
+        bytes,
+        scratch: json::writing_bytes(payload.len()),
+        charge,
+        failure,
+    };
     text.reserve(0)?;
     match json::write(Format::MessagePack, payload, &mut text) {
         Ok(()) | Err(None) => text.failure.map_or_else(|| Ok(text.bytes.into()), Err),
@@ -45,7 +50,7 @@ fn text(caller: &Caller, payload: &[u8]) -> Result<Bytes, Problem> {
 }
 
 /// A buffer that is reserved before it grows.
-struct Text<'a> {
+struct ReservedText<'a> {
     caller: &'a Caller,
     bytes: Vec<u8>,
     /// The memory that the conversion itself needs.
@@ -54,13 +59,13 @@ struct Text<'a> {
     failure: Option<Problem>,
 }
 
-impl Text<'_> {
+impl ReservedText<'_> {
     fn reserve(&mut self, bytes: usize) -> Result<(), Problem> {
         self.charge.set(self.caller, Priority::Reply, self.scratch + bytes)
     }
 }
 
-impl io::Write for Text<'_> {
+impl io::Write for ReservedText<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let needed = self.bytes.len() + bytes.len();
         if needed > self.bytes.capacity() {

@@ -11,12 +11,12 @@ use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::time::timeout_at;
 
-use super::backlog::Backlog;
+use super::backlog::InputBacklog;
 use super::caller::Caller;
 use super::input::{Arrival, Input};
 use super::output::Output;
 use super::problem::Problem;
-use super::{REQUEST_TIMEOUT, Stream};
+use super::{ClientStream, REQUEST_TIMEOUT};
 use crate::codec::Sink;
 use crate::time::Time;
 
@@ -24,11 +24,11 @@ use crate::time::Time;
 const LOOKAHEAD_BYTES_MAX: usize = 1 << 20;
 
 /// A client's stream and its buffers.
-pub(crate) struct Socket<'a, S = Stream> {
+pub(crate) struct Socket<'a, S = ClientStream> {
     stream: &'a mut S,
     caller: &'a Caller,
     input: Input,
-    backlog: Backlog,
+    backlog: InputBacklog,
     output: Output,
     /// The deadline for receiving the rest of a partial request.
     deadline: Option<Time>,

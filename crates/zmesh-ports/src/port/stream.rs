@@ -26,7 +26,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const HANDSHAKE_RECORD: u8 = 0x16;
 
 /// A client's stream. Writes fail if the client reads nothing for [`WRITE_TIMEOUT`].
-pub(crate) struct Stream {
+pub(crate) struct ClientStream {
     layer: Layer,
     certificate: Option<Arc<Certificate>>,
     address: SocketAddr,
@@ -39,7 +39,7 @@ enum Layer {
     Tls(Box<TlsStream<WriteTimeout<TcpStream>>>),
 }
 
-impl Stream {
+impl ClientStream {
     pub(super) fn new(
         stream: TcpStream,
         address: SocketAddr,
@@ -107,7 +107,7 @@ macro_rules! poll {
     };
 }
 
-impl AsyncRead for Stream {
+impl AsyncRead for ClientStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -117,7 +117,7 @@ impl AsyncRead for Stream {
     }
 }
 
-impl AsyncWrite for Stream {
+impl AsyncWrite for ClientStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,

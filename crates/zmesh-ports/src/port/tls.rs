@@ -45,7 +45,7 @@ struct Files {
 struct State {
     current: Loaded,
     /// The result of the last read, and whether it has been acted on.
-    last: Result<Contents, String>,
+    last: Result<TlsContents, String>,
     is_handled: bool,
 }
 
@@ -56,7 +56,7 @@ struct Loaded {
 }
 
 #[derive(Eq, PartialEq)]
-struct Contents {
+struct TlsContents {
     chain: Zeroizing<Vec<u8>>,
     key: Zeroizing<Vec<u8>>,
     client_ca: Zeroizing<Vec<u8>>,
@@ -126,13 +126,13 @@ impl Certificate {
 }
 
 impl Files {
-    fn read(&self) -> Result<Contents, String> {
+    fn read(&self) -> Result<TlsContents, String> {
         let (chain, key) = (read_pem(&self.chain)?, read_pem(&self.key)?);
         let client_ca = self.client_ca.as_deref().map(read_pem).transpose()?.unwrap_or_default();
-        Ok(Contents { chain, key, client_ca })
+        Ok(TlsContents { chain, key, client_ca })
     }
 
-    fn parse(&self, contents: &Contents) -> Result<Loaded, String> {
+    fn parse(&self, contents: &TlsContents) -> Result<Loaded, String> {
         let chain = certificates(&self.chain, &contents.chain)?;
         let expiry = chain.first().and_then(expiry);
         let key = PrivateKeyDer::from_pem_slice(&contents.key);

@@ -38,12 +38,12 @@ pub(super) struct Client {
 }
 
 /// A client's entry in the registry. Dropping it removes the entry.
-pub(super) struct Registered<'a> {
+pub(super) struct ClientEntry<'a> {
     clients: &'a Mutex<Clients>,
     pub(super) id: u64,
 }
 
-impl<'a> Registered<'a> {
+impl<'a> ClientEntry<'a> {
     pub(super) fn new(clients: &'a Mutex<Clients>, address: String) -> Self {
         let Clients { all, total } = &mut *clients.lock();
         *total += 1;
@@ -52,7 +52,7 @@ impl<'a> Registered<'a> {
     }
 }
 
-impl Drop for Registered<'_> {
+impl Drop for ClientEntry<'_> {
     fn drop(&mut self) {
         self.clients.lock().all.remove(&self.id);
     }

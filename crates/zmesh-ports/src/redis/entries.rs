@@ -15,7 +15,7 @@ use crate::port::problem::Problem;
 
 /// The entries so far. Their encoding must be the same in RESP2 and RESP3.
 #[derive(Default)]
-pub(super) struct Entries {
+pub(super) struct StreamEntries {
     count: usize,
     pages: Vec<Vec<Reply>>,
     /// The memory of the runs that are too small to be shared, and its reservation.
@@ -23,7 +23,7 @@ pub(super) struct Entries {
     charge: Charge,
 }
 
-impl Entries {
+impl StreamEntries {
     /// Adds a page of entries, each with the size of its strings that are slices of the page.
     pub(super) fn add(
         &mut self,

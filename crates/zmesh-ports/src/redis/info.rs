@@ -11,7 +11,7 @@ use super::channels::Census;
 use super::introspection::{self, REDIS_VERSION, policy};
 use super::replicas;
 use super::shared::{CONNECTIONS_MAX, Shared};
-use super::statistics::{Calls, INVALID};
+use super::statistics::{CommandTotals, INVALID};
 use crate::access::Verb;
 use crate::kv::Usage;
 use crate::kv::redis::reply::{Answer, OK, Reply};
@@ -189,7 +189,7 @@ fn stats(port: &Shared, traffic: &Traffic, usage: Option<&Usage>) -> String {
 }
 
 fn commands(port: &Shared, traffic: &Traffic) -> String {
-    let line = |(name, Calls { all, failed, rejected, seconds }): (&str, Calls)| {
+    let line = |(name, CommandTotals { all, failed, rejected, seconds }): (&str, CommandTotals)| {
         let (micros, mean) = (seconds * 1e6, seconds * 1e6 / all.max(1) as f64);
         format!(
             "cmdstat_{name}:calls={all},usec={micros:.0},usec_per_call={mean:.2},\

@@ -31,7 +31,7 @@ const READER: &[u8] = b"r";
 const GROUP: &[u8] = b"g";
 
 /// A key, and what the clients in the line take from it.
-pub(super) type Name = (Bytes, Bytes);
+pub(super) type LineName = (Bytes, Bytes);
 /// A client's place in a line; the lower comes first.
 #[derive(Clone, Copy, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) struct LinePlace {
@@ -43,14 +43,14 @@ pub(super) struct LinePlace {
 
 /// The lines of one port.
 #[derive(Default)]
-pub(super) struct Lines {
-    all: BTreeMap<Name, Line>,
+pub(super) struct WaitLines {
+    all: BTreeMap<LineName, WaitLine>,
     /// The lines to announce, and whether to ask the other ports for theirs.
-    unannounced: BTreeMap<Name, bool>,
+    unannounced: BTreeMap<LineName, bool>,
 }
 
 #[derive(Default)]
-struct Line {
+struct WaitLine {
     clients: BTreeMap<LinePlace, Arc<Notify>>,
     /// Whether the key may have changed since the first client looked.
     is_changed: bool,
@@ -59,7 +59,7 @@ struct Line {
 }
 
 /// The lines in which a blocked command stands.
-pub(super) fn names(blocked: &Blocked, number: u64) -> Vec<Name> {
+pub(super) fn names(blocked: &Blocked, number: u64) -> Vec<LineName> {
     let command = blocked.words.first().map(|name| name.to_ascii_lowercase()).unwrap_or_default();
     let class = match &command[..] {
         [b'x', ..] => {
@@ -75,8 +75,8 @@ pub(super) fn names(blocked: &Blocked, number: u64) -> Vec<Name> {
     blocked.keys.iter().map(|key| (Bytes::copy_from_slice(key), class.clone())).collect()
 }
 
-impl Lines {
-    pub(super) fn join(&mut self, name: &Name, place: LinePlace, woken: &Arc<Notify>) {
+impl WaitLines {
+    pub(super) fn join(&mut self, name: &LineName, place: LinePlace, woken: &Arc<Notify>) {
         let line = self.all.entry(name.clone()).or_default();
         let is_new = line.clients.is_empty();
         line.clients.insert(place, Arc::clone(woken));
@@ -86,7 +86,7 @@ impl Lines {
         }
     }
 
-    pub(super) fn leave(&mut self, name: &Name, place: LinePlace) {
+    pub(super) fn leave(&mut self, name: &LineName, place: LinePlace) {
         let Some(line) = self.all.get_mut(name) else { return };
         let was_first = line.is_first(place);
         line.clients.remove(&place);
@@ -106,22 +106,22 @@ impl Lines {
     }
 
     pub(super) fn change_all(&mut self) {
-        self.all.values_mut().for_each(Line::change);
+        self.all.values_mut().for_each(WaitLine::change);
     }
 
     /// Whether a client is the first of a changed line. It then has to look at the key.
-    pub(super) fn take_change(&mut self, name: &Name, place: LinePlace) -> bool {
+    pub(super) fn take_change(&mut self, name: &LineName, place: LinePlace) -> bool {
         let line = self.all.get_mut(name).filter(|line| line.is_first(place));
         line.is_some_and(|line| std::mem::take(&mut line.is_changed))
     }
 
     /// The log index of the oldest client of another port, if it is ahead of this one.
-    pub(super) fn ahead(&self, name: &Name, index: u64) -> Option<u64> {
+    pub(super) fn ahead(&self, name: &LineName, index: u64) -> Option<u64> {
         self.all.get(name)?.remote.values().copied().min().filter(|oldest| *oldest < index)
     }
 
     /// Stops deferring to the remote client with this log index.
-    pub(super) fn overtake(&mut self, name: &Name, index: u64) {
+    pub(super) fn overtake(&mut self, name: &LineName, index: u64) {
         self.all.get_mut(name).into_iter().for_each(|it| it.remote.retain(|_, at| *at != index));
     }
 
@@ -165,14 +165,14 @@ impl Lines {
         self.all.is_empty()
     }
 
-    fn announce(&mut self, name: &Name, asks: bool) {
+    fn announce(&mut self, name: &LineName, asks: bool) {
         if !name.1.starts_with(READER) {
             *self.unannounced.entry(name.clone()).or_default() |= asks;
         }
     }
 }
 
-impl Line {
+impl WaitLine {
     fn is_first(&self, place: LinePlace) -> bool {
         self.clients.first_key_value().is_some_and(|(first, _)| *first == place)
     }
@@ -191,13 +191,13 @@ impl Line {
 mod tests {
     use super::*;
 
-    const JOBS: Name = (Bytes::from_static(b"jobs"), Bytes::from_static(b"l"));
+    const JOBS: LineName = (Bytes::from_static(b"jobs"), Bytes::from_static(b"l"));
 
     fn at(index: u64) -> LinePlace {
         LinePlace { index, number: 0 }
     }
 
-    fn deliver(from: &mut Lines, name: &str, to: &mut Lines) {
+    fn deliver(from: &mut WaitLines, name: &str, to: &mut WaitLines) {
         while let Some(announcement) = from.announcement() {
             to.receive(name.parse().unwrap(), announcement).unwrap();
         }
@@ -205,9 +205,10 @@ mod tests {
 
     #[test]
     fn change_passes_to_the_next_client_when_the_first_leaves() {
-        let mut lines = Lines::default();
+        let mut lines = WaitLines::default();
         (1..4).for_each(|index| lines.join(&JOBS, at(index), &Arc::default()));
-        let looks = |lines: &mut Lines| [1, 2, 3].map(|index| lines.take_change(&JOBS, at(index)));
+        let looks =
+            |lines: &mut WaitLines| [1, 2, 3].map(|index| lines.take_change(&JOBS, at(index)));
         assert_eq!([looks(&mut lines), looks(&mut lines)], [[true, false, false], [false; 3]]);
         lines.leave(&JOBS, at(1));
         assert_eq!(looks(&mut lines), [false, true, false]);
@@ -215,7 +216,7 @@ mod tests {
 
     #[test]
     fn client_defers_to_an_older_one_of_another_port_until_it_leaves() {
-        let (mut one, mut other) = (Lines::default(), Lines::default());
+        let (mut one, mut other) = (WaitLines::default(), WaitLines::default());
         one.join(&JOBS, at(5), &Arc::default());
         deliver(&mut one, "one", &mut other);
         other.join(&JOBS, at(7), &Arc::default());

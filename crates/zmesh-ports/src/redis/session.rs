@@ -16,11 +16,11 @@ use tokio::time::sleep;
 use uuid::Uuid;
 
 use super::channels::{self, Channels, Kind};
-use super::clients::Registered;
+use super::clients::ClientEntry;
 use super::request::{self, Executor, Request};
 use super::shared::{Handles, Shared};
-use super::socket::{Closed, Socket};
-use super::transaction::Transaction;
+use super::socket::{MustClose, RedisSocket};
+use super::transaction::MultiState;
 use super::{decoder, info, introspection, replicas, scripts, statistics};
 use crate::kv::redis::args::Args;
 use crate::kv::redis::batch::{self, Batch, End, Outcome};
@@ -47,13 +47,13 @@ pub(super) const NO_SLOT: Error = Error::new("ERR max number of clients reached"
 
 /// Serves a connection until it closes.
 pub(super) async fn serve(handles: &Handles, Connection { stream, caller, stop }: Connection<'_>) {
-    let registered = Registered::new(&handles.own.clients, stream.address().to_string());
+    let registered = ClientEntry::new(&handles.own.clients, stream.address().to_string());
     let mut session = Session {
         handles,
         port: handles.of(Credentials::default().identity()),
         caller,
         id: registered.id,
-        socket: Socket::new(stream, caller),
+        socket: RedisSocket::new(stream, caller),
         stop: stop.clone(),
         state: State::default(),
         batch: Vec::new(),
@@ -63,7 +63,7 @@ pub(super) async fn serve(handles: &Handles, Connection { stream, caller, stop }
     let closed = tokio::select! {
         biased;
         Err(closed) = session.serve_requests() => closed,
-        problem = cut_off(&stop, GRACE) => Closed(Some(problem.into())),
+        problem = cut_off(&stop, GRACE) => MustClose(Some(problem.into())),
     };
     drop((registered, session.state));
     session.socket.close(closed).await;
@@ -75,7 +75,7 @@ struct Session<'a> {
     port: Arc<Shared>,
     caller: &'a Caller,
     id: u64,
-    socket: Socket<'a>,
+    socket: RedisSocket<'a>,
     stop: watch::Receiver<()>,
     state: State,
     /// Store commands that have not been sent yet.
@@ -91,7 +91,7 @@ struct State {
     is_resp3: bool,
     database: u8,
     credentials: Option<Credentials>,
-    transaction: Transaction,
+    transaction: MultiState,
     channels: Channels,
     /// How many more replies `CLIENT REPLY` discards.
     silenced: u64,
@@ -107,7 +107,7 @@ impl State {
 }
 
 impl Session<'_> {
-    async fn serve_requests(&mut self) -> Result<std::convert::Infallible, Closed> {
+    async fn serve_requests(&mut self) -> Result<std::convert::Infallible, MustClose> {
         let (mut unauthenticated_since, mut changes) = (None, self.caller.changes());
         loop {
             if changes.take() && !self.outlives_its_password() {
@@ -146,7 +146,7 @@ impl Session<'_> {
                 filled = self.socket.fill() => filled?,
                 message = self.state.channels.next(self.caller) => self.deliver(message)?,
                 () = sleep(left), if !is_authenticated => return Err(NO_AUTH.into()),
-                _ = self.stop.changed() => return Err(Closed(None)),
+                _ = self.stop.changed() => return Err(MustClose(None)),
             }
         }
     }
@@ -188,7 +188,7 @@ impl Session<'_> {
         self.caller.traffic().count(name, error.map_or("ok", outcome_of), took);
     }
 
-    async fn flush_if_full(&mut self) -> Result<(), Closed> {
+    async fn flush_if_full(&mut self) -> Result<(), MustClose> {
         if self.socket.is_full() { self.socket.flush().await } else { Ok(()) }
     }
 
@@ -212,7 +212,7 @@ impl Session<'_> {
         Ok(request)
     }
 
-    async fn dispatch(&mut self, mut words: Vec<Bytes>) -> Result<(), Closed> {
+    async fn dispatch(&mut self, mut words: Vec<Bytes>) -> Result<(), MustClose> {
         let (bytes, is_queued) = (batch::size(&words), self.state.transaction.queued.is_some());
         let request = Request::new(&mut words, &self.port.store);
         let name = request.as_ref().ok().map(|it| it.name);
@@ -277,7 +277,7 @@ impl Session<'_> {
         until_caller_leaves(self.socket.closed(), run).await
     }
 
-    async fn run_batch(&mut self) -> Result<(), Closed> {
+    async fn run_batch(&mut self) -> Result<(), MustClose> {
         let mut requests = std::mem::take(&mut self.batch);
         let mut batch =
             self.batch_of(requests.iter_mut().map(|it| std::mem::take(&mut it.words)).collect());
@@ -318,7 +318,7 @@ impl Session<'_> {
     }
 
     /// Runs a command that is not batched.
-    async fn run(&mut self, request: &Request) -> Result<Answer, Closed> {
+    async fn run(&mut self, request: &Request) -> Result<Answer, MustClose> {
         let (name, args) = (request.name, &mut Args::new(&request.words));
         Ok(match name {
             "xread" | "xreadgroup" => {
@@ -326,7 +326,7 @@ impl Session<'_> {
                 tokio::select! {
                     answer = self.port.topics.run(self.caller, name, args) => answer,
                     closed = self.socket.closed() => return Err(closed),
-                    _ = self.stop.changed() => return Err(Closed(None)),
+                    _ = self.stop.changed() => return Err(MustClose(None)),
                 }
             }
             "wait" | "waitaof" => {
@@ -334,7 +334,7 @@ impl Session<'_> {
                 tokio::select! {
                     answer = replicas::wait(&self.port.store, name, args, true) => answer,
                     closed = self.socket.closed() => return Err(closed),
-                    _ = self.stop.changed() => return Err(Closed(None)),
+                    _ = self.stop.changed() => return Err(MustClose(None)),
                 }
             }
             _ if request.executor == Executor::Log => {
@@ -346,7 +346,7 @@ impl Session<'_> {
             "watch" => self.watch(&request.words).await,
             "quit" => {
                 self.write(&OK);
-                return Err(Closed(None));
+                return Err(MustClose(None));
             }
             _ => self.answer(name, args).await,
         })
@@ -409,7 +409,7 @@ impl Session<'_> {
             "discard" if transaction.queued.is_none() => {
                 return Err("ERR DISCARD without MULTI".into());
             }
-            "discard" | "unwatch" => *transaction = Transaction::default(),
+            "discard" | "unwatch" => *transaction = MultiState::default(),
             "select" => self.select(commands::database(args)?),
             "function" => require(args.flag("FLUSH"), args.unknown_subcommand())?,
             // Every node serves both reads and writes.

@@ -9,22 +9,22 @@ use crate::port::caller::Caller;
 use crate::port::charge::Charge;
 use crate::port::problem::Problem;
 use crate::port::socket::Ended;
-use crate::port::{self, Stream};
+use crate::port::{self, ClientStream};
 
 /// The size at which buffered replies should be sent.
 const FLUSH_BYTES: usize = 64 << 10;
 
 /// Signals that the connection must close, with the error to send to the client, if any.
 #[derive(Debug)]
-pub(super) struct Closed(pub(super) Option<Error>);
+pub(super) struct MustClose(pub(super) Option<Error>);
 
-impl From<Error> for Closed {
+impl From<Error> for MustClose {
     fn from(error: Error) -> Self {
         Self(Some(error))
     }
 }
 
-impl From<Ended> for Closed {
+impl From<Ended> for MustClose {
     fn from(ended: Ended) -> Self {
         match ended {
             Ended::Gone => Self(None),
@@ -34,7 +34,7 @@ impl From<Ended> for Closed {
 }
 
 /// A client connection.
-pub(super) struct Socket<'a> {
+pub(super) struct RedisSocket<'a> {
     socket: port::socket::Socket<'a>,
     caller: &'a Caller,
     decoder: Decoder,
@@ -46,8 +46,8 @@ pub(super) struct Socket<'a> {
     lost: Option<Problem>,
 }
 
-impl<'a> Socket<'a> {
-    pub(super) fn new(stream: &'a mut Stream, caller: &'a Caller) -> Self {
+impl<'a> RedisSocket<'a> {
+    pub(super) fn new(stream: &'a mut ClientStream, caller: &'a Caller) -> Self {
         let (socket, (decoder, decoded)) =
             (port::socket::Socket::new(stream, caller), Default::default());
         Self { socket, caller, decoder, wants: 0, decoded, lost: None }
@@ -87,14 +87,14 @@ impl<'a> Socket<'a> {
     }
 
     /// Waits for more of the next command. Cancel safe.
-    pub(super) async fn fill(&mut self) -> Result<(), Closed> {
+    pub(super) async fn fill(&mut self) -> Result<(), MustClose> {
         Ok(self.socket.fill(self.wants).await?)
     }
 
     /// Waits until the client disconnects. Further commands are buffered. Cancel safe.
-    pub(super) async fn closed(&mut self) -> Closed {
+    pub(super) async fn closed(&mut self) -> MustClose {
         self.socket.closed().await;
-        Closed(None)
+        MustClose(None)
     }
 
     /// Buffers a reply, unless the memory budget is exhausted.
@@ -121,13 +121,13 @@ impl<'a> Socket<'a> {
     }
 
     /// Sends the buffered replies.
-    pub(super) async fn flush(&mut self) -> Result<(), Closed> {
+    pub(super) async fn flush(&mut self) -> Result<(), MustClose> {
         self.socket.flush().await?;
         self.lost.clone().map_or(Ok(()), |problem| Err(Error::from(problem.in_part()).into()))
     }
 
     /// Sends the remaining replies and the reason for closing.
-    pub(super) async fn close(mut self, Closed(error): Closed) {
+    pub(super) async fn close(mut self, MustClose(error): MustClose) {
         let error = self.lost.take().map(|problem| problem.in_part().into()).or(error);
         if self.socket.flush().await.is_ok()
             && let Some(error) = error

@@ -18,13 +18,13 @@ pub(super) struct Statistics {
     /// The number of error replies, by code.
     pub(super) errors: BTreeMap<String, u64>,
     rejected: BTreeMap<&'static str, u64>,
-    calls_at_reset: BTreeMap<&'static str, Calls>,
+    calls_at_reset: BTreeMap<&'static str, CommandTotals>,
     counters_at_reset: BTreeMap<&'static str, u64>,
 }
 
 /// The totals of one command.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Calls {
+pub(super) struct CommandTotals {
     /// The calls that ran, including those that failed.
     pub(super) all: u64,
     pub(super) failed: u64,
@@ -56,7 +56,7 @@ impl Statistics {
     }
 
     /// The commands that were called since the last reset.
-    pub(super) fn calls(&self, traffic: &Traffic) -> BTreeMap<&'static str, Calls> {
+    pub(super) fn calls(&self, traffic: &Traffic) -> BTreeMap<&'static str, CommandTotals> {
         let mut by_name = totals(traffic);
         for (name, before) in &self.calls_at_reset {
             let calls = by_name.entry(*name).or_default();
@@ -72,8 +72,8 @@ impl Statistics {
     }
 }
 
-fn totals(traffic: &Traffic) -> BTreeMap<&'static str, Calls> {
-    let mut by_name = BTreeMap::<_, Calls>::new();
+fn totals(traffic: &Traffic) -> BTreeMap<&'static str, CommandTotals> {
+    let mut by_name = BTreeMap::<_, CommandTotals>::new();
     for ((name, outcome), durations) in traffic.requests() {
         let (calls, count) =
             (by_name.entry(name).or_default(), durations.counts.iter().sum::<u64>());

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use super::entries::Entries;
+use super::entries::StreamEntries;
 use crate::access::{Identity, Verb};
 use crate::kv::VALUE_BYTES_MAX;
 use crate::kv::redis::args::Args;
@@ -55,11 +55,11 @@ pub(super) struct Topics {
 }
 
 /// The receipts by delivery, and the deliveries from oldest to newest.
-type Receipts = (BTreeMap<Delivery, Receipt>, VecDeque<Delivery>);
+type Receipts = (BTreeMap<DeliveryId, Receipt>, VecDeque<DeliveryId>);
 /// The topic, consumer group and id of a record.
-type Delivery = (String, String, Id);
+type DeliveryId = (String, String, Id);
 
-fn delivery(group: &Group, id: Id) -> Delivery {
+fn delivery(group: &Group, id: Id) -> DeliveryId {
     (group.topic().name().to_owned(), group.name().to_owned(), id)
 }
 
@@ -139,7 +139,7 @@ impl Topics {
         let may_fit = most <= VALUE_BYTES_MAX / size_of::<Reply>() + READ_MAX;
         require(may_fit || view.options.compaction.is_some(), TOO_LONG)?;
         let _turn = if most > READ_MAX { self.long_ranges.acquire().await.ok() } else { None };
-        let (mut entries, mut bytes) = (Entries::default(), 0);
+        let (mut entries, mut bytes) = (StreamEntries::default(), 0);
         while next < end && entries.count() < count {
             require(bytes < VALUE_BYTES_MAX, TOO_LONG)?;
             let mut page = page(topic, next, count - entries.count()).await?;

@@ -15,7 +15,7 @@ use crate::port::charge::Charge;
 
 /// The state that `EXEC` and `DISCARD` clear.
 #[derive(Default)]
-pub(super) struct Transaction {
+pub(super) struct MultiState {
     pub(super) watched: Vec<(u64, Bytes)>,
     /// The cluster that the watched versions belong to.
     pub(super) cluster: Option<Uuid>,
@@ -28,7 +28,7 @@ pub(super) struct Transaction {
     charge: Charge,
 }
 
-impl Transaction {
+impl MultiState {
     /// Counts command arguments against the transaction's size limit and the memory budget, and
     /// copies them so that they do not pin the input buffer until `EXEC`.
     pub(super) fn keep(&mut self, caller: &Caller, words: &[Bytes]) -> Answer<Vec<Bytes>> {

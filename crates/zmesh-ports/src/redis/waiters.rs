@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use super::lines::{self, LinePlace, Lines, Name};
+use super::lines::{self, LineName, LinePlace, WaitLines};
 use crate::kv::layout::HEADERS;
 use crate::kv::redis::batch::Blocked;
 use crate::kv::redis::reply::Error;
@@ -30,7 +30,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// All blocked clients.
 #[derive(Default)]
 pub(super) struct Waiters {
-    lines: Mutex<Lines>,
+    lines: Mutex<WaitLines>,
     numbers: AtomicU64,
     joined: Notify,
     /// Notified when there may be something to announce.
@@ -42,7 +42,7 @@ pub(super) struct Waiters {
 /// A blocked client. Dropping it unregisters the client.
 pub(super) struct Waiter<'a> {
     all: &'a Waiters,
-    names: Vec<Name>,
+    names: Vec<LineName>,
     place: LinePlace,
     /// The positions in `names` of the lines whose keys it has to look at.
     changed: BTreeSet<usize>,
@@ -62,7 +62,7 @@ impl Waiters {
         Waiter { all: self, names, place, changed: BTreeSet::new(), woken }
     }
 
-    /// See [`Lines::keys`].
+    /// See [`WaitLines::keys`].
     pub(super) fn keys(&self) -> [usize; 2] {
         self.lines.lock().keys()
     }

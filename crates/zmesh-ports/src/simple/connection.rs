@@ -18,7 +18,7 @@ use crate::codec::Sink;
 use crate::error::Effect;
 use crate::port::caller::{Caller, Rejection};
 use crate::port::charge::FREE_BYTES;
-use crate::port::credentials::Proof;
+use crate::port::credentials::Credential;
 use crate::port::grace::{GRACE, cut_off};
 use crate::port::problem::Problem;
 use crate::port::socket::{Ended, Socket};
@@ -116,7 +116,7 @@ impl<P: Protocol> Simple<P> {
             // A client is admitted with its first request, or as soon as that needs memory.
             if !matches!(decoded, Decoded::Wants(..=FREE_BYTES))
                 && !std::mem::replace(&mut is_admitted, true)
-                && let Err(Rejection::Full(problem)) = caller.authenticate(Proof::Nothing)
+                && let Err(Rejection::Full(problem)) = caller.authenticate(Credential::Nothing)
             {
                 return Err(problem.into());
             }

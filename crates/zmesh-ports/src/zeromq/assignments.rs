@@ -58,7 +58,7 @@ enum Question {
 
 /// What to do when the [deadline](Assignments::deadline) has passed.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Expiry {
+pub(super) enum DeadlineAction {
     /// Send the question with this id.
     Ask(u64),
     /// Stop offering the worker's subjects, until it answers.
@@ -67,7 +67,7 @@ pub(super) enum Expiry {
 
 /// What a reply answers.
 #[derive(Debug, Eq, PartialEq)]
-pub(super) enum Answered<T> {
+pub(super) enum AnsweredItem<T> {
     Question,
     Request(T),
 }
@@ -89,11 +89,11 @@ impl<T> Assignments<T> {
     }
 
     /// Records a reply. Returns `None` if nobody waits for it.
-    pub(super) fn answer(&mut self, now: Time, id: u64) -> Option<Answered<T>> {
+    pub(super) fn answer(&mut self, now: Time, id: u64) -> Option<AnsweredItem<T>> {
         match self.question {
             Question::Open { id: asked, .. } | Question::Overdue { id: asked } if asked == id => {
                 (self.question, self.answered) = (Question::Due(now + HEARTBEAT), now);
-                return Some(Answered::Question);
+                return Some(AnsweredItem::Question);
             }
             Question::Due(_) if self.in_flight.contains_key(&id) => {
                 self.question = if now < self.answered + BUSY_INTERVAL {
@@ -107,11 +107,11 @@ impl<T> Assignments<T> {
             | Question::Open { .. }
             | Question::Overdue { .. } => {}
         }
-        self.in_flight.remove(&id).map(|(_, ticket)| Answered::Request(ticket))
+        self.in_flight.remove(&id).map(|(_, ticket)| AnsweredItem::Request(ticket))
     }
 
     /// Handles the passing of the deadline, and drops the tickets of expired requests.
-    pub(super) fn expire(&mut self, now: Time) -> Expiry {
+    pub(super) fn expire(&mut self, now: Time) -> DeadlineAction {
         self.in_flight.retain(|_, (deadline, _)| *deadline > now);
         match self.question {
             Question::Due(_) => self.ask(now),
@@ -119,7 +119,7 @@ impl<T> Assignments<T> {
             Question::Next(_) => self.ask(self.first_deadline().unwrap_or(now)),
             Question::Open { id, .. } | Question::Overdue { id } => {
                 self.question = Question::Overdue { id };
-                Expiry::Withdraw
+                DeadlineAction::Withdraw
             }
         }
     }
@@ -143,10 +143,10 @@ impl<T> Assignments<T> {
     }
 
     /// Opens the question. The time to answer it begins at `from`.
-    fn ask(&mut self, from: Time) -> Expiry {
+    fn ask(&mut self, from: Time) -> DeadlineAction {
         let id = self.next_id();
         self.question = Question::Open { id, until: from + HEARTBEAT };
-        Expiry::Ask(id)
+        DeadlineAction::Ask(id)
     }
 
     fn first_deadline(&self) -> Option<Time> {
@@ -218,10 +218,10 @@ mod tests {
     fn joined(concurrency: usize) -> (Assignments<&'static str>, Time) {
         let now = Time::default();
         let mut worker = Assignments::new(now, u64::MAX);
-        assert_eq!((worker.deadline(), worker.expire(now)), (Some(now), Expiry::Ask(0)));
+        assert_eq!((worker.deadline(), worker.expire(now)), (Some(now), DeadlineAction::Ask(0)));
         worker.concurrency = concurrency;
         assert!(!worker.has_capacity());
-        assert_eq!(worker.answer(now, 0), Some(Answered::Question));
+        assert_eq!(worker.answer(now, 0), Some(AnsweredItem::Question));
         (worker, now)
     }
 
@@ -231,7 +231,7 @@ mod tests {
         let deadline = now + 20 * HEARTBEAT;
         let ids = ["a", "b"].map(|ticket| worker.assign(deadline, ticket));
         assert_eq!((worker.has_capacity(), worker.deadline()), (false, Some(deadline)));
-        assert_eq!(worker.answer(now, ids[1]), Some(Answered::Request("b")));
+        assert_eq!(worker.answer(now, ids[1]), Some(AnsweredItem::Request("b")));
         assert_eq!(worker.answer(now, ids[1]), None, "a second reply frees nothing");
         assert!(worker.has_capacity());
     }
@@ -243,10 +243,10 @@ mod tests {
         let ids = ["a", "b"].map(|ticket| worker.assign(deadline, ticket));
         worker.answer(later, ids[0]);
         assert_eq!((worker.has_capacity(), worker.deadline()), (false, Some(later)));
-        let Expiry::Ask(question) = worker.expire(later) else { panic!("not asked") };
+        let DeadlineAction::Ask(question) = worker.expire(later) else { panic!("not asked") };
         assert!(!worker.has_capacity() && worker.deadline() > Some(deadline));
-        assert_eq!(worker.answer(later, question), Some(Answered::Question));
-        assert_eq!(worker.answer(later, ids[1]), Some(Answered::Request("b")));
+        assert_eq!(worker.answer(later, question), Some(AnsweredItem::Question));
+        assert_eq!(worker.answer(later, ids[1]), Some(AnsweredItem::Request("b")));
         assert!(worker.has_capacity());
     }
 
@@ -254,11 +254,14 @@ mod tests {
     fn a_worker_that_misses_a_deadline_gets_nothing_until_it_answers() {
         let (mut worker, now) = joined(2);
         let late = worker.assign(now, "late");
-        let Expiry::Ask(question) = worker.expire(now) else { panic!("not asked") };
+        let DeadlineAction::Ask(question) = worker.expire(now) else { panic!("not asked") };
         assert_eq!((worker.has_capacity(), worker.deadline()), (false, Some(now + HEARTBEAT)));
-        assert_eq!((worker.expire(now + HEARTBEAT), worker.deadline()), (Expiry::Withdraw, None));
+        assert_eq!(
+            (worker.expire(now + HEARTBEAT), worker.deadline()),
+            (DeadlineAction::Withdraw, None)
+        );
         assert_eq!((worker.answer(now, late), worker.has_capacity()), (None, false));
-        assert_eq!(worker.answer(now, question), Some(Answered::Question));
+        assert_eq!(worker.answer(now, question), Some(AnsweredItem::Question));
         assert_eq!((worker.has_capacity(), worker.deadline()), (true, Some(now + HEARTBEAT)));
     }
 }

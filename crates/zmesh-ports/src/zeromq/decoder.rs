@@ -28,7 +28,7 @@ pub(super) struct Decoder {
 
 /// What a client has sent.
 #[derive(Debug, Eq, PartialEq)]
-pub(super) enum Decoded {
+pub(super) enum ZmtpInput {
     /// A step of the handshake or a ping, which these bytes answer.
     Answer(Bytes),
     /// The frames of a message. There is at least one.
@@ -45,11 +45,11 @@ impl Decoder {
     }
 
     /// Consumes complete frames from `input`. After an error, the connection must be closed.
-    pub(super) fn decode(&mut self, input: &mut BytesMut) -> Result<Option<Decoded>, Problem> {
+    pub(super) fn decode(&mut self, input: &mut BytesMut) -> Result<Option<ZmtpInput>, Problem> {
         while let Some(item) = self.codec.decode(input)? {
             return Ok(Some(match item {
                 Item::Command(name, prefix) if name == "SUBSCRIBE" || name == "CANCEL" => {
-                    Decoded::Subscription { prefix, subscribes: name == "SUBSCRIBE" }
+                    ZmtpInput::Subscription { prefix, subscribes: name == "SUBSCRIBE" }
                 }
                 Item::Command(..) => continue,
                 Item::Frame(body, more) => {
@@ -58,14 +58,14 @@ impl Decoder {
                         continue;
                     }
                     self.size = 0;
-                    Decoded::Message(std::mem::take(&mut self.frames))
+                    ZmtpInput::Message(std::mem::take(&mut self.frames))
                 }
-                Item::Handshake(step) => Decoded::Answer(step),
-                Item::Metadata(metadata) => Decoded::Metadata(metadata),
+                Item::Handshake(step) => ZmtpInput::Answer(step),
+                Item::Metadata(metadata) => ZmtpInput::Metadata(metadata),
                 Item::Ping(_, context) => {
                     let mut pong = BytesMut::new();
                     self.codec.put_pong(&context, &mut pong)?;
-                    Decoded::Answer(pong.freeze())
+                    ZmtpInput::Answer(pong.freeze())
                 }
             }));
         }

@@ -5,10 +5,10 @@
 use bytes::BytesMut;
 
 use super::assignments::{parse_reply, parse_subjects, split_reply};
-use super::decoder::{Decoded, Decoder, MESSAGE_BYTES_MAX, size};
+use super::decoder::{Decoder, MESSAGE_BYTES_MAX, ZmtpInput, size};
 use super::prefixes::pattern;
 use super::request::{Request, envelope_frames, error_frames, publication};
-use super::role::Role;
+use super::role::SocketRole;
 
 /// Decodes an unencrypted connection, and parses each message for every role. The first byte
 /// selects how the input is split.
@@ -22,8 +22,8 @@ pub fn fuzz(data: &[u8]) {
     assert_eq!(all, decode(data, data.len().max(1)));
     for decoded in all {
         match decoded {
-            Decoded::Answer(_) => {}
-            Decoded::Message(frames) => {
+            ZmtpInput::Answer(_) => {}
+            ZmtpInput::Message(frames) => {
                 assert!(size(&frames) <= MESSAGE_BYTES_MAX);
                 let request = Request::parse(&frames[envelope_frames(&frames)..]);
                 let answer = split_reply(&frames).and_then(|(_, reply)| parse_reply(b"a", reply));
@@ -33,10 +33,10 @@ pub fn fuzz(data: &[u8]) {
                     assert!(size(&error_frames(problem)) < 8 << 10, "{problem}");
                 }
             }
-            Decoded::Metadata(metadata) => {
-                let _any = Role::of(&metadata);
+            ZmtpInput::Metadata(metadata) => {
+                let _any = SocketRole::of(&metadata);
             }
-            Decoded::Subscription { prefix, .. } => {
+            ZmtpInput::Subscription { prefix, .. } => {
                 assert!(pattern(&prefix).is_none_or(|pattern| pattern.len() <= prefix.len() + 1));
             }
         }
@@ -44,7 +44,7 @@ pub fn fuzz(data: &[u8]) {
 }
 
 /// Returns what `data` contains before its first error.
-fn decode(data: &[u8], chunk: usize) -> Vec<Decoded> {
+fn decode(data: &[u8], chunk: usize) -> Vec<ZmtpInput> {
     let mut decoder = Decoder::new(None).expect("only CURVE can fail");
     let (mut input, mut all) = (BytesMut::new(), Vec::new());
     for chunk in data.chunks(chunk) {

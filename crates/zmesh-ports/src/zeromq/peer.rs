@@ -3,7 +3,7 @@
 use bytes::{Bytes, BytesMut};
 use tokio::time::timeout_at;
 
-use super::decoder::{Decoded, Decoder};
+use super::decoder::{Decoder, ZmtpInput};
 use crate::error::{Effect, ErrorCode};
 use crate::keys::KeyPair;
 use crate::memory::Priority;
@@ -11,7 +11,7 @@ use crate::port::caller::Caller;
 use crate::port::charge::Charge;
 use crate::port::problem::Problem;
 use crate::port::socket::{Ended, Socket};
-use crate::port::{REQUEST_TIMEOUT, Stream};
+use crate::port::{ClientStream, REQUEST_TIMEOUT};
 use crate::time::Time;
 use crate::transport::zmtp::{self, Codec, Metadata, WireError};
 
@@ -19,7 +19,7 @@ use crate::transport::zmtp::{self, Codec, Metadata, WireError};
 pub(super) const BATCH_BYTES: usize = 64 << 10;
 
 /// A connected ZeroMQ socket.
-pub(super) struct Peer<'a> {
+pub(super) struct ZmqPeer<'a> {
     pub(super) caller: &'a Caller,
     /// The socket's address, for log output.
     pub(super) address: String,
@@ -33,9 +33,9 @@ pub(super) struct Peer<'a> {
     deadline: Option<Time>,
 }
 
-impl<'a> Peer<'a> {
+impl<'a> ZmqPeer<'a> {
     pub(super) fn new(
-        stream: &'a mut Stream,
+        stream: &'a mut ClientStream,
         caller: &'a Caller,
         keys: Option<KeyPair>,
     ) -> Result<Self, Problem> {
@@ -49,7 +49,7 @@ impl<'a> Peer<'a> {
     pub(super) async fn handshake(&mut self) -> Result<Metadata, Ended> {
         self.put_with(Codec::put_hello)?;
         match self.next().await {
-            Ok(Decoded::Metadata(metadata)) => Ok(metadata),
+            Ok(ZmtpInput::Metadata(metadata)) => Ok(metadata),
             Ok(_) => Err(Problem::from(WireError::Early).into()),
             // libzmq may disconnect as soon as it has read the port's mechanism.
             Err(Ended::Gone) if !self.socket.input().is_empty() => {
@@ -63,7 +63,7 @@ impl<'a> Peer<'a> {
 
     /// Sends what is buffered, and waits for the next message or subscription. Answers pings
     /// meanwhile. Cancel safe.
-    pub(super) async fn next(&mut self) -> Result<Decoded, Ended> {
+    pub(super) async fn next(&mut self) -> Result<ZmtpInput, Ended> {
         loop {
             if self.socket.unsent() >= BATCH_BYTES {
                 self.flush().await?;
@@ -76,7 +76,7 @@ impl<'a> Peer<'a> {
             if self.decoder.partial().is_empty() {
                 self.deadline = None;
             }
-            let Decoded::Answer(answer) = decoded else { return Ok(decoded) };
+            let ZmtpInput::Answer(answer) = decoded else { return Ok(decoded) };
             self.put_bytes(&answer)?;
         }
     }

@@ -24,26 +24,26 @@ const DEADLINE_SLACK: Duration = Duration::from_millis(100);
 
 /// The pools of a port, by pattern.
 #[derive(Default)]
-pub(super) struct Pools(Mutex<BTreeMap<String, Weak<Pool>>>);
+pub(super) struct Pools(Mutex<BTreeMap<String, Weak<PatternPool>>>);
 
 /// The queue of one pattern, which its workers own. When the last has left, the calls fail.
-pub(super) struct Pool {
+pub(super) struct PatternPool {
     submitter: Submitter,
     /// Idle workers wait for this lock in order, which makes them take turns.
-    waiting: tokio::sync::Mutex<mpsc::Receiver<Place>>,
+    waiting: tokio::sync::Mutex<mpsc::Receiver<QueuePlace>>,
 }
 
-/// Adds calls to a [`Pool`], without keeping it alive.
+/// Adds calls to a [`PatternPool`], without keeping it alive.
 #[derive(Clone)]
 pub(super) struct Submitter {
-    queue: mpsc::Sender<Place>,
+    queue: mpsc::Sender<QueuePlace>,
     /// The latest deadline of the calls that have given up since the queue was empty. Such a call
     /// returns through the offers of the pool's other workers, and must not wait again.
     given_up: Arc<Mutex<Option<Time>>>,
 }
 
 /// A call for a worker.
-pub(super) struct Job {
+pub(super) struct PoolJob {
     pub(super) subject: Bytes,
     pub(super) format: Format,
     pub(super) payload: Bytes,
@@ -54,39 +54,39 @@ pub(super) struct Job {
 pub(super) type Reply = oneshot::Sender<Result<Bytes, Problem>>;
 
 /// A place in a queue. The caller owns the job, so one that has left holds no payload here.
-struct Place {
-    job: Weak<Mutex<Option<Job>>>,
+struct QueuePlace {
+    job: Weak<Mutex<Option<PoolJob>>>,
     reply: Reply,
 }
 
 impl Pools {
     /// Returns the pool of a pattern, which is created if it has no workers.
-    pub(super) fn join(&self, pattern: &str) -> Arc<Pool> {
+    pub(super) fn join(&self, pattern: &str) -> Arc<PatternPool> {
         let mut pools = self.0.lock();
         pools.get(pattern).and_then(Weak::upgrade).unwrap_or_else(|| {
             pools.retain(|_, pool| pool.strong_count() > 0);
             let (queue, waiting) = mpsc::channel(WAITING_MAX);
             let submitter = Submitter { queue, given_up: Arc::default() };
-            let pool = Arc::new(Pool { submitter, waiting: waiting.into() });
+            let pool = Arc::new(PatternPool { submitter, waiting: waiting.into() });
             pools.insert(pattern.to_owned(), Arc::downgrade(&pool));
             pool
         })
     }
 }
 
-impl Pool {
+impl PatternPool {
     pub(super) fn submitter(&self) -> Submitter {
         self.submitter.clone()
     }
 
     /// Waits for the next call whose caller still waits. Cancel safe.
-    pub(super) async fn take(&self) -> (Job, Reply) {
+    pub(super) async fn take(&self) -> (PoolJob, Reply) {
         let mut waiting = self.waiting.lock().await;
         loop {
             if waiting.is_empty() {
                 *self.submitter.given_up.lock() = None;
             }
-            let Place { job, reply } = waiting.recv().await.expect("the pool holds a sender");
+            let QueuePlace { job, reply } = waiting.recv().await.expect("the pool holds a sender");
             if let Some(job) = job.upgrade().and_then(|job| job.lock().take()) {
                 return (job, reply);
             }
@@ -97,7 +97,7 @@ impl Pool {
 impl Submitter {
     /// Returns a worker's reply. The call waits for a worker for half of its remaining time, which
     /// leaves the other half for another node.
-    pub(super) async fn call(&self, clock: Clock, job: Job) -> Result<Bytes, Problem> {
+    pub(super) async fn call(&self, clock: Clock, job: PoolJob) -> Result<Bytes, Problem> {
         let (now, deadline) = (clock.now(), job.deadline);
         let busy = || Problem::busy("no ZeroMQ worker was free");
         if self.given_up.lock().is_some_and(|latest| deadline <= latest + DEADLINE_SLACK) {
@@ -106,7 +106,7 @@ impl Submitter {
         let last_start = now + deadline.saturating_since(now) / 2;
         let (job, (reply, mut replied)) = (Arc::new(Mutex::new(Some(job))), oneshot::channel());
         // If the queue is full or closed, this drops `reply`.
-        drop(self.queue.try_send(Place { job: Arc::downgrade(&job), reply }));
+        drop(self.queue.try_send(QueuePlace { job: Arc::downgrade(&job), reply }));
         let early = timeout_at(clock.instant(last_start), &mut replied).await;
         if job.lock().take().is_some() {
             if early.is_err() {

@@ -7,8 +7,8 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::peer::Peer;
-use super::role::{Role, UNSUPPORTED};
+use super::peer::ZmqPeer;
+use super::role::{SocketRole, UNSUPPORTED};
 use super::shared::Shared;
 use super::{publisher, requester, subscriber, worker};
 use crate::error::{Effect, ErrorCode};
@@ -16,7 +16,7 @@ use crate::kv::Kv;
 use crate::log::Log;
 use crate::node::Node;
 use crate::port::caller::{Caller, Rejection};
-use crate::port::credentials::{Credentials, Proof};
+use crate::port::credentials::{Credential, Credentials};
 use crate::port::per_identity::PerIdentity;
 use crate::port::problem::Problem;
 use crate::port::socket::Ended;
@@ -43,7 +43,7 @@ impl ZeroMq {
 
     async fn serve_peer(
         &self,
-        peer: &mut Peer<'_>,
+        peer: &mut ZmqPeer<'_>,
         mut stop: watch::Receiver<()>,
     ) -> Result<(), Ended> {
         let (role, credentials) = tokio::select! {
@@ -57,14 +57,14 @@ impl ZeroMq {
         let caller = peer.caller;
         let served = async {
             match role {
-                Role::Publisher => {
+                SocketRole::Publisher => {
                     peer.put_with(Codec::put_subscription)?;
                     publisher::serve(shared, peer, stop).await
                 }
-                Role::Pusher => publisher::serve(shared, peer, stop).await,
-                Role::Requester => requester::serve(shared, peer, stop).await,
-                Role::Subscriber => subscriber::serve(shared, peer, stop).await,
-                Role::Worker => worker::serve(shared, peer, stop).await,
+                SocketRole::Pusher => publisher::serve(shared, peer, stop).await,
+                SocketRole::Requester => requester::serve(shared, peer, stop).await,
+                SocketRole::Subscriber => subscriber::serve(shared, peer, stop).await,
+                SocketRole::Worker => worker::serve(shared, peer, stop).await,
             }
         };
         tokio::select! {
@@ -75,9 +75,10 @@ impl ZeroMq {
 
     /// Runs the handshake. An ERROR command makes a socket stop reconnecting, so it is sent only
     /// if the socket itself must change.
-    async fn admit(&self, peer: &mut Peer<'_>) -> Result<(Role, Credentials), Ended> {
+    async fn admit(&self, peer: &mut ZmqPeer<'_>) -> Result<(SocketRole, Credentials), Ended> {
         let metadata = peer.handshake().await?;
-        let Ok(credentials) = peer.caller.identify(metadata.key.map_or(Proof::Nothing, Proof::Key))
+        let Ok(credentials) =
+            peer.caller.identify(metadata.key.map_or(Credential::Nothing, Credential::Key))
         else {
             if let Some(key) = metadata.key {
                 self.refusals.lock().of_key(&peer.address, key, &self.shared.node.allow_list());
@@ -85,7 +86,7 @@ impl ZeroMq {
             peer.put_bytes(&zmtp::refusal())?;
             return Err(Ended::Gone);
         };
-        let Some(role) = Role::of(&metadata) else {
+        let Some(role) = SocketRole::of(&metadata) else {
             peer.put_bytes(&zmtp::error(UNSUPPORTED))?;
             return Err(refused(UNSUPPORTED).into());
         };
@@ -103,7 +104,7 @@ impl Port for ZeroMq {
     const THREAD: &'static str = "zmesh-zmq";
 
     async fn serve(&self, Connection { stream, caller, stop }: Connection<'_>) {
-        let mut peer = match Peer::new(stream, caller, self.shared.node.keys().cloned()) {
+        let mut peer = match ZmqPeer::new(stream, caller, self.shared.node.keys().cloned()) {
             Ok(peer) => peer,
             Err(problem) => return tracing::error!(%problem, "cannot start a CURVE handshake"),
         };

@@ -16,7 +16,7 @@ const SUBSCRIPTION_BYTES: usize = 2 << 10;
 
 /// The prefixes of one socket. `Id` identifies a pattern in the mesh.
 #[derive(Debug)]
-pub(super) struct Prefixes<Id> {
+pub(super) struct SocketPrefixes<Id> {
     /// The sequence number and the pattern of each prefix.
     prefixes: BTreeMap<Bytes, (u64, Id)>,
     /// The id of each pattern, and the number of its prefixes.
@@ -24,7 +24,7 @@ pub(super) struct Prefixes<Id> {
     added: u64,
 }
 
-impl<Id: Copy + Eq> Prefixes<Id> {
+impl<Id: Copy + Eq> SocketPrefixes<Id> {
     pub(super) fn new() -> Self {
         Self { prefixes: BTreeMap::new(), patterns: BTreeMap::new(), added: 0 }
     }
@@ -90,7 +90,7 @@ mod tests {
             changes in prop::collection::vec(("[ab.*]{0,4}", prop::bool::weighted(0.7)), 0..30),
             subject in "[ab]{1,2}(\\.[ab]{1,2}){0,2}",
         ) {
-            let (mut prefixes, mut model) = (Prefixes::new(), BTreeSet::new());
+            let (mut prefixes, mut model) = (SocketPrefixes::new(), BTreeSet::new());
             let mut mesh = BTreeMap::new();
             for (number, (prefix, subscribes)) in changes.into_iter().enumerate() {
                 if !subscribes {

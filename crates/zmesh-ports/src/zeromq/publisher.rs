@@ -4,8 +4,8 @@
 
 use tokio::sync::watch;
 
-use super::decoder::Decoded;
-use super::peer::Peer;
+use super::decoder::ZmtpInput;
+use super::peer::ZmqPeer;
 use super::request::publication;
 use super::shared::{Shared, outcome};
 use crate::port::socket::Ended;
@@ -13,7 +13,7 @@ use crate::port::socket::Ended;
 /// Serves the socket until it disconnects, or until the port stops and no message has arrived.
 pub(super) async fn serve(
     shared: &Shared,
-    peer: &mut Peer<'_>,
+    peer: &mut ZmqPeer<'_>,
     mut stop: watch::Receiver<()>,
 ) -> Result<(), Ended> {
     let clock = peer.caller.clock();
@@ -23,7 +23,7 @@ pub(super) async fn serve(
             decoded = peer.next() => decoded?,
             _ = stop.changed() => return Ok(()),
         };
-        let Decoded::Message(frames) = decoded else { continue };
+        let ZmtpInput::Message(frames) = decoded else { continue };
         let started = clock.now();
         let published = match publication(&frames) {
             Ok((subject, payload)) => {

@@ -11,9 +11,9 @@ use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::decoder::{Decoded, MESSAGE_BYTES_MAX, size};
+use super::decoder::{MESSAGE_BYTES_MAX, ZmtpInput, size};
 use super::operations::{self, Reply};
-use super::peer::{BATCH_BYTES, Peer};
+use super::peer::{BATCH_BYTES, ZmqPeer};
 use super::request::{OK, Request, describe, envelope_frames, error_frames};
 use super::shared::{Shared, outcome};
 use crate::memory::{Priority, Reservation};
@@ -31,12 +31,12 @@ const PENDING_MAX: usize = 256;
 struct Requester<'a> {
     shared: &'a Arc<Shared>,
     stop: watch::Receiver<()>,
-    running: JoinSet<(Pending, Result<Answered, Problem>)>,
+    running: JoinSet<(PendingReply, Result<ReadyReply, Problem>)>,
     /// The requests that wait for their turn; `None` while no ordered request runs.
-    ordered: Option<VecDeque<Pending>>,
+    ordered: Option<VecDeque<PendingReply>>,
 }
 
-struct Pending {
+struct PendingReply {
     frames: Vec<Bytes>,
     /// The number of frames in the envelope.
     envelope: usize,
@@ -46,7 +46,7 @@ struct Pending {
 }
 
 /// A reply that waits for the connection.
-struct Answered {
+struct ReadyReply {
     reply: Reply,
     is_read: bool,
     memory: Option<Reservation>,
@@ -55,7 +55,7 @@ struct Answered {
 /// Serves the socket until it disconnects, or until the port stops and nothing is pending.
 pub(super) async fn serve(
     shared: &Arc<Shared>,
-    peer: &mut Peer<'_>,
+    peer: &mut ZmqPeer<'_>,
     mut stop: watch::Receiver<()>,
 ) -> Result<(), Ended> {
     let mut requester =
@@ -87,7 +87,7 @@ pub(super) async fn serve(
                 requester.finish(peer, pending, answered).await?;
             }
             decoded = next => match decoded {
-                Ok(Decoded::Message(frames)) => requester.accept(peer, frames),
+                Ok(ZmtpInput::Message(frames)) => requester.accept(peer, frames),
                 Ok(_) => {}
                 Err(Ended::Gone) => return Err(Ended::Gone),
                 Err(Ended::Refused(problem)) => broken = Some(problem),
@@ -98,13 +98,14 @@ pub(super) async fn serve(
 }
 
 impl Requester<'_> {
-    fn accept(&mut self, peer: &mut Peer<'_>, mut frames: Vec<Bytes>) {
+    fn accept(&mut self, peer: &mut ZmqPeer<'_>, mut frames: Vec<Bytes>) {
         let (envelope, size) = (envelope_frames(&frames), size(&frames));
         let retained = peer.retain(size).map(|()| size);
         if retained.is_err() {
             frames.truncate(envelope);
         }
-        let pending = Pending { frames, envelope, received: peer.caller.clock().now(), retained };
+        let pending =
+            PendingReply { frames, envelope, received: peer.caller.clock().now(), retained };
         if pending.is_ordered() {
             match &mut self.ordered {
                 Some(waiting) => return waiting.push_back(pending),
@@ -114,7 +115,7 @@ impl Requester<'_> {
         self.start(pending);
     }
 
-    fn start(&mut self, pending: Pending) {
+    fn start(&mut self, pending: PendingReply) {
         let (shared, stop) = (Arc::clone(self.shared), self.stop.clone());
         self.running.spawn(async move {
             let answered = pending.run(&shared, &stop).await;
@@ -125,9 +126,9 @@ impl Requester<'_> {
     /// Buffers a reply, and starts the request that has waited for it.
     async fn finish(
         &mut self,
-        peer: &mut Peer<'_>,
-        pending: Pending,
-        answered: Result<Answered, Problem>,
+        peer: &mut ZmqPeer<'_>,
+        pending: PendingReply,
+        answered: Result<ReadyReply, Problem>,
     ) -> Result<(), Ended> {
         let (envelope, body) = pending.frames.split_at(pending.envelope);
         let sent = answered.and_then(|answered| answered.put(peer, envelope));
@@ -154,13 +155,17 @@ impl Requester<'_> {
     }
 }
 
-impl Pending {
+impl PendingReply {
     /// Returns whether the request has no routing frames.
     fn is_ordered(&self) -> bool {
         self.envelope <= 1
     }
 
-    async fn run(&self, shared: &Shared, stop: &watch::Receiver<()>) -> Result<Answered, Problem> {
+    async fn run(
+        &self,
+        shared: &Shared,
+        stop: &watch::Receiver<()>,
+    ) -> Result<ReadyReply, Problem> {
         self.retained.clone()?;
         let request = Request::parse(&self.frames[self.envelope..])?;
         if stop.has_changed().is_err() {
@@ -178,14 +183,14 @@ impl Pending {
             let memory = Some(size(&reply.1)).filter(|size| *size > FREE_BYTES);
             let memory = memory.map(|size| shared.node.budget().try_reserve(size, Priority::Reply));
             let memory = memory.transpose().map_err(|error| Problem::from(error).in_part())?;
-            Ok(Answered { reply, is_read, memory })
+            Ok(ReadyReply { reply, is_read, memory })
         };
         answered.await.map_err(|problem| if is_read { problem.of_read() } else { problem })
     }
 }
 
-impl Answered {
-    fn put(self, peer: &mut Peer<'_>, envelope: &[Bytes]) -> Result<(), Problem> {
+impl ReadyReply {
+    fn put(self, peer: &mut ZmqPeer<'_>, envelope: &[Bytes]) -> Result<(), Problem> {
         let Self { reply: (format, body), is_read, memory } = self;
         // The output buffer has its own reservation.
         drop(memory);

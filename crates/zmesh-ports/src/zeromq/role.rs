@@ -13,7 +13,7 @@ pub(super) const UNSUPPORTED: &str =
 
 /// What a socket does.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Role {
+pub(super) enum SocketRole {
     /// Publishes what its peer has subscribed to.
     Publisher,
     /// Publishes without waiting for a subscription.
@@ -23,7 +23,7 @@ pub(super) enum Role {
     Worker,
 }
 
-impl Role {
+impl SocketRole {
     /// Returns the role of a socket, or `None` if its type has none.
     pub(super) fn of(peer: &Metadata) -> Option<Self> {
         Some(match &peer.socket_type[..] {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::peer::Peer;
+use super::peer::ZmqPeer;
 use super::pools::Pools;
 use crate::access::Identity;
 use crate::error::Effect;
@@ -44,7 +44,7 @@ impl Shared {
     }
 
     /// Logs an error that ZeroMQ gives no way to report to the socket.
-    pub(super) fn warn(&self, peer: &Peer<'_>, what: &'static str, problem: &Problem) {
+    pub(super) fn warn(&self, peer: &ZmqPeer<'_>, what: &'static str, problem: &Problem) {
         if let Some(times) = self.warnings.lock().entry(what).or_default().count(WARNING_INTERVAL) {
             let Problem { code, message, .. } = problem;
             tracing::warn!(address = peer.address, %code, reason = message, times, "{what}");

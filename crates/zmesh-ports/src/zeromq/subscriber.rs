@@ -13,9 +13,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::watch;
 
-use super::decoder::Decoded;
-use super::peer::{BATCH_BYTES, Peer};
-use super::prefixes::{Prefixes, pattern};
+use super::decoder::ZmtpInput;
+use super::peer::{BATCH_BYTES, ZmqPeer};
+use super::prefixes::{SocketPrefixes, pattern};
 use super::request::quoted;
 use super::shared::{Shared, outcome};
 use crate::access::{Rights, Verb};
@@ -33,11 +33,11 @@ const QUEUED_MAX: (usize, usize) = (100_000, 32 << 20);
 const BATCH_MESSAGES: usize = 1_024;
 
 /// The subscriptions of one socket.
-struct Subscriber<'a> {
+struct ZmqSubscriber<'a> {
     shared: &'a Shared,
     /// `None` until the first subscription.
     messages: Option<Subscription>,
-    prefixes: Prefixes<PatternId>,
+    prefixes: SocketPrefixes<PatternId>,
     charge: Charge,
     rights: Rights,
 }
@@ -45,12 +45,12 @@ struct Subscriber<'a> {
 /// Serves the socket until it disconnects, or until the port stops and the queue is empty.
 pub(super) async fn serve(
     shared: &Shared,
-    peer: &mut Peer<'_>,
+    peer: &mut ZmqPeer<'_>,
     mut stop: watch::Receiver<()>,
 ) -> Result<(), Ended> {
     let (mut changes, rights) = (peer.caller.changes(), peer.caller.credentials().rights());
-    let (prefixes, charge) = (Prefixes::new(), Charge::default());
-    let mut subscriber = Subscriber { shared, messages: None, prefixes, charge, rights };
+    let (prefixes, charge) = (SocketPrefixes::new(), Charge::default());
+    let mut subscriber = ZmqSubscriber { shared, messages: None, prefixes, charge, rights };
     loop {
         tokio::select! {
             biased;
@@ -70,16 +70,16 @@ pub(super) async fn serve(
     }
 }
 
-impl Subscriber<'_> {
+impl ZmqSubscriber<'_> {
     /// Applies a subscription or a cancellation: a command, or in ZMTP 3.0 a message.
-    async fn change(&mut self, peer: &mut Peer<'_>, decoded: Decoded) {
+    async fn change(&mut self, peer: &mut ZmqPeer<'_>, decoded: ZmtpInput) {
         let (prefix, subscribes) = match decoded {
-            Decoded::Subscription { prefix, subscribes } => (prefix, subscribes),
-            Decoded::Message(frames) => match &frames[..] {
+            ZmtpInput::Subscription { prefix, subscribes } => (prefix, subscribes),
+            ZmtpInput::Message(frames) => match &frames[..] {
                 [frame] if matches!(frame[..], [0 | 1, ..]) => (frame.slice(1..), frame[0] == 1),
                 _ => return,
             },
-            Decoded::Answer(_) | Decoded::Metadata(_) => return,
+            ZmtpInput::Answer(_) | ZmtpInput::Metadata(_) => return,
         };
         if subscribes {
             let clock = peer.caller.clock();
@@ -99,7 +99,7 @@ impl Subscriber<'_> {
         let _shrinks = self.charge.set(peer.caller, Priority::Subscription, memory);
     }
 
-    async fn subscribe(&mut self, peer: &mut Peer<'_>, prefix: &[u8]) -> Result<(), Problem> {
+    async fn subscribe(&mut self, peer: &mut ZmqPeer<'_>, prefix: &[u8]) -> Result<(), Problem> {
         let pattern = pattern(prefix).ok_or_else(|| {
             Problem::invalid(format!("no subject starts with {}", quoted(prefix)))
         })?;
@@ -139,7 +139,7 @@ impl Subscriber<'_> {
     }
 
     /// Buffers `first`, and some of the messages that are queued behind it.
-    fn deliver_batch(&mut self, peer: &mut Peer<'_>, first: Result<Message, Loss>) {
+    fn deliver_batch(&mut self, peer: &mut ZmqPeer<'_>, first: Result<Message, Loss>) {
         self.deliver(peer, first);
         for _ in 1..BATCH_MESSAGES {
             if peer.unsent() >= BATCH_BYTES {
@@ -151,7 +151,7 @@ impl Subscriber<'_> {
         }
     }
 
-    fn deliver(&self, peer: &mut Peer<'_>, next: Result<Message, Loss>) {
+    fn deliver(&self, peer: &mut ZmqPeer<'_>, next: Result<Message, Loss>) {
         let problem = match next {
             Ok(message) if !self.rights.allows(Verb::Subscribe, message.subject()) => return,
             Ok(message) if self.prefixes.wants(message.subject().as_bytes(), message.pattern) => {

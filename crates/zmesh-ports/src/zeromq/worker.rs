@@ -11,12 +11,12 @@ use tokio::sync::watch;
 use tokio::time::sleep_until;
 
 use super::assignments::{
-    Answered, Assignments, Expiry, HEARTBEAT, QUESTION, parse_reply, parse_subjects,
+    AnsweredItem, Assignments, DeadlineAction, HEARTBEAT, QUESTION, parse_reply, parse_subjects,
     request_frames, split_reply,
 };
-use super::decoder::Decoded;
-use super::peer::Peer;
-use super::pools::{Job, Pool, Reply, Submitter, WAITING_MAX};
+use super::decoder::ZmtpInput;
+use super::peer::ZmqPeer;
+use super::pools::{PatternPool, PoolJob, Reply, Submitter, WAITING_MAX};
 use super::shared::{Shared, outcome};
 use crate::access::Verb;
 use crate::call::{Answer, Offer, OfferOptions};
@@ -29,23 +29,23 @@ use crate::protocol::envelope::Format;
 use crate::time::{Clock, Time};
 
 /// One worker. Dropping it withdraws its offers, and fails the calls that were sent to it.
-struct Worker<'a> {
+struct ZmqWorker<'a> {
     shared: &'a Shared,
     clock: Clock,
     /// The worker's patterns, of which the first has priority for the next call.
-    served: Vec<Served>,
-    assignments: Assignments<Sent>,
+    served: Vec<ServedPattern>,
+    assignments: Assignments<SentCall>,
     is_stopping: bool,
 }
 
-struct Served {
+struct ServedPattern {
     pattern: String,
     _offer: Offer,
-    pool: Arc<Pool>,
+    pool: Arc<PatternPool>,
 }
 
 /// A call that was sent to the worker.
-struct Sent {
+struct SentCall {
     subject: Bytes,
     at: Time,
     reply: Reply,
@@ -54,12 +54,13 @@ struct Sent {
 /// Serves the socket until it disconnects, or until the port stops and no reply is outstanding.
 pub(super) async fn serve(
     shared: &Shared,
-    peer: &mut Peer<'_>,
+    peer: &mut ZmqPeer<'_>,
     mut stop: watch::Receiver<()>,
 ) -> Result<(), Ended> {
     let clock = peer.caller.clock();
     let assignments = Assignments::new(clock.now(), shared.node.unique_id());
-    let mut worker = Worker { shared, clock, served: Vec::new(), assignments, is_stopping: false };
+    let mut worker =
+        ZmqWorker { shared, clock, served: Vec::new(), assignments, is_stopping: false };
     let mut changes = peer.caller.changes();
     while !(worker.is_stopping && worker.assignments.is_idle()) {
         let deadline = worker.assignments.deadline();
@@ -79,7 +80,7 @@ pub(super) async fn serve(
                 worker.served.retain(|it| rights.allows(Verb::Serve, &it.pattern));
             }
             decoded = peer.next() => {
-                if let Decoded::Message(frames) = decoded?
+                if let ZmtpInput::Message(frames) = decoded?
                     && let Err(problem) = worker.receive(peer, &frames)
                 {
                     shared.warn(peer, "ignored a message of a ZeroMQ worker", &problem);
@@ -97,25 +98,26 @@ pub(super) async fn serve(
     Ok(())
 }
 
-impl Worker<'_> {
-    fn send(&mut self, peer: &mut Peer<'_>, job: Job, reply: Reply) {
+impl ZmqWorker<'_> {
+    fn send(&mut self, peer: &mut ZmqPeer<'_>, job: PoolJob, reply: Reply) {
         self.served.rotate_left(1);
-        let Job { subject, format, payload, deadline } = job;
+        let PoolJob { subject, format, payload, deadline } = job;
         let now = self.clock.now();
-        let id =
-            self.assignments.assign(deadline, Sent { subject: subject.clone(), at: now, reply });
+        let id = self
+            .assignments
+            .assign(deadline, SentCall { subject: subject.clone(), at: now, reply });
         let payload = for_client(peer.caller, format, payload);
         if let Err(problem) = payload.and_then(|it| peer.put(&request_frames(id, subject, it)))
-            && let Some(Answered::Request(unsent)) = self.assignments.answer(now, id)
+            && let Some(AnsweredItem::Request(unsent)) = self.assignments.answer(now, id)
         {
             let _caller_left = unsent.reply.send(Err(problem));
         }
     }
 
-    fn receive(&mut self, peer: &Peer<'_>, frames: &[Bytes]) -> Result<(), Problem> {
+    fn receive(&mut self, peer: &ZmqPeer<'_>, frames: &[Bytes]) -> Result<(), Problem> {
         let (now, (id, reply)) = (self.clock.now(), split_reply(frames)?);
         match self.assignments.answer(now, id) {
-            Some(Answered::Request(sent)) => {
+            Some(AnsweredItem::Request(sent)) => {
                 let result = parse_reply(&sent.subject, reply);
                 peer.caller.traffic().count(
                     "serve",
@@ -125,17 +127,17 @@ impl Worker<'_> {
                 let _caller_left = sent.reply.send(result);
                 Ok(())
             }
-            Some(Answered::Question) if !self.is_stopping => {
+            Some(AnsweredItem::Question) if !self.is_stopping => {
                 self.enroll(peer, reply).inspect_err(|_| self.served.clear())
             }
-            Some(Answered::Question) | None => Ok(()),
+            Some(AnsweredItem::Question) | None => Ok(()),
         }
     }
 
-    fn expire(&mut self, peer: &mut Peer<'_>) -> Result<(), Problem> {
+    fn expire(&mut self, peer: &mut ZmqPeer<'_>) -> Result<(), Problem> {
         match self.assignments.expire(self.clock.now()) {
-            Expiry::Ask(id) => peer.put(&request_frames(id, QUESTION, Bytes::new())),
-            Expiry::Withdraw => {
+            DeadlineAction::Ask(id) => peer.put(&request_frames(id, QUESTION, Bytes::new())),
+            DeadlineAction::Withdraw => {
                 self.served.clear();
                 let message = format!("it has not answered zmesh.subjects within {HEARTBEAT:?}");
                 let problem = Problem::new(ErrorCode::RequestTimeout, Effect::None, message);
@@ -146,7 +148,7 @@ impl Worker<'_> {
     }
 
     /// Changes the offers to the patterns that the worker has named.
-    fn enroll(&mut self, peer: &Peer<'_>, reply: &[Bytes]) -> Result<(), Problem> {
+    fn enroll(&mut self, peer: &ZmqPeer<'_>, reply: &[Bytes]) -> Result<(), Problem> {
         let answer = parse_reply(&QUESTION, reply)?;
         let (patterns, concurrency) = parse_subjects(&answer)?;
         self.assignments.concurrency = concurrency;
@@ -159,7 +161,7 @@ impl Worker<'_> {
         Ok(())
     }
 
-    fn offer(&self, pattern: &str) -> Result<Served, Problem> {
+    fn offer(&self, pattern: &str) -> Result<ServedPattern, Problem> {
         let (pool, clock) = (self.shared.pools.join(pattern), self.clock);
         let submitter = pool.submitter();
         // Calls wait in the pool, where any worker can take them.
@@ -167,12 +169,12 @@ impl Worker<'_> {
         let handler = move |call| handle(submitter.clone(), clock, call);
         let offer = self.shared.node.offer(pattern, options, handler);
         let offer = offer.map_err(|error| Problem::invalid(format!("{pattern:.255}: {error}")))?;
-        Ok(Served { pattern: pattern.to_owned(), _offer: offer, pool })
+        Ok(ServedPattern { pattern: pattern.to_owned(), _offer: offer, pool })
     }
 }
 
 /// Waits for a call in any of the pools. Cancel safe.
-async fn take(served: &[Served]) -> (Job, Reply) {
+async fn take(served: &[ServedPattern]) -> (PoolJob, Reply) {
     let mut takes: Vec<_> = served.iter().map(|it| Box::pin(it.pool.take())).collect();
     poll_fn(|cx| {
         let mut polled = takes.iter_mut().map(|take| take.as_mut().poll(cx));
@@ -186,7 +188,7 @@ async fn handle(submitter: Submitter, clock: Clock, call: Call) -> Result<Answer
     let Call { peer: caller, format, payload, .. } = call;
     let subject = Bytes::copy_from_slice(caller.subject().as_bytes());
     let deadline = clock.now() + caller.time_left().unwrap_or(Duration::MAX);
-    let job = Job { subject, format, payload, deadline };
+    let job = PoolJob { subject, format, payload, deadline };
     tokio::select! {
         biased;
         replied = submitter.call(clock, job) => match replied {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use super::denied::{Cause, Denied};
 use super::rights::Rights;
-use super::rule::{Object, Verb};
+use super::rule::{RuleObject, Verb};
 use crate::id::NodeId;
 use crate::link::rate::Rate;
 use crate::time::Time;
@@ -49,7 +49,7 @@ impl Meter {
         };
         let mut prefixes = BTreeMap::new();
         if let Some(grants) = rights.grants().next() {
-            for (verb, key) in uses.filter(|(verb, _)| verb.object() == Object::Key) {
+            for (verb, key) in uses.filter(|(verb, _)| verb.object() == RuleObject::Key) {
                 for (prefix, rate) in grants.of_prefixes.rates.of(key) {
                     if is_empty(self.prefixes.get(prefix), *rate) {
                         return Err(caller.deny(verb, key, Cause::Rate));

@@ -13,7 +13,7 @@ use super::identity::Identity;
 use super::prefixes::Prefixes;
 use super::quota::ByteQuota;
 use super::ranges::{Ranges, Span};
-use super::rule::{Object, Rule, Verb};
+use super::rule::{Rule, RuleObject, Verb};
 use super::subjects::Subjects;
 
 /// The topic of denials and policy changes. Only administrators may change it or its dead letters.
@@ -65,8 +65,8 @@ impl Grants {
         for rule in rules {
             let verb = rule.verb();
             match verb.object() {
-                Object::Key | Object::Topic => spans[verb as usize].push(rule.span()),
-                Object::Subject => grants.subjects[verb as usize].insert(rule.what()),
+                RuleObject::Key | RuleObject::Topic => spans[verb as usize].push(rule.span()),
+                RuleObject::Subject => grants.subjects[verb as usize].insert(rule.what()),
             }
             grants.reads_audit |= verb == Verb::Consume && rule.what() == AUDIT_TOPIC;
         }
@@ -75,9 +75,9 @@ impl Grants {
 
     pub(super) fn allows(&self, verb: Verb, name: &[u8]) -> bool {
         match verb.object() {
-            Object::Topic if is_audit(name) => verb == Verb::Consume && self.reads_audit,
-            Object::Key | Object::Topic => self.ranges[verb as usize].contains(name),
-            Object::Subject => self.subjects[verb as usize].covers(name),
+            RuleObject::Topic if is_audit(name) => verb == Verb::Consume && self.reads_audit,
+            RuleObject::Key | RuleObject::Topic => self.ranges[verb as usize].contains(name),
+            RuleObject::Subject => self.subjects[verb as usize].covers(name),
         }
     }
 }

@@ -43,7 +43,7 @@ pub enum Verb {
 
 /// What a verb applies to.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Object {
+pub(super) enum RuleObject {
     Key,
     Subject,
     Topic,
@@ -78,11 +78,11 @@ impl Verb {
         }
     }
 
-    pub(super) const fn object(self) -> Object {
+    pub(super) const fn object(self) -> RuleObject {
         match self {
-            Self::Call | Self::Serve | Self::Publish | Self::Subscribe => Object::Subject,
-            Self::Read | Self::Write => Object::Key,
-            Self::Append | Self::Consume | Self::Manage => Object::Topic,
+            Self::Call | Self::Serve | Self::Publish | Self::Subscribe => RuleObject::Subject,
+            Self::Read | Self::Write => RuleObject::Key,
+            Self::Append | Self::Consume | Self::Manage => RuleObject::Topic,
         }
     }
 }
@@ -133,21 +133,21 @@ impl Rule {
         let stem = what.strip_suffix('*').unwrap_or(what);
         let is_of_topic = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
         let what = match verb.object() {
-            Object::Key if stem.len() > PREFIX_BYTES_MAX => {
+            RuleObject::Key if stem.len() > PREFIX_BYTES_MAX => {
                 return Err(invalid(&format!("a prefix is limited to {PREFIX_BYTES_MAX} bytes")));
             }
-            Object::Key if stem.contains('*') => {
+            RuleObject::Key if stem.contains('*') => {
                 return Err(invalid("a key prefix may have a `*` only at its end"));
             }
-            Object::Key => format!("{stem}*"),
-            Object::Subject => {
+            RuleObject::Key => format!("{stem}*"),
+            RuleObject::Subject => {
                 Pattern::new(what).map_err(|error| invalid(&error.to_string()))?;
                 what.to_owned()
             }
-            Object::Topic if stem.len() > TOPIC_BYTES_MAX || !stem.bytes().all(is_of_topic) => {
+            RuleObject::Topic if stem.len() > TOPIC_BYTES_MAX || !stem.bytes().all(is_of_topic) => {
                 return Err(invalid("expected a topic, or a prefix followed by `*`"));
             }
-            Object::Topic => what.to_owned(),
+            RuleObject::Topic => what.to_owned(),
         };
         Ok(Self { who, verb, what })
     }

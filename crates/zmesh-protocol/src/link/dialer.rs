@@ -193,7 +193,7 @@ impl Dialer {
     /// Stores the listener and schedules pings before the join is reported.
     fn join(&mut self, now: Time, listener: PeerInfo, revision: u64) {
         self.unanswered = 0;
-        self.phase = Phase::Joined(Joined {
+        self.phase = Phase::Joined(JoinedListener {
             listener: listener.clone(),
             revision,
             ping_at: self.next_ping(now),
@@ -244,7 +244,7 @@ impl Dialer {
 
     /// Repeats the handshake if a labels update was lost; the next welcome carries the labels.
     fn compare_revision(&mut self, now: Time, revision: u64) {
-        let is_behind = |joined: &Joined| joined.revision < revision;
+        let is_behind = |joined: &JoinedListener| joined.revision < revision;
         if matches!(&self.phase, Phase::Joined(joined) if is_behind(joined)) {
             self.hello_again(now);
         }
@@ -467,11 +467,11 @@ enum Phase {
     /// timeout.
     Handshake { hello_at: Time, timeout_at: Time },
     /// The link is up.
-    Joined(Joined),
+    Joined(JoinedListener),
 }
 
 #[derive(Debug)]
-struct Joined {
+struct JoinedListener {
     listener: PeerInfo,
     /// Revision of the labels last received from this incarnation of the listener.
     revision: u64,

@@ -55,13 +55,13 @@ pub struct Discovery {
     dials_gossiped: bool,
     trust: Trust,
     rng: fastrand::Rng,
-    targets: BTreeMap<Address, Target>,
+    targets: BTreeMap<Address, DialTarget>,
     /// Addresses in other sites, whose nodes do not join this site.
     outside: BTreeSet<Address>,
     /// Addresses removed by the user, which must not be relearned from gossip.
     avoided: BTreeSet<Address>,
     /// Peers we are linked to, in either direction or both.
-    linked: BTreeMap<NodeId, Linked>,
+    linked: BTreeMap<NodeId, LinkedTarget>,
     gossip_at: Option<Time>,
     /// Whether anything changed since gossip was last sent to all peers. If not, `turn` selects
     /// which part of the peers gets the next round.
@@ -164,7 +164,7 @@ impl Discovery {
 
     /// Whether this address is a seed that does not lead back to this node.
     pub fn is_seed(&self, address: &Address) -> bool {
-        self.targets.get(address).is_some_and(Target::is_wanted)
+        self.targets.get(address).is_some_and(DialTarget::is_wanted)
     }
 
     /// Whether this address is dialed to reach another site.
@@ -179,7 +179,7 @@ impl Discovery {
 
     /// The seeds that neither have a link nor lead to a node that is linked by another address.
     pub fn unlinked(&self) -> Vec<Address> {
-        let is_missing = |target: &Target| {
+        let is_missing = |target: &DialTarget| {
             target.is_wanted() && !target.state.is_linked() && !target.is_reached(&self.linked)
         };
         let targets = self.targets.iter().filter(|(_, target)| is_missing(target));
@@ -189,7 +189,7 @@ impl Discovery {
     fn add_seed(&mut self, now: Time, address: Address) {
         self.avoided.remove(&address);
         let ourselves = self.is_ours(&address);
-        let target = self.targets.entry(address).or_insert_with(|| Target::new(now));
+        let target = self.targets.entry(address).or_insert_with(|| DialTarget::new(now));
         target.seed = true;
         match &mut target.state {
             state if ourselves => *state = State::Ourselves,
@@ -269,7 +269,7 @@ impl Discovery {
         }
         let dial_at = now + DIAL_JITTER.mul_f64(self.rng.f64());
         let state = State::Waiting { dial_at };
-        let target = Target { node: Some(node), state, ..Target::new(now) };
+        let target = DialTarget { node: Some(node), state, ..DialTarget::new(now) };
         self.targets.insert(address, target);
         true
     }
@@ -278,7 +278,7 @@ impl Discovery {
         match dialed {
             Some(address) => {
                 self.hang_up_duplicates(now, &address, &peer.node);
-                let target = self.targets.entry(address).or_insert_with(|| Target::new(now));
+                let target = self.targets.entry(address).or_insert_with(|| DialTarget::new(now));
                 target.node = Some(peer.node.clone());
                 target.state = State::Linked;
                 self.linked.entry(peer.node.clone()).or_default().up = true;
@@ -341,7 +341,7 @@ impl Discovery {
                 {
                     target.state = State::Dialed { since: now };
                 }
-                let up = |target: &Target| {
+                let up = |target: &DialTarget| {
                     target.node.as_ref() == Some(node) && target.state.is_linked()
                 };
                 linked.up = self.targets.values().any(up);
@@ -391,7 +391,7 @@ impl Discovery {
         self.forget(now);
         self.dial(now);
         self.gossip(now);
-        let due = |target: &Target| match target.state {
+        let due = |target: &DialTarget| match target.state {
             State::Waiting { dial_at } if !target.is_reached(&self.linked) => Some(dial_at),
             State::Dialed { .. } | State::Linked | State::Ourselves | State::Waiting { .. } => None,
         };
@@ -401,7 +401,7 @@ impl Discovery {
     }
 
     fn forget(&mut self, now: Time) {
-        let over = |target: &Target| target.forget_at().is_some_and(|at| now >= at);
+        let over = |target: &DialTarget| target.forget_at().is_some_and(|at| now >= at);
         let targets = self.targets.iter().filter(|(_, target)| over(target));
         let forgotten: Vec<_> = targets.map(|(address, _)| address.clone()).collect();
         forgotten.iter().for_each(|address| self.remove(address));
@@ -563,7 +563,7 @@ pub enum Output {
 }
 
 #[derive(Debug, Default)]
-struct Linked {
+struct LinkedTarget {
     up: bool,
     down: bool,
     /// The peer's gossip entry; `None` if it cannot be dialed.
@@ -571,7 +571,7 @@ struct Linked {
 }
 
 #[derive(Debug)]
-struct Target {
+struct DialTarget {
     seed: bool,
     /// The node at this address, learned from the handshake or else from gossip.
     node: Option<NodeId>,
@@ -602,7 +602,7 @@ impl State {
     }
 }
 
-impl Target {
+impl DialTarget {
     fn new(now: Time) -> Self {
         Self { seed: false, node: None, mentioned: now, state: State::Waiting { dial_at: now } }
     }
@@ -612,7 +612,7 @@ impl Target {
     }
 
     /// Whether the node at this address is linked by another address.
-    fn is_reached(&self, linked: &BTreeMap<NodeId, Linked>) -> bool {
+    fn is_reached(&self, linked: &BTreeMap<NodeId, LinkedTarget>) -> bool {
         self.node.as_ref().and_then(|node| linked.get(node)).is_some_and(|linked| linked.up)
     }
 

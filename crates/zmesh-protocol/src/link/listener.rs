@@ -68,7 +68,7 @@ pub struct Listener {
     options: Options,
     /// The joined peers, looked up on every message. A hash map would need a DoS-resistant hash,
     /// because unauthenticated peers choose the routing ids; a tree is faster than that.
-    peers: BTreeMap<RoutingId, Peer>,
+    peers: BTreeMap<RoutingId, JoinedDialer>,
     routes: BTreeMap<NodeId, RoutingId>,
     /// The expiry queue, with one entry per peer. An entry's time may be earlier than the peer's
     /// actual expiry, because it is updated only when it comes due, not on every message.
@@ -300,7 +300,7 @@ impl Listener {
         let expiry = self.heartbeat.ghost_at(now);
         self.expiries.insert((expiry, route));
         self.routes.insert(info.node.clone(), route);
-        let peer = Peer { info: info.clone(), revision, last_seen: now, entry: expiry };
+        let peer = JoinedDialer { info: info.clone(), revision, last_seen: now, entry: expiry };
         self.peers.insert(route, peer);
         let node = info.node.clone();
         self.outputs.push_back(Output::Joined { route, peer: info });
@@ -575,7 +575,7 @@ pub enum ListenerEvent {
 }
 
 #[derive(Debug)]
-struct Peer {
+struct JoinedDialer {
     info: PeerInfo,
     /// Revision of the labels last received from this incarnation of the peer.
     revision: u64,
@@ -587,13 +587,13 @@ struct Peer {
 /// The replaced incarnations of each node. Nodes are evicted in the order of their first join.
 #[derive(Debug)]
 struct Incarnations {
-    nodes: BTreeMap<NodeId, History>,
+    nodes: BTreeMap<NodeId, PastIncarnations>,
     order: VecDeque<NodeId>,
     nodes_max: usize,
 }
 
 #[derive(Debug)]
-struct History {
+struct PastIncarnations {
     current: Incarnation,
     past: VecDeque<Incarnation>,
 }
@@ -618,7 +618,8 @@ impl Incarnations {
             self.nodes.remove(&oldest);
         }
         self.order.push_back(node.clone());
-        self.nodes.insert(node.clone(), History { current: incarnation, past: VecDeque::new() });
+        self.nodes
+            .insert(node.clone(), PastIncarnations { current: incarnation, past: VecDeque::new() });
     }
 
     fn forgive(&mut self, node: &NodeId, incarnation: Incarnation) {

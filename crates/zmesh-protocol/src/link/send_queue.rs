@@ -38,11 +38,11 @@ pub struct QueueLimits {
 pub struct Outbound {
     pub route: Route,
     pub frame: Bytes,
-    content: Content,
+    content: OutboundContent,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Content {
+enum OutboundContent {
     /// One message, which is the whole frame and has been dequeued.
     One { request: RequestId, kind: Kind },
     /// This many messages, which are still at the front of the queue.
@@ -54,15 +54,15 @@ enum Content {
 impl Outbound {
     pub fn one(route: Route, queued: Queued) -> Self {
         let Queued { message, request, kind } = queued;
-        Self { route, frame: message, content: Content::One { request, kind } }
+        Self { route, frame: message, content: OutboundContent::One { request, kind } }
     }
 
     /// The number of envelopes that this frame completes.
     pub fn messages(&self) -> usize {
         match self.content {
-            Content::One { .. } => 1,
-            Content::Many(count) => count,
-            Content::Part { is_last, .. } => usize::from(is_last),
+            OutboundContent::One { .. } => 1,
+            OutboundContent::Many(count) => count,
+            OutboundContent::Part { is_last, .. } => usize::from(is_last),
         }
     }
 }
@@ -345,10 +345,10 @@ impl SendQueues {
             let count = link.shareable();
             if count > 1 {
                 let frame = link.join(count);
-                return Some(Outbound { route, frame, content: Content::Many(count) });
+                return Some(Outbound { route, frame, content: OutboundContent::Many(count) });
             }
             if let Some(part) = link.part() {
-                let content = Content::Part { end: part.end(), is_last: part.is_last() };
+                let content = OutboundContent::Part { end: part.end(), is_last: part.is_last() };
                 return Some(Outbound { route, frame: part.encode(), content });
             }
             if let Some(queued) = link.pop() {
@@ -363,9 +363,9 @@ impl SendQueues {
     pub fn sent(&mut self, outbound: &Outbound) {
         let Some(link) = self.queues.get_mut(&outbound.route) else { return };
         let done = match outbound.content {
-            Content::One { .. } => 0,
-            Content::Many(count) => count,
-            Content::Part { end, is_last } => {
+            OutboundContent::One { .. } => 0,
+            OutboundContent::Many(count) => count,
+            OutboundContent::Part { end, is_last } => {
                 link.part_offset = if is_last { 0 } else { end };
                 usize::from(is_last)
             }
@@ -378,7 +378,7 @@ impl SendQueues {
     /// Records that the transport is full. The frame's messages stay at the front of the queue.
     pub fn blocked(&mut self, outbound: Outbound) {
         let Some(link) = self.queues.get_mut(&outbound.route) else { return };
-        if let Content::One { request, kind } = outbound.content {
+        if let OutboundContent::One { request, kind } = outbound.content {
             self.queued_bytes += outbound.frame.len();
             link.push_front(Queued { message: outbound.frame, request, kind });
         }
@@ -389,9 +389,11 @@ impl SendQueues {
     pub fn unsent(&mut self, outbound: Outbound) -> Vec<Queued> {
         let Outbound { route, frame, content } = outbound;
         let lost = match content {
-            Content::One { request, kind } => vec![Queued { message: frame, request, kind }],
-            Content::Many(count) => self.lose(route, count),
-            Content::Part { .. } => self.lose(route, 1),
+            OutboundContent::One { request, kind } => {
+                vec![Queued { message: frame, request, kind }]
+            }
+            OutboundContent::Many(count) => self.lose(route, count),
+            OutboundContent::Part { .. } => self.lose(route, 1),
         };
         if let Some(link) = self.queues.get_mut(&route) {
             let ticks = lost.iter().filter(|queued| queued.is_tick()).count() as u64;

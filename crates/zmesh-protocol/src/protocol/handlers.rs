@@ -167,15 +167,15 @@ pub struct HandlerId(u64);
 /// A registry of handlers by verb and subject. `H` is the caller's handler type.
 #[derive(Debug)]
 pub struct Handlers<H> {
-    requests: Table<H>,
-    ticks: Table<H>,
+    requests: VerbTable<H>,
+    ticks: VerbTable<H>,
     next_id: u64,
 }
 
 impl<H> Handlers<H> {
     /// A registry without handlers.
     pub fn new() -> Self {
-        Self { requests: Table::new(), ticks: Table::new(), next_id: 1 }
+        Self { requests: VerbTable::new(), ticks: VerbTable::new(), next_id: 1 }
     }
 
     /// Registers a handler.
@@ -257,12 +257,12 @@ pub struct AlreadyRegistered {
 
 /// The handlers of one verb.
 #[derive(Debug)]
-struct Table<H> {
+struct VerbTable<H> {
     exact: BTreeMap<Box<str>, Vec<Entry<H>>>,
     patterns: Vec<Entry<H>>,
 }
 
-impl<H> Table<H> {
+impl<H> VerbTable<H> {
     fn new() -> Self {
         Self { exact: BTreeMap::new(), patterns: Vec::new() }
     }

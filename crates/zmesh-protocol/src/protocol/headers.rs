@@ -104,7 +104,7 @@ impl Headers {
 
     /// All headers, sorted by name.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
-        Entries(self.as_bytes())
+        HeaderEntries(self.as_bytes())
     }
 
     /// The number of headers.
@@ -130,7 +130,7 @@ impl Headers {
     /// [`InvalidHeader`]: the bytes violate a rule or a limit.
     #[doc(hidden)]
     pub fn decode(bytes: &[u8]) -> Result<Self, InvalidHeader> {
-        let mut entries = Entries(bytes);
+        let mut entries = HeaderEntries(bytes);
         let (mut count, mut last) = (0, "");
         for (name, value) in entries.by_ref() {
             check_name(name)?;
@@ -203,9 +203,9 @@ impl<'de> Deserialize<'de> for Headers {
 }
 
 /// Iterates over encoded headers, stopping at the end or at malformed bytes.
-struct Entries<'a>(&'a [u8]);
+struct HeaderEntries<'a>(&'a [u8]);
 
-impl<'a> Iterator for Entries<'a> {
+impl<'a> Iterator for HeaderEntries<'a> {
     type Item = (&'a str, &'a str);
 
     fn next(&mut self) -> Option<Self::Item> {

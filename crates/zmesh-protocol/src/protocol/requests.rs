@@ -28,7 +28,7 @@ const STALE_MIN: usize = 64;
 /// The table of in-flight requests. The [module documentation](self) describes its design.
 #[derive(Debug)]
 pub struct Requests<T> {
-    slots: Vec<Slot<T>>,
+    slots: Vec<RequestSlot<T>>,
     /// Free slots. The most recently freed one is reused first, while it is still in the CPU cache.
     free: Vec<u32>,
     deadlines: BinaryHeap<Reverse<(Time, RequestId)>>,
@@ -72,10 +72,10 @@ impl<T> Requests<T> {
             return Err(Full { ticket });
         };
         if index as usize == self.slots.len() {
-            self.slots.push(Slot { generation: self.first_generation, pending: None });
+            self.slots.push(RequestSlot { generation: self.first_generation, pending: None });
         }
         let slot = &mut self.slots[index as usize];
-        slot.pending = Some(Pending { route, ticket });
+        slot.pending = Some(PendingRequest { route, ticket });
         let id = request_id(slot.generation, index);
         self.deadlines.push(Reverse((deadline, id)));
         Ok(id)
@@ -120,7 +120,8 @@ impl<T> Requests<T> {
     ///
     /// This scans all slots, whose number is the peak number of in-flight requests.
     pub fn fail_route(&mut self, route: Route) -> Vec<(RequestId, T)> {
-        let of_route = |slot: &Slot<T>| slot.pending.as_ref().is_some_and(|p| p.route == route);
+        let of_route =
+            |slot: &RequestSlot<T>| slot.pending.as_ref().is_some_and(|p| p.route == route);
         let ids: Vec<RequestId> = (0_u32..)
             .zip(&self.slots)
             .filter(|(_, slot)| of_route(slot))
@@ -131,7 +132,7 @@ impl<T> Requests<T> {
 
     /// Removes all in-flight requests, in slot order.
     pub fn drain(&mut self) -> Vec<(RequestId, T)> {
-        let in_flight = |(index, slot): (u32, &Slot<T>)| {
+        let in_flight = |(index, slot): (u32, &RequestSlot<T>)| {
             slot.pending.is_some().then(|| request_id(slot.generation, index))
         };
         let ids: Vec<RequestId> = (0_u32..).zip(&self.slots).filter_map(in_flight).collect();
@@ -175,7 +176,7 @@ impl<T> Requests<T> {
         self.counters
     }
 
-    fn pending(&self, id: RequestId) -> Option<&Pending<T>> {
+    fn pending(&self, id: RequestId) -> Option<&PendingRequest<T>> {
         let (generation, index) = parts(id);
         let slot = self.slots.get(index as usize)?;
         if slot.generation == generation { slot.pending.as_ref() } else { None }
@@ -229,14 +230,14 @@ pub struct Counters {
 }
 
 #[derive(Debug)]
-struct Slot<T> {
+struct RequestSlot<T> {
     /// Incremented when a request leaves the slot, so that an id never matches a later request.
     generation: u32,
-    pending: Option<Pending<T>>,
+    pending: Option<PendingRequest<T>>,
 }
 
 #[derive(Debug)]
-struct Pending<T> {
+struct PendingRequest<T> {
     route: Route,
     ticket: T,
 }
@@ -253,7 +254,7 @@ fn parts(id: RequestId) -> (u32, u32) {
 
 /// Whether the request `id` is in flight. Comparing generations is enough, because a free slot
 /// already has its next generation, which no issued id uses.
-fn is_in_flight<T>(slots: &[Slot<T>], id: RequestId) -> bool {
+fn is_in_flight<T>(slots: &[RequestSlot<T>], id: RequestId) -> bool {
     let (generation, index) = parts(id);
     slots.get(index as usize).is_some_and(|slot| slot.generation == generation)
 }

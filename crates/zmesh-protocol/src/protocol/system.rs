@@ -365,20 +365,20 @@ fn check_labels(labels: &Labels) -> Result<(), SystemError> {
 /// Decodes the leading array elements that this build knows and skips the rest. Newer builds may
 /// append elements, and old and new builds share a mesh during a rolling upgrade.
 fn decode_known<T: DeserializeOwned>(payload: &[u8]) -> Result<T, PayloadError> {
-    payload::decode(payload).map(|Known(message)| message)
+    payload::decode(payload).map(|KnownPeerList(message)| message)
 }
 
-struct Known<T>(T);
+struct KnownPeerList<T>(T);
 
-impl<'de, T: Deserialize<'de>> Deserialize<'de> for Known<T> {
+impl<'de, T: Deserialize<'de>> Deserialize<'de> for KnownPeerList<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_seq(Elements(PhantomData)).map(Self)
+        deserializer.deserialize_seq(BoundedElements(PhantomData)).map(Self)
     }
 }
 
-struct Elements<T>(PhantomData<T>);
+struct BoundedElements<T>(PhantomData<T>);
 
-impl<'de, T: Deserialize<'de>> Visitor<'de> for Elements<T> {
+impl<'de, T: Deserialize<'de>> Visitor<'de> for BoundedElements<T> {
     type Value = T;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -55,13 +55,13 @@ struct FlowControl {
     /// The nanoseconds that a round may take, according to the latest minimal ones; oldest first.
     allowed: Vec<u128>,
     rounds: u64,
-    round: Option<Round>,
+    round: Option<CatchUpRound>,
 }
 
 /// The entries in flight.
 #[derive(Clone, Copy, Debug)]
-struct Round {
-    size: Size,
+struct CatchUpRound {
+    size: RoundSize,
     bytes: u64,
     began: Time,
     last_sent: Time,
@@ -70,7 +70,7 @@ struct Round {
 
 /// What determined the size of a round, and so what its duration says.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Size {
+enum RoundSize {
     Minimal,
     Owed,
     Window,
@@ -91,14 +91,14 @@ impl FlowControl {
         let Some(round) = self.round.take_if(|round| matched >= round.last_index) else { return };
         let took = now.saturating_since(round.began).as_nanos();
         match round.size {
-            Size::Minimal => {
+            RoundSize::Minimal => {
                 // A large entry exceeds the minimal size, and its transfer is not latency.
                 let bytes = u128::from(round.bytes.max(ROUND_BYTES_MIN));
                 self.allowed.drain(..self.allowed.len().saturating_sub(SAMPLES - 1));
                 self.allowed.push(took + took * u128::from(ROUND_BYTES_MIN) / bytes);
             }
-            Size::Owed => {}
-            Size::Window => self.resize(took),
+            RoundSize::Owed => {}
+            RoundSize::Window => self.resize(took),
         }
     }
 
@@ -116,26 +116,31 @@ impl FlowControl {
 
     /// The bytes to send now, if any. A round that has been silent for `retry_after` is followed by
     /// a few more entries, whose rejection reveals a loss.
-    fn allowance(&self, now: Time, retry_after: Duration) -> Option<(u64, Size)> {
+    fn allowance(&self, now: Time, retry_after: Duration) -> Option<(u64, RoundSize)> {
         match self.round {
-            _ if self.owed >= TURN_BYTES_MAX => Some((TURN_BYTES_MAX, Size::Owed)),
+            _ if self.owed >= TURN_BYTES_MAX => Some((TURN_BYTES_MAX, RoundSize::Owed)),
             Some(round) if now.saturating_since(round.last_sent) < retry_after => None,
-            Some(_) => Some((ROUND_BYTES_MIN, Size::Owed)),
+            Some(_) => Some((ROUND_BYTES_MIN, RoundSize::Owed)),
             None if self.rounds.is_multiple_of(MINIMAL_EVERY) => {
-                Some((ROUND_BYTES_MIN, Size::Minimal))
+                Some((ROUND_BYTES_MIN, RoundSize::Minimal))
             }
-            None if self.owed > self.window => Some((self.owed, Size::Owed)),
-            None => Some((self.window, Size::Window)),
+            None if self.owed > self.window => Some((self.owed, RoundSize::Owed)),
+            None => Some((self.window, RoundSize::Window)),
         }
     }
 
     /// Records that the entries up to `last_index` were sent.
-    fn sent(&mut self, now: Time, bytes: u64, size: Size, last_index: u64) {
+    fn sent(&mut self, now: Time, bytes: u64, size: RoundSize, last_index: u64) {
         self.owed = self.owed.saturating_sub(bytes);
         self.rounds += u64::from(self.round.is_none());
-        let round =
-            self.round.unwrap_or(Round { size, bytes, began: now, last_sent: now, last_index });
-        self.round = Some(Round { last_sent: now, ..round });
+        let round = self.round.unwrap_or(CatchUpRound {
+            size,
+            bytes,
+            began: now,
+            last_sent: now,
+            last_index,
+        });
+        self.round = Some(CatchUpRound { last_sent: now, ..round });
     }
 }
 
@@ -260,13 +265,13 @@ mod tests {
     #[test]
     fn round_is_awaited_unless_it_is_silent_or_lost_or_the_log_outgrows_it() {
         let (mut flow, now, second) = (FlowControl::new(0), Time::ZERO, Duration::from_secs(1));
-        flow.sent(now, MIB, Size::Window, 10);
+        flow.sent(now, MIB, RoundSize::Window, 10);
         flow.observe(now, 9, 11, MIB);
         assert_eq!(flow.allowance(now, second), None);
         assert!(flow.allowance(now + second, second).is_some(), "silent");
         flow.observe(now, 9, 10, MIB);
         assert!(flow.allowance(now, second).is_some(), "lost");
-        flow.sent(now, MIB, Size::Window, 10);
+        flow.sent(now, MIB, RoundSize::Window, 10);
         flow.observe(now, 9, 11, MIB + TURN_BYTES_MAX);
         assert!(flow.allowance(now, second).is_some(), "outgrown");
     }

@@ -93,7 +93,7 @@ struct PendingRound {
 
 /// The period during which a leader may serve reads locally.
 #[derive(Debug)]
-pub(super) struct Lease {
+pub(super) struct ReadLease {
     length_max: Duration,
     /// The length of the last lease.
     length: Duration,
@@ -105,7 +105,7 @@ pub(super) struct Lease {
     transfer_term: Option<u64>,
 }
 
-impl Lease {
+impl ReadLease {
     pub(super) fn new(options: &Options) -> Self {
         Self {
             length_max: options.election_timeout_min / 4,
@@ -199,7 +199,7 @@ mod tests {
     /// The lease is measured from the start of the round, not from its confirmation.
     #[test]
     fn lease_counts_from_the_start_of_the_round() {
-        let mut lease = Lease::new(&Options::default());
+        let mut lease = ReadLease::new(&Options::default());
         assert!(!lease.holds(EPOCH, at(0)) && lease.is_due(at(0)));
         lease.start_round(1, EPOCH, at(100));
         lease.start_round(2, EPOCH, at(110));
@@ -214,8 +214,8 @@ mod tests {
     /// reports no duration may have promised nothing.
     #[test]
     fn lease_is_half_of_the_shortest_promise() {
-        let mut lease = Lease::new(&Options::default());
-        let grants = |lease: &mut Lease, round, promises: &[u64]| {
+        let mut lease = ReadLease::new(&Options::default());
+        let grants = |lease: &mut ReadLease, round, promises: &[u64]| {
             lease.start_round(round, EPOCH, at(0));
             for promise in promises {
                 lease.promised(round, Duration::from_millis(*promise));
@@ -233,7 +233,7 @@ mod tests {
     /// A new term, a membership change or a leadership transfer invalidates the lease.
     #[test]
     fn term_change_membership_change_or_transfer_ends_lease() {
-        let mut lease = Lease::new(&Options::default());
+        let mut lease = ReadLease::new(&Options::default());
         lease.start_round(1, EPOCH, at(0));
         lease.answered(1);
         assert!(lease.holds(EPOCH, at(10)));

@@ -29,10 +29,10 @@ const BYTES_MAX: usize = 128 * 1024;
 
 /// The outgoing message queues, one per replica.
 #[derive(Debug, Default)]
-pub(super) struct Outbox {
+pub(super) struct RaftOutbox {
     is_thrifty: bool,
     /// The queues, by the raft id of the receiver.
-    queues: BTreeMap<u64, Queue>,
+    queues: BTreeMap<u64, ReplicaQueue>,
     /// When delayed messages are flushed. Shared by all queues, so that all followers receive the
     /// same read round.
     due: Time,
@@ -43,7 +43,7 @@ pub(super) struct Outbox {
 
 /// The messages for one replica.
 #[derive(Debug, Default)]
-struct Queue {
+struct ReplicaQueue {
     messages: Vec<Message>,
     /// Total size of the commands in `messages`.
     bytes: usize,
@@ -55,7 +55,7 @@ struct Queue {
     missed_round: bool,
 }
 
-impl Queue {
+impl ReplicaQueue {
     fn may_wait(&self, messages_max: usize) -> bool {
         let may_wait = |message: &Message| {
             if message.get_msg_type() == MessageType::MsgAppend {
@@ -75,7 +75,7 @@ fn is_read_round(message: &Message) -> bool {
     message.get_msg_type() == MessageType::MsgHeartbeat && !message.context.is_empty()
 }
 
-impl Outbox {
+impl RaftOutbox {
     pub(super) fn push(&mut self, message: Message) {
         let queue = self.queues.entry(message.to).or_default();
         if queue.missed_round && is_read_round(&message) {

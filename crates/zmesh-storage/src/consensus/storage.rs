@@ -2,7 +2,7 @@
 //!
 //! Raft must be able to read an entry as soon as it has submitted it for writing, so entries stay
 //! here until their write is confirmed; older ones are read from the [`Log`]. A failed read must
-//! not cause a panic in the `raft` crate: it is recorded in [`Window::failure`] and returns no
+//! not cause a panic in the `raft` crate: it is recorded in [`RaftWindow::failure`] and returns no
 //! entries, and the owner sends nothing after a failure.
 //!
 //! Pure, except that the [`Log`] may read a disk.
@@ -46,7 +46,7 @@ pub struct LogError {
 }
 
 /// The log as Raft sees it.
-pub(super) struct Window<L> {
+pub(super) struct RaftWindow<L> {
     log: L,
     /// Consecutive entries that were submitted for writing but are not yet confirmed.
     unconfirmed: VecDeque<Entry>,
@@ -76,7 +76,7 @@ pub(super) const TURN_BYTES_MAX: u64 = 8 * 1024 * 1024;
 /// The fixed cost of an entry against the budget.
 const ENTRY_COST_BYTES: u64 = 64;
 
-impl<L: Log> Window<L> {
+impl<L: Log> RaftWindow<L> {
     pub(super) fn new(log: L, hard_state: wal::HardState, conf_state: ConfState) -> Self {
         let wal::HardState { term, vote, commit } = hard_state;
         let hard_state = HardState { term, vote, commit, ..HardState::default() };
@@ -222,7 +222,7 @@ impl<L: Log> Window<L> {
     }
 }
 
-impl<L: Log> Storage for Window<L> {
+impl<L: Log> Storage for RaftWindow<L> {
     fn initial_state(&self) -> raft::Result<RaftState> {
         Ok(RaftState::new(self.hard_state.clone(), self.conf_state.clone()))
     }
@@ -377,13 +377,13 @@ pub(super) mod tests {
         entry_from_log(wal::Entry { term, index, kind: wal::EntryKind::Normal, data })
     }
 
-    fn window(persisted: u64) -> Window<VecLog> {
+    fn window(persisted: u64) -> RaftWindow<VecLog> {
         let entries = (2..=persisted).map(|index| entry_to_log(&entry(index, 1))).collect();
         let log = VecLog { entries, ..VecLog::default() };
-        Window::new(log, wal::HardState::default(), ConfState::default())
+        RaftWindow::new(log, wal::HardState::default(), ConfState::default())
     }
 
-    fn indexes(window: &Window<VecLog>, low: u64, high: u64, bytes: u64) -> Vec<(u64, u64)> {
+    fn indexes(window: &RaftWindow<VecLog>, low: u64, high: u64, bytes: u64) -> Vec<(u64, u64)> {
         let entries = window.entries(low, high, bytes, GetEntriesContext::empty(false)).unwrap();
         entries.iter().map(|entry| (entry.index, entry.term)).collect()
     }

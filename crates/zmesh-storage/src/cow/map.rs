@@ -19,7 +19,7 @@ use std::ops::{Bound, RangeBounds};
 use triomphe::Arc;
 
 use super::SortKey;
-use entries::{Entries, FULL};
+use entries::{FULL, SortedEntries};
 
 /// A node with fewer entries is merged with a neighbour.
 const LEAST: usize = FULL / 4;
@@ -33,14 +33,14 @@ pub struct Map<K, V> {
 /// A node, and the number of entries in its leaves.
 #[derive(Clone)]
 struct Tree<K, V> {
-    node: Arc<Node<K, V>>,
+    node: Arc<TreeNode<K, V>>,
     len: usize,
 }
 
 #[derive(Clone)]
-enum Node<K, V> {
-    Branch(Entries<K, Tree<K, V>>),
-    Leaf(Entries<K, V>),
+enum TreeNode<K, V> {
+    Branch(SortedEntries<K, Tree<K, V>>),
+    Leaf(SortedEntries<K, V>),
 }
 
 impl<K: SortKey, V> Map<K, V> {
@@ -63,8 +63,8 @@ impl<K: SortKey, V> Map<K, V> {
         let mut node = &*self.root.node;
         loop {
             match node {
-                Node::Branch(children) => node = &children[child(children.search(key))].1.node,
-                Node::Leaf(entries) => return Some(&entries[entries.search(key).ok()?].1),
+                TreeNode::Branch(children) => node = &children[child(children.search(key))].1.node,
+                TreeNode::Leaf(entries) => return Some(&entries[entries.search(key).ok()?].1),
             }
         }
     }
@@ -83,12 +83,12 @@ impl<K: SortKey, V> Map<K, V> {
         while values.len() < lookups.len() {
             for (key, node, ties) in &mut lookups {
                 *ties = match *node {
-                    Node::Branch(children) => {
+                    TreeNode::Branch(children) => {
                         let ties = children.ties(*key);
                         black_box(children[ties.end.saturating_sub(1)].1.len);
                         ties
                     }
-                    Node::Leaf(entries) => {
+                    TreeNode::Leaf(entries) => {
                         let ties = entries.ties(*key);
                         let tie = entries[ties.clone()].first();
                         black_box(tie.and_then(|it| it.0.sort_bytes().as_ref().first().copied()));
@@ -98,10 +98,10 @@ impl<K: SortKey, V> Map<K, V> {
             }
             for (key, node, ties) in &mut lookups {
                 match *node {
-                    Node::Branch(children) => {
+                    TreeNode::Branch(children) => {
                         *node = &children[child(children.search_among(ties.clone(), *key))].1.node;
                     }
-                    Node::Leaf(entries) => {
+                    TreeNode::Leaf(entries) => {
                         let at = entries.search_among(ties.clone(), *key).ok();
                         values.push(at.map(|at| &entries[at].1));
                     }
@@ -109,8 +109,8 @@ impl<K: SortKey, V> Map<K, V> {
             }
             for (_, node, _) in &lookups {
                 match node {
-                    Node::Branch(children) => children.prefetch(),
-                    Node::Leaf(entries) => entries.prefetch(),
+                    TreeNode::Branch(children) => children.prefetch(),
+                    TreeNode::Leaf(entries) => entries.prefetch(),
                 }
             }
         }
@@ -129,12 +129,12 @@ impl<K: SortKey, V> Map<K, V> {
         let (mut node, mut before) = (&*self.root.node, 0);
         loop {
             match node {
-                Node::Branch(children) => {
+                TreeNode::Branch(children) => {
                     let at = child(children.search(key));
                     before += children[..at].iter().map(|it| it.1.len).sum::<usize>();
                     node = &children[at].1.node;
                 }
-                Node::Leaf(entries) => {
+                TreeNode::Leaf(entries) => {
                     return entries.search(key).map(|at| before + at).map_err(|at| before + at);
                 }
             }
@@ -146,7 +146,7 @@ impl<K: SortKey, V> Map<K, V> {
         let mut node = &*self.root.node;
         loop {
             match node {
-                Node::Branch(children) => {
+                TreeNode::Branch(children) => {
                     let mut trees = children.iter().map(|(_, tree)| tree);
                     let mut tree = trees.next()?;
                     while position >= tree.len {
@@ -155,7 +155,7 @@ impl<K: SortKey, V> Map<K, V> {
                     }
                     node = &tree.node;
                 }
-                Node::Leaf(entries) => return entries.get(position),
+                TreeNode::Leaf(entries) => return entries.get(position),
             }
         }
     }
@@ -188,11 +188,11 @@ impl<K: Clone + SortKey, V: Clone> Map<K, V> {
         let mut tree = &mut self.root;
         loop {
             match Arc::make_mut(&mut tree.node) {
-                Node::Branch(children) => {
+                TreeNode::Branch(children) => {
                     let at = child(children.search(key));
                     tree = children.value_mut(at);
                 }
-                Node::Leaf(entries) => {
+                TreeNode::Leaf(entries) => {
                     let at = entries.search(key).ok()?;
                     return Some(entries.value_mut(at));
                 }
@@ -205,7 +205,7 @@ impl<K: Clone + SortKey, V: Clone> Map<K, V> {
         let former = self.root.insert(key, value);
         if let Some(right) = self.root.split_if_full() {
             let left = (self.root.node.first_key().clone(), self.root.clone());
-            self.root = Tree::new(Node::Branch(Entries::new(vec![left, right])));
+            self.root = Tree::new(TreeNode::Branch(SortedEntries::new(vec![left, right])));
         }
         former
     }
@@ -215,7 +215,7 @@ impl<K: Clone + SortKey, V: Clone> Map<K, V> {
         K: Borrow<Q>,
     {
         let removed = self.root.remove(key)?;
-        if let Node::Branch(children) = &*self.root.node
+        if let TreeNode::Branch(children) = &*self.root.node
             && let [(_, only)] = &children[..]
         {
             self.root = only.clone();
@@ -225,10 +225,10 @@ impl<K: Clone + SortKey, V: Clone> Map<K, V> {
 }
 
 impl<K, V> Tree<K, V> {
-    fn new(node: Node<K, V>) -> Self {
+    fn new(node: TreeNode<K, V>) -> Self {
         let len = match &node {
-            Node::Branch(children) => children.iter().map(|it| it.1.len).sum(),
-            Node::Leaf(entries) => entries.len(),
+            TreeNode::Branch(children) => children.iter().map(|it| it.1.len).sum(),
+            TreeNode::Leaf(entries) => entries.len(),
         };
         Self { node: Arc::new(node), len }
     }
@@ -238,7 +238,7 @@ impl<K: Clone + SortKey, V: Clone> Tree<K, V> {
     /// The caller must split this tree if its node becomes full.
     fn insert(&mut self, key: K, value: V) -> Option<V> {
         let former = match Arc::make_mut(&mut self.node) {
-            Node::Branch(children) => {
+            TreeNode::Branch(children) => {
                 let found = children.search(&key);
                 if found == Err(0) {
                     let (_, first) = children.remove(0);
@@ -249,7 +249,7 @@ impl<K: Clone + SortKey, V: Clone> Tree<K, V> {
                 Self::split_child_if_full(children, at);
                 former
             }
-            Node::Leaf(entries) => match entries.search(&key) {
+            TreeNode::Leaf(entries) => match entries.search(&key) {
                 Ok(at) => Some(std::mem::replace(entries.value_mut(at), value)),
                 Err(at) => {
                     entries.insert(at, key, value);
@@ -267,7 +267,7 @@ impl<K: Clone + SortKey, V: Clone> Tree<K, V> {
         K: Borrow<Q>,
     {
         let removed = match Arc::make_mut(&mut self.node) {
-            Node::Branch(children) => {
+            TreeNode::Branch(children) => {
                 let at = child(children.search(key));
                 let removed = children.value_mut(at).remove(key)?;
                 if children[at].1.node.len() < LEAST {
@@ -275,7 +275,7 @@ impl<K: Clone + SortKey, V: Clone> Tree<K, V> {
                 }
                 removed
             }
-            Node::Leaf(entries) => {
+            TreeNode::Leaf(entries) => {
                 let at = entries.search(key).ok()?;
                 entries.remove(at)
             }
@@ -285,19 +285,19 @@ impl<K: Clone + SortKey, V: Clone> Tree<K, V> {
     }
 
     /// Merges a child into its left sibling, and splits the result evenly if it is full.
-    fn merge(children: &mut Entries<K, Self>, at: usize) {
+    fn merge(children: &mut SortedEntries<K, Self>, at: usize) {
         let (_, mut right) = children.remove(at);
         let left = children.value_mut(at - 1);
         left.len += right.len;
         match (Arc::make_mut(&mut left.node), Arc::make_mut(&mut right.node)) {
-            (Node::Branch(left), Node::Branch(right)) => left.append(right),
-            (Node::Leaf(left), Node::Leaf(right)) => left.append(right),
+            (TreeNode::Branch(left), TreeNode::Branch(right)) => left.append(right),
+            (TreeNode::Leaf(left), TreeNode::Leaf(right)) => left.append(right),
             _ => unreachable!("all leaves are equally deep"),
         }
         Self::split_child_if_full(children, at - 1);
     }
 
-    fn split_child_if_full(children: &mut Entries<K, Self>, at: usize) {
+    fn split_child_if_full(children: &mut SortedEntries<K, Self>, at: usize) {
         if let Some((separator, right)) = children.value_mut(at).split_if_full() {
             children.insert(at + 1, separator, right);
         }
@@ -309,15 +309,15 @@ impl<K: Clone + SortKey, V: Clone> Tree<K, V> {
             return None;
         }
         let right = Self::new(match Arc::make_mut(&mut self.node) {
-            Node::Branch(children) => Node::Branch(children.split()),
-            Node::Leaf(entries) => Node::Leaf(entries.split()),
+            TreeNode::Branch(children) => TreeNode::Branch(children.split()),
+            TreeNode::Leaf(entries) => TreeNode::Leaf(entries.split()),
         });
         self.len -= right.len;
         Some((right.node.first_key().clone(), right))
     }
 }
 
-impl<K: SortKey, V> Node<K, V> {
+impl<K: SortKey, V> TreeNode<K, V> {
     fn len(&self) -> usize {
         match self {
             Self::Branch(children) => children.len(),
@@ -389,7 +389,7 @@ fn child(found: Result<usize, usize>) -> usize {
 
 /// An ordered iterator over a [`Map`]. It finds each next leaf from the root, so it needs no stack.
 pub struct Range<'a, K, V> {
-    root: &'a Node<K, V>,
+    root: &'a TreeNode<K, V>,
     /// The entries of the current leaf, starting with the next one to return; empty when the
     /// iterator is exhausted.
     front: &'a [(K, V)],
@@ -425,7 +425,7 @@ impl<K: SortKey, V> DoubleEndedIterator for Range<'_, K, V> {
 
 impl<K, V> Default for Map<K, V> {
     fn default() -> Self {
-        Self { root: Tree::new(Node::Leaf(Entries::default())) }
+        Self { root: Tree::new(TreeNode::Leaf(SortedEntries::default())) }
     }
 }
 

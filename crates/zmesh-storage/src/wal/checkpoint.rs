@@ -18,8 +18,8 @@ use bytes::{Buf, BufMut};
 use super::disk::{Disk, OpenMode};
 use super::index;
 use super::metadata::Contents;
-use super::segment::{Name, Segment};
-use super::table::Table;
+use super::segment::{Segment, SegmentName};
+use super::table::EntryTable;
 
 /// The number of segments between two checkpoints.
 pub(super) const INTERVAL: u32 = 16;
@@ -34,12 +34,12 @@ const BYTES_MAX: usize = 64 << 20;
 #[derive(Debug)]
 pub(super) struct Checkpoint {
     pub(super) sequence: u32,
-    pub(super) table: Table,
+    pub(super) table: EntryTable,
 }
 
 /// Stores `table`, which has the entries before the segment `next`. After a failure, the next start
 /// takes longer.
-pub(super) fn write(disk: &dyn Disk, next: &Segment, table: &Table) {
+pub(super) fn write(disk: &dyn Disk, next: &Segment, table: &EntryTable) {
     let mut bytes = MAGIC.to_vec();
     bytes.put_u32_le(VERSION);
     bytes.put_u32_le(next.name.sequence);
@@ -75,14 +75,16 @@ pub(super) fn read(
     let next = files.iter().find_map(|path| {
         // An index file sorts right before its segment.
         let before = earlier.replace(path);
-        let found = Name::is_segment(path).then(|| Name::of(path))??.sequence;
+        let found = SegmentName::is_segment(path).then(|| SegmentName::of(path))??.sequence;
         let is_indexed = || before.is_some_and(|before| *before == index::path_of(path));
         let is_skipped = found < contents.first_sequence || (found < sequence && is_indexed());
         (!is_skipped).then_some(path)
     })?;
     // A deleted segment may have reappeared next to the one that took its sequence number.
     let mut later = files[files.binary_search(next).ok()? + 1..].iter();
-    if later.find(|path| Name::is_segment(path)).is_some_and(|it| Name::is_same_sequence(it, next))
+    if later
+        .find(|path| SegmentName::is_segment(path))
+        .is_some_and(|it| SegmentName::is_same_sequence(it, next))
     {
         return None;
     }
@@ -92,7 +94,7 @@ pub(super) fn read(
     {
         return None;
     }
-    let table = Table::decode(input)?;
+    let table = EntryTable::decode(input)?;
     let fits = table.last() == next.before && table.base().index <= contents.compaction.index;
     fits.then_some(Checkpoint { sequence, table })
 }

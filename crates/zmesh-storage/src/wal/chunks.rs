@@ -3,7 +3,7 @@
 //! Pure, except that it reads the file.
 
 use super::error::WalError;
-use super::record::{self, HEADER_BYTES, Record};
+use super::record::{self, HEADER_BYTES, WalRecord};
 use super::segment::Segment;
 use super::zeros;
 
@@ -36,7 +36,7 @@ impl<'a> Chunks<'a> {
     }
 
     /// The next record and its offset; `None` if no valid record follows.
-    pub(super) fn record(&mut self) -> Result<Option<(usize, Record<'_>)>, WalError> {
+    pub(super) fn record(&mut self) -> Result<Option<(usize, WalRecord<'_>)>, WalError> {
         let (offset, seed) = (self.offset(), self.segment.seed);
         self.fill(HEADER_BYTES)?;
         let rest = &self.bytes[self.at..];

@@ -27,7 +27,7 @@ use bytes::{Buf, BufMut};
 
 use super::Point;
 use super::disk::{Disk, DiskFile, OpenMode};
-use super::outline::{Block, Outline, Summary};
+use super::outline::{Block, Outline, SegmentSummary};
 use super::segment::{Segment, offset_of};
 
 const EXTENSION: &str = "idx";
@@ -42,7 +42,7 @@ const END_BYTES: u32 = 32;
 
 /// The location and checksum of the blocks in an index file.
 #[derive(Clone, Copy, Debug)]
-struct Body {
+struct IndexBody {
     offset: usize,
     bytes: usize,
     crc: u32,
@@ -74,7 +74,7 @@ pub(super) fn write(disk: &dyn Disk, segment: &Segment, outline: &Outline) -> bo
 }
 
 /// Reads the summary of a segment; `None` if its index file is missing, damaged or stale.
-pub(super) fn read_summary(disk: &dyn Disk, segment: &Segment) -> Option<Summary> {
+pub(super) fn read_summary(disk: &dyn Disk, segment: &Segment) -> Option<SegmentSummary> {
     let file = disk.open(&path_of(&segment.path), OpenMode::Reading).ok()?;
     read_head(&*file, segment).map(|(summary, _)| summary)
 }
@@ -93,7 +93,7 @@ pub(super) fn remove(disk: &dyn Disk, path: &Path) {
     }
 }
 
-fn read_head(file: &dyn DiskFile, segment: &Segment) -> Option<(Summary, Body)> {
+fn read_head(file: &dyn DiskFile, segment: &Segment) -> Option<(SegmentSummary, IndexBody)> {
     let mut bytes = vec![0; HEAD_BYTES];
     file.read_at(&mut bytes, 0).ok()?;
     let mut head = bytes.strip_prefix(&MAGIC)?;
@@ -101,7 +101,7 @@ fn read_head(file: &dyn DiskFile, segment: &Segment) -> Option<(Summary, Body)> 
     let last = Point { index: head.get_u64_le(), term: head.get_u64_le() };
     let rows = |count: u32| offset_of(count).checked_mul(ROW_BYTES);
     let offset = rows(runs)?.checked_add(HEAD_BYTES + CRC_BYTES)?;
-    let body = Body { offset, bytes: rows(blocks)?, crc };
+    let body = IndexBody { offset, bytes: rows(blocks)?, crc };
     if version != VERSION || file.len().ok()? != offset.checked_add(body.bytes)? as u64 {
         return None;
     }
@@ -113,10 +113,10 @@ fn read_head(file: &dyn DiskFile, segment: &Segment) -> Option<(Summary, Body)> 
     }
     let run = |mut row: &[u8]| Point { index: row.get_u64_le(), term: row.get_u64_le() };
     let runs = covered[HEAD_BYTES..].chunks_exact(ROW_BYTES).map(run).collect();
-    (end_crc(segment, end).ok()? == sum).then_some((Summary { runs, last, end }, body))
+    (end_crc(segment, end).ok()? == sum).then_some((SegmentSummary { runs, last, end }, body))
 }
 
-fn read_blocks(file: &dyn DiskFile, segment: &Segment, body: Body) -> Option<Vec<Block>> {
+fn read_blocks(file: &dyn DiskFile, segment: &Segment, body: IndexBody) -> Option<Vec<Block>> {
     let mut bytes = vec![0; body.bytes];
     file.read_at(&mut bytes, body.offset as u64).ok()?;
     let block = |mut row: &[u8]| Block {
@@ -129,7 +129,7 @@ fn read_blocks(file: &dyn DiskFile, segment: &Segment, body: Body) -> Option<Vec
 }
 
 fn encode(segment: &Segment, outline: &Outline) -> io::Result<Vec<u8>> {
-    let Outline { summary: Summary { runs, last, end }, blocks } = outline;
+    let Outline { summary: SegmentSummary { runs, last, end }, blocks } = outline;
     let mut rows = Vec::with_capacity(blocks.len() * ROW_BYTES);
     for block in blocks {
         rows.put_u64_le(block.index);

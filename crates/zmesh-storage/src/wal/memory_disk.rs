@@ -134,16 +134,16 @@ struct FileState {
     current: Vec<u8>,
     durable: Vec<u8>,
     /// The unsynced changes from `durable` to `current`.
-    pending: Vec<Change>,
+    pending: Vec<DiskChange>,
 }
 
 #[derive(Debug)]
-enum Change {
+enum DiskChange {
     Write { offset: usize, bytes: Vec<u8> },
     SetLen(usize),
 }
 
-impl Change {
+impl DiskChange {
     fn apply(&self, contents: &mut Vec<u8>) {
         match self {
             Self::Write { offset, bytes } => write(contents, *offset, bytes),
@@ -191,7 +191,7 @@ fn write(contents: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
 }
 
 impl FileState {
-    fn change(&mut self, change: Change) {
+    fn change(&mut self, change: DiskChange) {
         change.apply(&mut self.current);
         self.pending.push(change);
     }
@@ -397,7 +397,7 @@ impl Disk for MemoryDisk {
             (Some(id), OpenMode::Existing | OpenMode::Reading) => id,
             (Some(id), OpenMode::CreateEmpty) => {
                 let file = state.files.get_mut(&id).expect("every name has its file");
-                file.change(Change::SetLen(0));
+                file.change(DiskChange::SetLen(0));
                 id
             }
             (None, OpenMode::CreateEmpty | OpenMode::CreateNew) => {
@@ -512,7 +512,7 @@ impl MemoryFile {
         f(&mut state, self.id)
     }
 
-    fn change(state: &mut State, id: u64, change: Change) {
+    fn change(state: &mut State, id: u64, change: DiskChange) {
         state.files.get_mut(&id).expect("`with` found the file").change(change);
     }
 }
@@ -543,7 +543,7 @@ impl DiskFile for MemoryFile {
             state.grow(id, offset + bytes.len())?;
             let result = state.attempt(Operation::Write);
             let written = if result.is_ok() { bytes } else { &bytes[..bytes.len() / 2] };
-            Self::change(state, id, Change::Write { offset, bytes: written.to_vec() });
+            Self::change(state, id, DiskChange::Write { offset, bytes: written.to_vec() });
             result
         })
     }
@@ -555,7 +555,7 @@ impl DiskFile for MemoryFile {
     fn set_len(&self, bytes: u64) -> io::Result<()> {
         let len = position(bytes)?;
         self.with(|state, id| {
-            Self::change(state, id, Change::SetLen(len));
+            Self::change(state, id, DiskChange::SetLen(len));
             Ok(())
         })
     }
@@ -566,7 +566,7 @@ impl DiskFile for MemoryFile {
             state.attempt(Operation::Allocate)?;
             state.grow(id, len)?;
             if state.files[&id].current.len() < len {
-                Self::change(state, id, Change::SetLen(len));
+                Self::change(state, id, DiskChange::SetLen(len));
             }
             Ok(())
         })

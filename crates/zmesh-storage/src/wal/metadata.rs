@@ -52,7 +52,7 @@ const _: () =
 
 /// A position in the WAL, ordered by write order.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
-pub(super) struct Tail {
+pub(super) struct WalTail {
     /// Segment sequence number; zero before the first segment exists.
     pub(super) sequence: u32,
     /// Byte offset in the segment.
@@ -72,7 +72,7 @@ pub(super) struct Contents {
     pub(super) first_sequence: u32,
     /// The synced end of the WAL when this slot was stored. A segment with a higher sequence number
     /// was never fully created.
-    pub(super) tail: Tail,
+    pub(super) tail: WalTail,
     pub(super) bootstrap: Bytes,
 }
 
@@ -85,7 +85,7 @@ impl Contents {
             hard_state: HardState::default(),
             compaction: Point::default(),
             first_sequence: 1,
-            tail: Tail::default(),
+            tail: WalTail::default(),
             bootstrap: Bytes::new(),
         }
     }
@@ -98,7 +98,7 @@ impl Contents {
 
 /// The open metadata file.
 #[derive(Debug)]
-pub(super) struct Metadata {
+pub(super) struct MetadataFile {
     file: Box<dyn DiskFile>,
     path: PathBuf,
     generation: u64,
@@ -107,7 +107,7 @@ pub(super) struct Metadata {
 
 /// A decoded slot.
 #[derive(Debug)]
-enum Slot {
+enum MetadataSlot {
     Empty,
     Bad,
     Newer(u32),
@@ -123,16 +123,16 @@ pub(super) enum SlotState {
 }
 
 impl SlotState {
-    const fn of(slot: &Slot) -> Self {
+    const fn of(slot: &MetadataSlot) -> Self {
         match slot {
-            Slot::Bad | Slot::Newer(_) => Self::Bad,
-            Slot::Empty => Self::Empty,
-            Slot::Valid(generation, _) => Self::Valid { generation: *generation },
+            MetadataSlot::Bad | MetadataSlot::Newer(_) => Self::Bad,
+            MetadataSlot::Empty => Self::Empty,
+            MetadataSlot::Valid(generation, _) => Self::Valid { generation: *generation },
         }
     }
 }
 
-impl Metadata {
+impl MetadataFile {
     /// Reads the metadata of `dir`; `None` if it is missing or its creation never completed. Writes
     /// nothing.
     pub(super) fn load(disk: &dyn Disk, dir: &Path) -> Result<Option<Self>, WalError> {
@@ -143,25 +143,31 @@ impl Metadata {
             Err(error) => return Err(WalError::io("open", &path)(error)),
         };
         let (generation, contents) = match (read(&*file, &path, 0)?, read(&*file, &path, 1)?) {
-            (Slot::Newer(found), _) | (_, Slot::Newer(found)) => {
+            (MetadataSlot::Newer(found), _) | (_, MetadataSlot::Newer(found)) => {
                 return Err(WalError::NewerFormat { file: path, found, supported: FORMAT_VERSION });
             }
-            (Slot::Valid(a, contents_a), Slot::Valid(b, contents_b)) => {
+            (MetadataSlot::Valid(a, contents_a), MetadataSlot::Valid(b, contents_b)) => {
                 if a > b {
                     (a, contents_a)
                 } else {
                     (b, contents_b)
                 }
             }
-            (Slot::Valid(1, contents), Slot::Empty) => (1, contents),
-            (Slot::Valid(generation, contents), Slot::Bad | Slot::Empty)
-            | (Slot::Bad | Slot::Empty, Slot::Valid(generation, contents)) => {
+            (MetadataSlot::Valid(1, contents), MetadataSlot::Empty) => (1, contents),
+            (
+                MetadataSlot::Valid(generation, contents),
+                MetadataSlot::Bad | MetadataSlot::Empty,
+            )
+            | (
+                MetadataSlot::Bad | MetadataSlot::Empty,
+                MetadataSlot::Valid(generation, contents),
+            ) => {
                 tracing::warn!(file = %path.display(), generation, "one metadata slot is bad");
                 (generation, contents)
             }
             // The second slot is first written when creation of the WAL completes.
-            (Slot::Bad | Slot::Empty, Slot::Empty) => return Ok(None),
-            (Slot::Bad | Slot::Empty, Slot::Bad) => {
+            (MetadataSlot::Bad | MetadataSlot::Empty, MetadataSlot::Empty) => return Ok(None),
+            (MetadataSlot::Bad | MetadataSlot::Empty, MetadataSlot::Bad) => {
                 let reason = "both slots of the metadata are damaged".to_owned();
                 return Err(WalError::Corrupt { file: path, offset: 0, reason });
             }
@@ -256,7 +262,7 @@ const fn slot_offset(slot: u64) -> u64 {
 }
 
 /// Reads a slot. Bytes past the end of the file read as zeros.
-fn read(file: &dyn DiskFile, path: &Path, slot: u64) -> Result<Slot, WalError> {
+fn read(file: &dyn DiskFile, path: &Path, slot: u64) -> Result<MetadataSlot, WalError> {
     let len = file.len().map_err(WalError::io("read", path))?;
     let available = len.saturating_sub(slot_offset(slot)).min(SLOT_BYTES as u64);
     let mut bytes = vec![0; SLOT_BYTES];
@@ -282,7 +288,7 @@ fn encode(generation: u64, contents: &Contents) -> Vec<u8> {
     for number in [contents.identity.raft_id, term, vote, commit, index, compaction_term] {
         bytes.extend_from_slice(&number.to_le_bytes());
     }
-    let Tail { sequence, offset } = contents.tail;
+    let WalTail { sequence, offset } = contents.tail;
     for number in [contents.first_sequence, sequence, offset, to_u32(contents.bootstrap.len())] {
         bytes.extend_from_slice(&number.to_le_bytes());
     }
@@ -295,27 +301,27 @@ fn encode(generation: u64, contents: &Contents) -> Vec<u8> {
 }
 
 /// Decodes `bytes`, which must be a whole slot.
-fn decode(bytes: &[u8], slot: u64) -> Slot {
+fn decode(bytes: &[u8], slot: u64) -> MetadataSlot {
     if zeros::is_zero(bytes) {
-        return Slot::Empty;
+        return MetadataSlot::Empty;
     }
     let length = usize::try_from(u32_at(bytes, 12)).unwrap_or(usize::MAX);
     let Some(covered) = bytes.get(12..length) else {
-        return Slot::Bad;
+        return MetadataSlot::Bad;
     };
     if bytes[..8] != MAGIC || crc32c::crc32c(covered) != u32_at(bytes, 8) || length < FIXED_BYTES {
-        return Slot::Bad;
+        return MetadataSlot::Bad;
     }
     let version = u32_at(bytes, 16);
     if version > FORMAT_VERSION {
-        return Slot::Newer(version);
+        return MetadataSlot::Newer(version);
     }
     let generation = u64_at(bytes, 24);
     match decode_contents(&bytes[..length]) {
         Some(contents) if generation > 0 && slot_of(generation) == slot => {
-            Slot::Valid(generation, contents)
+            MetadataSlot::Valid(generation, contents)
         }
-        _ => Slot::Bad,
+        _ => MetadataSlot::Bad,
     }
 }
 
@@ -338,7 +344,7 @@ fn decode_contents(bytes: &[u8]) -> Option<Contents> {
         },
         compaction: Point { index: u64_at(bytes, 80), term: u64_at(bytes, 88) },
         first_sequence: u32_at(bytes, 96),
-        tail: Tail { sequence: u32_at(bytes, 100), offset: u32_at(bytes, 104) },
+        tail: WalTail { sequence: u32_at(bytes, 100), offset: u32_at(bytes, 104) },
         bootstrap: Bytes::copy_from_slice(blob),
     })
 }
@@ -368,7 +374,7 @@ mod tests {
             hard_state: HardState { term: 3, vote: 11, commit: 40 },
             compaction: Point { index: 20, term: 2 },
             first_sequence: 4,
-            tail: Tail { sequence: 5, offset: 800 },
+            tail: WalTail { sequence: 5, offset: 800 },
             bootstrap: Bytes::from_static(b"three members"),
         }
     }
@@ -382,9 +388,9 @@ mod tests {
     /// Metadata round-trips through its own slot and is rejected in the other slot.
     #[test]
     fn metadata_is_valid_only_in_its_own_slot() {
-        let Slot::Valid(9, found) = decode(&slot(9), 0) else { panic!("not valid") };
+        let MetadataSlot::Valid(9, found) = decode(&slot(9), 0) else { panic!("not valid") };
         assert_eq!(found, contents());
-        assert!(matches!(decode(&slot(9), 1), Slot::Bad), "a copy in the wrong slot");
+        assert!(matches!(decode(&slot(9), 1), MetadataSlot::Bad), "a copy in the wrong slot");
     }
 
     /// Earlier builds reject any other version, so a directory they can read must keep version 1.
@@ -395,7 +401,7 @@ mod tests {
         assert_eq!(version(&contents()), FORMAT_VERSION);
         let newer = encode(1, &Contents { version: FORMAT_VERSION + 1, ..contents() });
         let newer = [newer, vec![0; SLOT_BYTES]].concat();
-        assert!(matches!(decode(&newer[..SLOT_BYTES], 0), Slot::Newer(_)));
+        assert!(matches!(decode(&newer[..SLOT_BYTES], 0), MetadataSlot::Newer(_)));
     }
 
     /// Every single-bit error is detected.
@@ -405,7 +411,7 @@ mod tests {
         for bit in 0..encode(2, &contents()).len() * 8 {
             let mut damaged = bytes.clone();
             damaged[bit / 8] ^= 1 << (bit % 8);
-            assert!(matches!(decode(&damaged, 1), Slot::Bad), "bit {bit}");
+            assert!(matches!(decode(&damaged, 1), MetadataSlot::Bad), "bit {bit}");
         }
     }
 

@@ -16,13 +16,13 @@ pub(super) const BLOCK_BYTES: u32 = 16 << 10;
 /// The index of the records that were written to a segment so far.
 #[derive(Debug, Eq, PartialEq)]
 pub(super) struct Outline {
-    pub(super) summary: Summary,
+    pub(super) summary: SegmentSummary,
     pub(super) blocks: Vec<Block>,
 }
 
 /// What a start needs to know about a segment.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(super) struct Summary {
+pub(super) struct SegmentSummary {
     /// The first entry of each run of equal terms.
     pub(super) runs: Vec<Point>,
     /// The last entry; the one before the segment if it has none.
@@ -43,12 +43,15 @@ pub(super) struct Block {
 impl Outline {
     /// The outline of an empty segment that continues the log after `before`.
     pub(super) const fn after(before: Point) -> Self {
-        Self { summary: Summary { runs: Vec::new(), last: before, end: START }, blocks: Vec::new() }
+        Self {
+            summary: SegmentSummary { runs: Vec::new(), last: before, end: START },
+            blocks: Vec::new(),
+        }
     }
 
     /// Adds the next record, which has `bytes` bytes and replaces all entries from `at.index` on.
     pub(super) fn put(&mut self, at: Point, bytes: u32) {
-        let Summary { runs, last, end } = &mut self.summary;
+        let SegmentSummary { runs, last, end } = &mut self.summary;
         let replaces = at.index <= last.index;
         if replaces {
             self.blocks.truncate(self.blocks.partition_point(|block| block.index < at.index));

@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::error::WalError;
 use super::outline::{BLOCK_BYTES, Block};
-use super::record::{self, Content, Damage, encoded_bytes};
+use super::record::{self, Damage, RecordContent, encoded_bytes};
 use super::rescan;
 use super::segment::{Segment, offset_of};
 use super::{Entry, Wal};
@@ -20,7 +20,7 @@ const READ_BYTES_MAX: u64 = 4 << 20;
 const CHECK_BYTES: u64 = 256 << 10;
 
 /// A read in progress.
-struct Reading {
+struct ReadInProgress {
     entries: Vec<Entry>,
     /// The entries that are still wanted. Empty once the next one exceeds the byte limit.
     wanted: Range<u64>,
@@ -46,7 +46,8 @@ impl Wal {
         if high > self.last_index() + 1 {
             return Err(WalError::OutOfRange { high: high - 1, last: self.last_index() });
         }
-        let mut reading = Reading { entries: Vec::new(), wanted: low..high, bytes_left: bytes_max };
+        let mut reading =
+            ReadInProgress { entries: Vec::new(), wanted: low..high, bytes_left: bytes_max };
         while !reading.wanted.is_empty() {
             match self.window.entry(reading.wanted.start) {
                 Some(entry) if reading.admits(encoded_bytes(entry.data.len())) => {
@@ -77,7 +78,7 @@ impl Wal {
     }
 
     /// Reads some of the wanted entries, with a single read of one segment.
-    fn read_from_disk(&self, reading: &mut Reading) -> Result<(), WalError> {
+    fn read_from_disk(&self, reading: &mut ReadInProgress) -> Result<(), WalError> {
         let (sequence, end) = self.table.segment(reading.wanted.start).expect("it is in range");
         if sequence == self.active.name.sequence {
             return self.read_blocks(&self.active, &self.outline.blocks, end, reading);
@@ -96,7 +97,7 @@ impl Wal {
         segment: &Segment,
         blocks: &[Block],
         end: u64,
-        reading: &mut Reading,
+        reading: &mut ReadInProgress,
     ) -> Result<(), WalError> {
         let end = end.min(reading.wanted.end);
         let begun = blocks.partition_point(|block| block.index <= reading.wanted.start);
@@ -130,7 +131,7 @@ impl Wal {
         block: Block,
         records: &Bytes,
         end: u64,
-        reading: &mut Reading,
+        reading: &mut ReadInProgress,
     ) -> Result<(), WalError> {
         let mut at = 0;
         for index in block.index..end {
@@ -147,7 +148,7 @@ impl Wal {
             let parsed = record::parse(rest, segment.seed);
             let (record, bytes) = parsed.map_err(|damage| segment.corrupt(offset, damage))?;
             let is_expected = record.index == index && Some(record.term) == self.term(index);
-            let (Content::Entry(kind), true) = (record.content, is_expected) else {
+            let (RecordContent::Entry(kind), true) = (record.content, is_expected) else {
                 return Err(segment.corrupt(offset, "the record is not the expected entry"));
             };
             if reading.admits(bytes) {
@@ -160,7 +161,7 @@ impl Wal {
     }
 }
 
-impl Reading {
+impl ReadInProgress {
     /// Whether the next entry, which has `bytes` bytes on disk, fits. If not, the read ends.
     fn admits(&mut self, bytes: usize) -> bool {
         let fits = self.entries.is_empty() || bytes as u64 <= self.bytes_left;

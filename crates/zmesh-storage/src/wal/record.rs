@@ -38,14 +38,14 @@ const SECTOR: usize = 512;
 
 /// The type of a record.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Content {
+pub(super) enum RecordContent {
     /// The first record of a segment.
     Header,
     /// A log entry.
     Entry(EntryKind),
 }
 
-impl Content {
+impl RecordContent {
     const fn bytes(self) -> [u8; 2] {
         match self {
             Self::Header => [1, 0],
@@ -65,17 +65,17 @@ impl Content {
 
 /// One record, borrowed from the bytes it was parsed from.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) struct Record<'a> {
-    pub(super) content: Content,
+pub(super) struct WalRecord<'a> {
+    pub(super) content: RecordContent,
     pub(super) synced: u32,
     pub(super) term: u64,
     pub(super) index: u64,
     pub(super) payload: &'a [u8],
 }
 
-impl<'a> Record<'a> {
+impl<'a> WalRecord<'a> {
     pub(super) fn entry(entry: &'a Entry, synced: u32) -> Self {
-        let content = Content::Entry(entry.kind);
+        let content = RecordContent::Entry(entry.kind);
         Self { content, synced, term: entry.term, index: entry.index, payload: &entry.data }
     }
 
@@ -142,7 +142,7 @@ pub(super) enum Damage {
 }
 
 /// Parses the record at the start of `bytes`; on success, also returns its size.
-pub(super) fn parse(bytes: &[u8], seed: u32) -> Result<(Record<'_>, usize), Damage> {
+pub(super) fn parse(bytes: &[u8], seed: u32) -> Result<(WalRecord<'_>, usize), Damage> {
     let length = intact_length(bytes, seed).ok_or(Damage::Header)?;
     let padded_bytes = padded(length);
     let (Some(record), Some(padding)) = (bytes.get(..length), bytes.get(length..padded_bytes))
@@ -153,8 +153,8 @@ pub(super) fn parse(bytes: &[u8], seed: u32) -> Result<(Record<'_>, usize), Dama
     if record_crc(record, seed) != crc || !zeros::is_zero(padding) {
         return Err(Damage::Checksum);
     }
-    let content = Content::from_bytes([record[8], record[9]]).ok_or(Damage::Type)?;
-    let parsed = Record {
+    let content = RecordContent::from_bytes([record[8], record[9]]).ok_or(Damage::Type)?;
+    let parsed = WalRecord {
         content,
         synced: u32_at(record, 12),
         term: u64_at(record, 16),
@@ -204,7 +204,7 @@ pub(super) struct Walk<'a> {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum Step<'a> {
     /// A valid record and its offset.
-    Record { offset: usize, record: Record<'a> },
+    Record { offset: usize, record: WalRecord<'a> },
     /// Zeros up to the end of the segment.
     End { offset: usize },
     /// Invalid data; the walk does not advance past it.
@@ -234,7 +234,7 @@ impl<'a> Walk<'a> {
 
 /// The cause of damage, inferred from the bytes that follow it.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Cause {
+pub(super) enum DamageCause {
     /// A write that never completed, and that no sync ever covered.
     Torn,
     /// Durable bytes have changed.
@@ -246,14 +246,14 @@ pub(super) enum Cause {
 /// A record is torn only if two conditions hold: no following record shows that it was synced, and
 /// some of its bytes are missing (whole sectors, or a suffix). Missing bytes read as zero, because
 /// segments start zeroed and records are written once.
-pub(super) fn classify(segment: &[u8], seed: u32, offset: usize) -> Cause {
+pub(super) fn classify(segment: &[u8], seed: u32, offset: usize) -> DamageCause {
     let Some(damaged) = segment.get(offset..) else {
-        return Cause::Torn;
+        return DamageCause::Torn;
     };
     if synced_later(segment, seed, offset) > offset || !has_gap(damaged, seed, offset) {
-        return Cause::Corrupt;
+        return DamageCause::Corrupt;
     }
-    Cause::Torn
+    DamageCause::Torn
 }
 
 /// The highest `synced` of the valid records after `offset`.

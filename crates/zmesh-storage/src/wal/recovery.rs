@@ -16,14 +16,14 @@ use super::disk::{Disk, OpenMode};
 use super::error::{WalError, is_full};
 use super::index;
 use super::lock::DirectoryLock;
-use super::metadata::{Contents, Metadata, Tail};
+use super::metadata::{Contents, MetadataFile, WalTail};
 use super::read_only::ReadOnlyDisk;
 use super::record::{Step, Walk};
-use super::replay::{Replay, Replayed, Trust, replay};
+use super::replay::{Replay, ReplayBasis, Replayed, replay};
 use super::rescan;
 use super::sealed::Sealed;
-use super::segment::{self, Listed, Name, START, Segment, offset_of};
-use super::window::Window;
+use super::segment::{self, ListedSegment, START, Segment, SegmentName, offset_of};
+use super::window::TailCache;
 use super::zeros;
 use super::{Identity, Options, Recovered, Wal};
 
@@ -67,7 +67,7 @@ pub(super) fn open(
     delete(&*disk, dir, &leftovers)?;
     delete_unused(&*disk, dir, &all, &sealed);
     // This also repairs a slot that a torn write left invalid.
-    let tail = Tail { sequence: active.name.sequence, offset: replay.offset };
+    let tail = WalTail { sequence: active.name.sequence, offset: replay.offset };
     metadata.store(Contents { tail, ..metadata.contents().clone() })?;
     reserve(&*disk, dir, options.reserve_bytes)?;
     let last = replay.table.last();
@@ -87,7 +87,7 @@ pub(super) fn open(
 pub(super) fn open_read_only(disk: Arc<dyn Disk>, dir: &Path) -> Result<Option<Wal>, WalError> {
     let disk: Arc<dyn Disk> = Arc::new(ReadOnlyDisk(disk));
     let lock = DirectoryLock::take(&*disk, dir)?;
-    let metadata = Metadata::load(&*disk, dir)?.filter(|it| it.contents().is_finished());
+    let metadata = MetadataFile::load(&*disk, dir)?.filter(|it| it.contents().is_finished());
     let Some(metadata) = metadata else { return Ok(None) };
     let all = list(&*disk, dir)?;
     let (files, trust) = (segment_files(&all), trust(&*disk, dir, &all, metadata.contents()));
@@ -101,7 +101,7 @@ fn assemble(
     dir: &Path,
     lock: DirectoryLock,
     options: Options,
-    metadata: Metadata,
+    metadata: MetadataFile,
     replayed: Replayed,
 ) -> Wal {
     let Replayed { replay, sealed, active } = replayed;
@@ -115,7 +115,7 @@ fn assemble(
         outline: replay.outline,
         synced_index: replay.table.last().index,
         table: replay.table,
-        window: Window::new(options.window_bytes_max),
+        window: TailCache::new(options.window_bytes_max),
         offset: replay.offset,
         synced_offset: replay.offset,
         buffer: Vec::new(),
@@ -135,15 +135,16 @@ pub(super) fn list(disk: &dyn Disk, dir: &Path) -> Result<Vec<PathBuf>, WalError
 
 /// The files that have the segment extension.
 pub(super) fn segment_files(files: &[PathBuf]) -> Vec<PathBuf> {
-    files.iter().filter(|path| Name::is_segment(path)).cloned().collect()
+    files.iter().filter(|path| SegmentName::is_segment(path)).cloned().collect()
 }
 
 /// The derived data in a directory with these `files` that spares the replay some work.
-fn trust(disk: &dyn Disk, dir: &Path, files: &[PathBuf], contents: &Contents) -> Trust {
+fn trust(disk: &dyn Disk, dir: &Path, files: &[PathBuf], contents: &Contents) -> ReplayBasis {
     if files.binary_search(&rescan::path(dir)).is_ok() {
-        return Trust::Nothing;
+        return ReplayBasis::Nothing;
     }
-    checkpoint::read(disk, dir, files, contents).map_or(Trust::Indexes, Trust::Checkpoint)
+    checkpoint::read(disk, dir, files, contents)
+        .map_or(ReplayBasis::Indexes, ReplayBasis::Checkpoint)
 }
 
 /// Returns the metadata and whether the WAL is new.
@@ -152,15 +153,15 @@ fn load_or_create(
     dir: &Path,
     identity: Identity,
     files: &[PathBuf],
-) -> Result<(Metadata, bool), WalError> {
-    match Metadata::load(disk, dir)? {
+) -> Result<(MetadataFile, bool), WalError> {
+    match MetadataFile::load(disk, dir)? {
         // Creation of this WAL never completed, so no caller has used it. Recreate its files,
         // because after a failed directory sync the OS may wrongly consider their directory entries
         // durable.
         Some(unfinished) if !unfinished.contents().is_finished() => {
             let leftovers = survey(disk, dir, files, unfinished.contents(), 0)?.leftovers;
             delete(disk, dir, &leftovers)?;
-            Ok((Metadata::create(disk, dir, identity)?, true))
+            Ok((MetadataFile::create(disk, dir, identity)?, true))
         }
         Some(metadata) if metadata.contents().identity == identity => Ok((metadata, false)),
         Some(metadata) => Err(WalError::Foreign {
@@ -168,7 +169,7 @@ fn load_or_create(
             found: metadata.contents().identity.to_string(),
             expected: identity.to_string(),
         }),
-        None if files.is_empty() => Ok((Metadata::create(disk, dir, identity)?, true)),
+        None if files.is_empty() => Ok((MetadataFile::create(disk, dir, identity)?, true)),
         None => Err(WalError::Corrupt {
             file: dir.join("meta"),
             offset: 0,
@@ -181,7 +182,7 @@ fn load_or_create(
 #[derive(Debug, Default)]
 pub(super) struct Survey {
     /// The segments in use, in order and without gaps.
-    pub(super) segments: Vec<Listed>,
+    pub(super) segments: Vec<ListedSegment>,
     /// Segments that were already compacted, or created but never used.
     pub(super) leftovers: Vec<PathBuf>,
 }
@@ -197,10 +198,10 @@ pub(super) fn survey(
 ) -> Result<Survey, WalError> {
     let mut survey = Survey::default();
     for path in files {
-        if let Some(Name { sequence, .. }) = Name::of(path)
+        if let Some(SegmentName { sequence, .. }) = SegmentName::of(path)
             && (contents.first_sequence..first_opened).contains(&sequence)
         {
-            survey.segments.push(Listed { path: path.clone(), sequence });
+            survey.segments.push(ListedSegment { path: path.clone(), sequence });
             continue;
         }
         let segment = match Segment::open(disk, path, &contents.identity) {
@@ -210,7 +211,8 @@ pub(super) fn survey(
                 return Err(WalError::DuplicateSegment { file, other });
             }
             Err(WalError::Corrupt { .. })
-                if (Name::is_next(path, contents.tail.sequence) || has_duplicate(files, path))
+                if (SegmentName::is_next(path, contents.tail.sequence)
+                    || has_duplicate(files, path))
                     && is_unfinished(disk, path)? =>
             {
                 survey.leftovers.push(path.clone());
@@ -225,7 +227,7 @@ pub(super) fn survey(
             check_unused(&segment)?;
             survey.leftovers.push(path.clone());
         } else {
-            survey.segments.push(Listed { path: segment.path, sequence });
+            survey.segments.push(ListedSegment { path: segment.path, sequence });
         }
     }
     remove_resurrected(disk, &mut survey, &contents.identity)?;
@@ -236,7 +238,7 @@ pub(super) fn survey(
 /// Whether another file has the same sequence number.
 fn has_duplicate(files: &[PathBuf], path: &Path) -> bool {
     let mut others = files.iter().filter(|other| *other != path);
-    others.any(|other| Name::is_same_sequence(other, path))
+    others.any(|other| SegmentName::is_same_sequence(other, path))
 }
 
 /// Removes deleted segments that have reappeared from the segment list. If a directory sync failed,
@@ -290,7 +292,11 @@ fn check_unused(segment: &Segment) -> Result<(), WalError> {
 }
 
 /// Checks for missing and duplicate segments. They are sorted by name, and thus by sequence number.
-fn check_sequence(dir: &Path, segments: &[Listed], contents: &Contents) -> Result<(), WalError> {
+fn check_sequence(
+    dir: &Path,
+    segments: &[ListedSegment],
+    contents: &Contents,
+) -> Result<(), WalError> {
     let mut found = segments.iter().map(|segment| (segment.sequence, &segment.path));
     let mut previous: Option<&PathBuf> = None;
     for expected in contents.first_sequence..=contents.tail.sequence {
@@ -318,15 +324,15 @@ fn first_segment(
     disk: &dyn Disk,
     dir: &Path,
     options: &Options,
-    metadata: &mut Metadata,
-) -> Result<Listed, WalError> {
+    metadata: &mut MetadataFile,
+) -> Result<ListedSegment, WalError> {
     let contents = metadata.contents().clone();
     let sequence = contents.first_sequence;
     let bytes = segment_bytes(options.segment_bytes.max(u64::from(START)))?;
     let identity = &contents.identity;
     let segment = Segment::create(disk, dir, identity, sequence, contents.compaction, bytes)?;
-    metadata.store(Contents { tail: Tail { sequence, offset: START }, ..contents })?;
-    Ok(Listed { path: segment.path, sequence })
+    metadata.store(Contents { tail: WalTail { sequence, offset: START }, ..contents })?;
+    Ok(ListedSegment { path: segment.path, sequence })
 }
 
 /// Rewrites the records that are not known to be synced. After a failed sync the OS marks their

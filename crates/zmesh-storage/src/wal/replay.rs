@@ -13,11 +13,11 @@ use super::disk::Disk;
 use super::error::WalError;
 use super::index;
 use super::metadata::Contents;
-use super::outline::{Outline, Summary};
-use super::record::{Cause, Content, Record, Step, Walk, classify, encoded_bytes};
+use super::outline::{Outline, SegmentSummary};
+use super::record::{DamageCause, RecordContent, Step, WalRecord, Walk, classify, encoded_bytes};
 use super::sealed::Sealed;
-use super::segment::{Listed, START, Segment, offset_of, to_u32};
-use super::table::Table;
+use super::segment::{ListedSegment, START, Segment, offset_of, to_u32};
+use super::table::EntryTable;
 
 /// Progress is reported whenever this many more bytes of sealed segments have been read.
 const PROGRESS_BYTES: u64 = 1 << 30;
@@ -25,7 +25,7 @@ const PROGRESS_BYTES: u64 = 1 << 30;
 /// The result of replaying the WAL's records.
 #[derive(Debug)]
 pub(super) struct Replay {
-    pub(super) table: Table,
+    pub(super) table: EntryTable,
     /// The outline of the last segment that was read.
     pub(super) outline: Outline,
     /// End of the records in the last segment.
@@ -36,7 +36,7 @@ pub(super) struct Replay {
 
 /// The derived data that a replay relies on.
 #[derive(Debug)]
-pub(super) enum Trust {
+pub(super) enum ReplayBasis {
     /// The checkpoint, and the index files after it.
     Checkpoint(Checkpoint),
     Indexes,
@@ -54,9 +54,9 @@ pub(super) struct Replayed {
 /// Replays all segments.
 pub(super) fn replay(
     disk: &dyn Disk,
-    segments: &[Listed],
+    segments: &[ListedSegment],
     contents: &Contents,
-    trust: Trust,
+    trust: ReplayBasis,
 ) -> Result<Replayed, WalError> {
     let count = segments.partition_point(|listed| listed.sequence < trust.first_opened());
     let (skipped, segments) = segments.split_at(count);
@@ -65,8 +65,8 @@ pub(super) fn replay(
     let (oldest, later) = segments.split_first().expect("a segment was found or created");
     let mut segment = Segment::open(disk, &oldest.path, &contents.identity)?;
     let mut replay = Replay::after(segment.before);
-    let uses_indexes = !matches!(trust, Trust::Nothing);
-    if let Trust::Checkpoint(checkpoint) = trust {
+    let uses_indexes = !matches!(trust, ReplayBasis::Nothing);
+    if let ReplayBasis::Checkpoint(checkpoint) = trust {
         replay.table = checkpoint.table;
     }
     let (mut read_bytes, mut report_at) = (0, 0);
@@ -99,7 +99,7 @@ pub(super) fn replay(
     Ok(Replayed { replay, sealed, active: segment })
 }
 
-impl Trust {
+impl ReplayBasis {
     /// The segments below this sequence number are not opened.
     pub(super) const fn first_opened(&self) -> u32 {
         match self {
@@ -112,7 +112,12 @@ impl Trust {
 impl Replay {
     /// An empty replay whose first record will follow `point`.
     pub(super) fn after(point: Point) -> Self {
-        Self { table: Table::new(point), outline: Outline::after(point), offset: START, torn: 0 }
+        Self {
+            table: EntryTable::new(point),
+            outline: Outline::after(point),
+            offset: START,
+            torn: 0,
+        }
     }
 
     /// Reads the records of the next segment.
@@ -143,7 +148,7 @@ impl Replay {
         };
         let synced =
             segment.name.sequence < contents.tail.sequence || self.offset < contents.tail.offset;
-        let corrupt = synced || classify(&bytes, segment.seed, offset) == Cause::Corrupt;
+        let corrupt = synced || classify(&bytes, segment.seed, offset) == DamageCause::Corrupt;
         if corrupt && !cut_any_damage::is_planted() {
             return Err(segment.corrupt(offset, damage));
         }
@@ -153,7 +158,7 @@ impl Replay {
     }
 
     /// Adds the entries of the next segment without reading it.
-    fn summary(&mut self, segment: &Segment, summary: &Summary) -> Result<(), WalError> {
+    fn summary(&mut self, segment: &Segment, summary: &SegmentSummary) -> Result<(), WalError> {
         for (place, run) in summary.runs.iter().enumerate() {
             self.put(segment, offset_of(START), *run)?;
             let next = summary.runs.get(place + 1);
@@ -167,9 +172,9 @@ impl Replay {
         &mut self,
         segment: &Segment,
         offset: usize,
-        record: &Record<'_>,
+        record: &WalRecord<'_>,
     ) -> Result<(), WalError> {
-        if record.content == Content::Header || record.index == 0 {
+        if record.content == RecordContent::Header || record.index == 0 {
             return Err(segment.corrupt(offset, "unexpected record"));
         }
         let at = Point { index: record.index, term: record.term };
@@ -184,7 +189,7 @@ impl Replay {
             // This entry replaced entries in segments that have since been deleted, so restart the
             // table here. The term of the preceding entry is unknown, but not needed: that entry is
             // compacted.
-            self.table = Table::new(Point { index: at.index - 1, term: 0 });
+            self.table = EntryTable::new(Point { index: at.index - 1, term: 0 });
         }
         if self.table.term(at.index - 1).is_none_or(|term| term > at.term) {
             let last = self.table.last();

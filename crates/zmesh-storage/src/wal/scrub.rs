@@ -14,9 +14,9 @@ use std::sync::Arc;
 use super::disk::{Disk, parent};
 use super::error::WalError;
 use super::read_only::ReadOnlyDisk;
-use super::record::{self, Content, Damage, HEADER_BYTES};
+use super::record::{self, Damage, HEADER_BYTES, RecordContent};
 use super::rescan;
-use super::segment::{Name, START, Segment, offset_of};
+use super::segment::{START, Segment, SegmentName, offset_of};
 use super::zeros;
 use super::{Identity, Wal};
 
@@ -77,7 +77,7 @@ impl SegmentScrub {
     #[doc(hidden)]
     #[must_use]
     pub fn followed_by(self, next: &Path) -> Self {
-        let last_expected = Name::of(next).and_then(|name| name.first_index.checked_sub(1));
+        let last_expected = SegmentName::of(next).and_then(|name| name.first_index.checked_sub(1));
         Self { last_expected, ..self }
     }
 
@@ -125,7 +125,7 @@ impl SegmentScrub {
             }
             let is_cut = !is_rest && (rest.len() < HEADER_BYTES);
             match record::parse(rest, seed) {
-                Ok((record, _)) if record.content == Content::Header => {
+                Ok((record, _)) if record.content == RecordContent::Header => {
                     return Err(self.corrupt(at, "unexpected record"));
                 }
                 Ok((record, padded_bytes)) => (self.last, at) = (record.index, at + padded_bytes),

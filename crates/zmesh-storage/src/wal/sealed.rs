@@ -19,7 +19,7 @@ use super::index;
 use super::outline::{Block, Outline};
 use super::record::encoded_bytes;
 use super::rescan;
-use super::segment::{Listed, START, Segment, offset_of, to_u32};
+use super::segment::{ListedSegment, START, Segment, offset_of, to_u32};
 use super::{Identity, Point};
 
 /// Maximum open sealed segments. Each takes a file descriptor, and a thousandth of its size in
@@ -29,20 +29,20 @@ const OPEN_MAX: usize = 8;
 /// The sealed segments, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct Sealed {
-    segments: VecDeque<Closed>,
+    segments: VecDeque<ClosedSegment>,
     /// The most recently used is last.
-    cache: Mutex<VecDeque<Arc<Open>>>,
+    cache: Mutex<VecDeque<Arc<OpenSegment>>>,
 }
 
 /// A sealed segment that is ready for reading.
 #[derive(Debug)]
-pub(super) struct Open {
+pub(super) struct OpenSegment {
     pub(super) segment: Segment,
     pub(super) blocks: Arc<[Block]>,
 }
 
 #[derive(Debug)]
-struct Closed {
+struct ClosedSegment {
     path: PathBuf,
     sequence: u32,
     /// The blocks, if the index file could not be written. The next start tries again.
@@ -51,9 +51,9 @@ struct Closed {
 
 impl Sealed {
     /// Adds a segment that has an index file.
-    pub(super) fn push_indexed(&mut self, listed: &Listed) {
+    pub(super) fn push_indexed(&mut self, listed: &ListedSegment) {
         let (path, sequence) = (listed.path.clone(), listed.sequence);
-        self.segments.push_back(Closed { path, sequence, unsaved: None });
+        self.segments.push_back(ClosedSegment { path, sequence, unsaved: None });
     }
 
     /// Adds a segment and writes its index file.
@@ -62,8 +62,8 @@ impl Sealed {
         let blocks: Arc<[Block]> = outline.blocks.into();
         let unsaved = (!is_saved).then(|| Arc::clone(&blocks));
         let (path, sequence) = (segment.path.clone(), segment.name.sequence);
-        self.segments.push_back(Closed { path, sequence, unsaved });
-        self.remember(Arc::new(Open { segment, blocks }));
+        self.segments.push_back(ClosedSegment { path, sequence, unsaved });
+        self.remember(Arc::new(OpenSegment { segment, blocks }));
     }
 
     /// Removes the oldest segment and returns its path, if its sequence number is below `sequence`.
@@ -84,7 +84,7 @@ impl Sealed {
         disk: &dyn Disk,
         identity: &Identity,
         sequence: u32,
-    ) -> Result<Arc<Open>, WalError> {
+    ) -> Result<Arc<OpenSegment>, WalError> {
         let cached = {
             let mut cache = self.cache.lock();
             let place = cache.iter().position(|open| open.segment.name.sequence == sequence);
@@ -101,7 +101,7 @@ impl Sealed {
         Ok(open)
     }
 
-    fn remember(&self, open: Arc<Open>) {
+    fn remember(&self, open: Arc<OpenSegment>) {
         let mut cache = self.cache.lock();
         if cache.len() == OPEN_MAX {
             cache.pop_front();
@@ -110,15 +110,15 @@ impl Sealed {
     }
 }
 
-impl Closed {
-    fn open(&self, disk: &dyn Disk, identity: &Identity) -> Result<Open, WalError> {
+impl ClosedSegment {
+    fn open(&self, disk: &dyn Disk, identity: &Identity) -> Result<OpenSegment, WalError> {
         let segment = Segment::open(disk, &self.path, identity)?;
         let saved = || index::read(disk, &segment).map(|outline| outline.blocks.into());
         let blocks = match self.unsaved.clone().or_else(saved) {
             Some(blocks) => blocks,
             None => rebuild(disk, &segment)?.blocks.into(),
         };
-        Ok(Open { segment, blocks })
+        Ok(OpenSegment { segment, blocks })
     }
 }
 

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use super::disk::{Disk, DiskFile, OpenMode};
 use super::error::{WalError, is_full};
-use super::record::{self, Content, HEADER_BYTES, Record};
+use super::record::{self, HEADER_BYTES, RecordContent, WalRecord};
 use super::zeros;
 use super::{Identity, Point};
 
@@ -53,12 +53,12 @@ pub(super) fn to_u32(bytes: usize) -> u32 {
 
 /// A parsed segment file name.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) struct Name {
+pub(super) struct SegmentName {
     pub(super) sequence: u32,
     pub(super) first_index: u64,
 }
 
-impl Name {
+impl SegmentName {
     /// Whether the file has the segment extension.
     pub(super) fn is_segment(path: &Path) -> bool {
         path.extension() == Some(OsStr::new("wal"))
@@ -94,7 +94,7 @@ pub(super) fn pattern(dir: &Path, sequence: u32) -> PathBuf {
 
 /// A segment that is in use. Its file is closed, because a WAL may have thousands.
 #[derive(Debug)]
-pub(super) struct Listed {
+pub(super) struct ListedSegment {
     pub(super) path: PathBuf,
     pub(super) sequence: u32,
 }
@@ -104,7 +104,7 @@ pub(super) struct Listed {
 pub(super) struct Segment {
     pub(super) file: Arc<dyn DiskFile>,
     pub(super) path: PathBuf,
-    pub(super) name: Name,
+    pub(super) name: SegmentName,
     /// The last entry of the log at the time the segment was created.
     pub(super) before: Point,
     /// The initial value of its records' checksums.
@@ -130,7 +130,7 @@ impl Segment {
         before: Point,
         bytes: u32,
     ) -> Result<Self, WalError> {
-        let name = Name { sequence, first_index: before.index + 1 };
+        let name = SegmentName { sequence, first_index: before.index + 1 };
         let path = dir.join(name.file());
         let create = || {
             let file = disk.open(&path, OpenMode::CreateEmpty)?;
@@ -267,7 +267,7 @@ impl Segment {
 struct Header {
     cluster: [u8; 16],
     raft_id: u64,
-    name: Name,
+    name: SegmentName,
     before: Point,
     allocated: u32,
 }
@@ -282,7 +282,9 @@ impl Header {
         let (found, _) =
             record::parse(bytes, 0).map_err(|_| corrupt("the segment header is damaged"))?;
         let payload = match <&[u8; PAYLOAD_BYTES]>::try_from(found.payload) {
-            Ok(payload) if found.content == Content::Header && payload[..8] == MAGIC => payload,
+            Ok(payload) if found.content == RecordContent::Header && payload[..8] == MAGIC => {
+                payload
+            }
             _ => return Err(corrupt("the file does not begin with a segment header")),
         };
         let [version, sequence, allocated] = [8, 12, 40].map(|at| {
@@ -298,7 +300,7 @@ impl Header {
             raft_id: u64::from_le_bytes(
                 payload[32..40].try_into().expect("a slice of eight bytes"),
             ),
-            name: Name { sequence, first_index: found.index },
+            name: SegmentName { sequence, first_index: found.index },
             before: before.ok_or_else(|| corrupt("the segment begins at index 0"))?,
             allocated: (allocated >= START)
                 .then_some(allocated)
@@ -316,7 +318,7 @@ impl Header {
                 expected: identity.to_string(),
             });
         }
-        if Name::of(path) != Some(self.name) {
+        if SegmentName::of(path) != Some(self.name) {
             let found = self.name.file();
             return Err(WalError::MisnamedSegment { file: path.to_path_buf(), found });
         }
@@ -324,7 +326,7 @@ impl Header {
     }
 }
 
-fn encode_header(identity: &Identity, name: Name, before: Point, allocated: u32) -> Vec<u8> {
+fn encode_header(identity: &Identity, name: SegmentName, before: Point, allocated: u32) -> Vec<u8> {
     let mut payload = Vec::with_capacity(PAYLOAD_BYTES);
     payload.extend_from_slice(&MAGIC);
     payload.extend_from_slice(&SEGMENT_VERSION.to_le_bytes());
@@ -334,14 +336,15 @@ fn encode_header(identity: &Identity, name: Name, before: Point, allocated: u32)
     payload.extend_from_slice(&allocated.to_le_bytes());
     payload.resize(PAYLOAD_BYTES, 0);
     let (term, index) = (before.term, name.first_index);
-    let record = Record { content: Content::Header, synced: 0, term, index, payload: &payload };
+    let record =
+        WalRecord { content: RecordContent::Header, synced: 0, term, index, payload: &payload };
     let mut bytes = Vec::with_capacity(HEADER_BYTES + PAYLOAD_BYTES);
     record.encode(0, &mut bytes);
     bytes
 }
 
 /// The checksum seed: unique to each segment and directory, barring 32-bit collisions.
-fn seed(identity: &Identity, name: Name) -> u32 {
+fn seed(identity: &Identity, name: SegmentName) -> u32 {
     let crc = crc32c::crc32c(identity.cluster.as_bytes());
     let crc = crc32c::crc32c_append(crc, &identity.raft_id.to_le_bytes());
     let crc = crc32c::crc32c_append(crc, &name.sequence.to_le_bytes());
@@ -355,13 +358,13 @@ mod tests {
     /// Only the canonical spelling is accepted; otherwise one segment could have two names.
     #[test]
     fn name_has_one_spelling() {
-        let name = Name { sequence: 3, first_index: 41 };
+        let name = SegmentName { sequence: 3, first_index: 41 };
         assert_eq!(name.file(), "0000000003-00000000000000000041.wal");
-        assert_eq!(Name::of(Path::new(&name.file())), Some(name));
+        assert_eq!(SegmentName::of(Path::new(&name.file())), Some(name));
         for other in ["3-41.wal", "0000000003-00000000000000000041.wal.wal", "x.wal", "1.wal"] {
-            assert_eq!(Name::of(Path::new(other)), None, "{other}");
+            assert_eq!(SegmentName::of(Path::new(other)), None, "{other}");
         }
         let plus = "+000000003-00000000000000000041.wal";
-        assert_eq!(Name::of(Path::new(plus)), None);
+        assert_eq!(SegmentName::of(Path::new(plus)), None);
     }
 }

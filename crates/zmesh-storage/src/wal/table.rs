@@ -13,7 +13,7 @@ use super::Point;
 
 /// An in-memory index from entry index to term and segment.
 #[derive(Debug)]
-pub(super) struct Table {
+pub(super) struct EntryTable {
     base: Point,
     last: u64,
     terms: Runs<u64>,
@@ -25,7 +25,7 @@ pub(super) struct Table {
 #[derive(Debug)]
 struct Runs<T>(VecDeque<(u64, T)>);
 
-impl Table {
+impl EntryTable {
     /// An empty table whose first entry will follow `base`.
     pub(super) const fn new(base: Point) -> Self {
         Self {
@@ -155,14 +155,14 @@ impl<T: Copy + Into<u64> + PartialEq + TryFrom<u64>> Runs<T> {
 mod tests {
     use super::*;
 
-    fn terms(table: &Table) -> Vec<Option<u64>> {
+    fn terms(table: &EntryTable) -> Vec<Option<u64>> {
         (0..8).map(|index| table.term(index)).collect()
     }
 
     /// Terms stay correct when replacement or compaction splits a run.
     #[test]
     fn terms_follow_replacement_and_compaction() {
-        let mut table = Table::new(Point::default());
+        let mut table = EntryTable::new(Point::default());
         for (index, term) in [(1, 1), (2, 1), (3, 2), (4, 2), (5, 4)] {
             table.put(Point { index, term }, 0);
         }
@@ -186,7 +186,7 @@ mod tests {
     /// A new first entry starts a run even if its term equals the base's.
     #[test]
     fn replacing_the_first_entry_keeps_its_term() {
-        let mut table = Table::new(Point { index: 3, term: 2 });
+        let mut table = EntryTable::new(Point { index: 3, term: 2 });
         table.put(Point { index: 4, term: 2 }, 0);
         table.put(Point { index: 4, term: 2 }, 1);
         assert_eq!(table.term(4), Some(2));

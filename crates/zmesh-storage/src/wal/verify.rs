@@ -15,7 +15,7 @@ use bytes::Bytes;
 use super::disk::Disk;
 use super::error::WalError;
 use super::index;
-use super::metadata::{Contents, Metadata, SlotState};
+use super::metadata::{Contents, MetadataFile, SlotState};
 use super::read_only::ReadOnlyDisk;
 use super::recovery::{self, Survey};
 use super::replay::Replay;
@@ -117,7 +117,7 @@ pub fn verify(disk: &Arc<dyn Disk>, dir: &Path) -> Result<LogReport, WalError> {
     let disk = ReadOnlyDisk(Arc::clone(disk));
     let files = recovery::segment_files(&recovery::list(&disk, dir)?);
     let mut report = LogReport::default();
-    let metadata = match Metadata::load(&disk, dir) {
+    let metadata = match MetadataFile::load(&disk, dir) {
         Ok(Some(metadata)) => metadata,
         Ok(None) if files.is_empty() => return Ok(report),
         Ok(None) => {
@@ -164,7 +164,7 @@ impl LogReport {
         dir: &Path,
         contents: &Contents,
     ) -> Result<(), WalError> {
-        let slots = Metadata::describe(disk, dir)?;
+        let slots = MetadataFile::describe(disk, dir)?;
         let HardState { term, commit, .. } = contents.hard_state;
         let generation = slots.iter().map(|slot| match slot {
             SlotState::Valid { generation } => *generation,
@@ -173,7 +173,7 @@ impl LogReport {
         let generation = generation.max().unwrap_or(0);
         let verdict = match slots.iter().position(|slot| *slot == SlotState::Bad) {
             Some(slot) => Verdict::Harmless {
-                offset: Metadata::slot_offset(slot),
+                offset: MetadataFile::slot_offset(slot),
                 reason: "one slot is bad, as after a torn write; the other one is used".to_owned(),
             },
             None => Verdict::Sound,

@@ -10,13 +10,13 @@ use super::record::encoded_bytes;
 
 /// A size-bounded cache of the tail of the log.
 #[derive(Debug)]
-pub(super) struct Window {
+pub(super) struct TailCache {
     entries: VecDeque<Entry>,
     bytes: usize,
     bytes_max: usize,
 }
 
-impl Window {
+impl TailCache {
     pub(super) const fn new(bytes_max: usize) -> Self {
         Self { entries: VecDeque::new(), bytes: 0, bytes_max }
     }
@@ -69,7 +69,7 @@ mod tests {
     /// Each entry here takes forty bytes, so three fit into the window.
     #[test]
     fn oldest_and_replaced_entries_are_evicted() {
-        let mut window = Window::new(120);
+        let mut window = TailCache::new(120);
         for index in 1..=5 {
             window.push(entry(index, 1));
         }
@@ -85,7 +85,7 @@ mod tests {
     /// A truncation below the window empties it before the new entry.
     #[test]
     fn entry_below_the_window_replaces_all_of_it() {
-        let mut window = Window::new(80);
+        let mut window = TailCache::new(80);
         (1..=5).for_each(|index| window.push(entry(index, 1)));
         window.push(entry(2, 2));
         assert_eq!(window.entry(2), Some(&entry(2, 2)));

@@ -37,10 +37,10 @@ mod receive;
 mod zap;
 
 use contexts::Contexts;
-use link::Link;
+use link::ZmqLink;
 use listener::Listener;
-use readiness::{Key, Watched};
-use receive::Receiver;
+use readiness::{Key, WatchedSocket};
+use receive::SocketReader;
 
 pub use limits::check_descriptors;
 
@@ -70,10 +70,10 @@ const RETRY: Duration = Duration::from_millis(1);
 /// address.
 pub struct ZmqTransport {
     // Fields are dropped in order, so sockets are closed before their contexts.
-    links: BTreeMap<LinkId, Link>,
+    links: BTreeMap<LinkId, ZmqLink>,
     listener: Option<Listener>,
     retry: Retry,
-    receiver: Receiver,
+    receiver: SocketReader,
     reports: Reports,
     contexts: Contexts,
     options: Options,
@@ -91,7 +91,7 @@ impl ZmqTransport {
             links: BTreeMap::new(),
             listener: None,
             retry: Retry::new(Waker::from(queue.waker(Key::Retry))),
-            receiver: Receiver::new(options.message_bytes_max),
+            receiver: SocketReader::new(options.message_bytes_max),
             reports: Reports::default(),
             contexts: Contexts::default(),
             options,
@@ -130,9 +130,9 @@ impl ZmqTransport {
     }
 
     /// The sockets that carry messages.
-    fn sockets(&mut self) -> impl Iterator<Item = &mut Watched> {
+    fn sockets(&mut self) -> impl Iterator<Item = &mut WatchedSocket> {
         let router = self.listener.as_mut().map(Listener::router);
-        self.links.values_mut().filter_map(Link::dealer).chain(router)
+        self.links.values_mut().filter_map(ZmqLink::dealer).chain(router)
     }
 
     fn check_size(&self, message: &Bytes) -> Result<(), SendError> {
@@ -162,7 +162,7 @@ impl ZmqTransport {
             }
         };
         let waker = self.queue.waker(Key::Link(link));
-        let mut new = Link::new(link, address, keys, routing_id, waker);
+        let mut new = ZmqLink::new(link, address, keys, routing_id, waker);
         new.reconnect_max_ms = reconnect_max_ms;
         new.start(&mut self.contexts, &self.options).map_err(refused)?;
         self.links.insert(link, new);

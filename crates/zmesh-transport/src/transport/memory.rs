@@ -52,10 +52,10 @@ impl Default for Faults {
 /// A simulated network. Clones share the same network.
 #[derive(Clone)]
 pub struct Network {
-    hub: Arc<Mutex<Hub>>,
+    hub: Arc<Mutex<NetworkHub>>,
 }
 
-struct Hub {
+struct NetworkHub {
     core: Core,
     wakers: BTreeMap<Station, Waker>,
     time_source: TimeSource,
@@ -91,7 +91,7 @@ impl Network {
     }
 
     fn with_time_source(seed: u64, time_source: TimeSource) -> Self {
-        let hub = Hub { core: Core::new(seed), wakers: BTreeMap::new(), time_source };
+        let hub = NetworkHub { core: Core::new(seed), wakers: BTreeMap::new(), time_source };
         Self { hub: Arc::new(Mutex::new(hub)) }
     }
 

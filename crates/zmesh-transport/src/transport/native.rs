@@ -38,18 +38,18 @@ mod socket;
 mod tls;
 mod wire;
 
-use connection::{Connection, Loss, Owner};
+use connection::{Connection, ConnectionOwner, LossReason};
 use failures::Failures;
-use link::{Link, permanent_failure};
-use socket::{Acceptor, NO_INPROC, Stream};
-use tls::Offer;
-use wire::{Item, Role};
+use link::{NativeLink, permanent_failure};
+use socket::{Acceptor, NO_INPROC, PeerStream};
+use tls::TlsKeys;
+use wire::{Item, LocalEnd};
 
 use super::refusal_log::RefusalLog;
 use super::report::Reports;
 use super::run_queue::{self, Polled, RunQueue, Step};
 use super::zmtp::WireError;
-use super::zmtp::curve::Curve;
+use super::zmtp::curve::CurveSession;
 use super::{
     Address, BindError, Counters, DialError, Event, Linger, LinkId, Options, Report, Route,
     RoutingId, SendError, Transport,
@@ -76,12 +76,12 @@ pub struct NativeTransport {
     options: Options,
     keys: Option<KeyPair>,
     /// Makes a connection's offer of TLS.
-    offer: fn() -> Option<Offer>,
+    offer: fn() -> Option<TlsKeys>,
     allowed: Arc<AllowList>,
     refusals: RefusalLog,
     reports: Reports,
     listener: Option<Listener>,
-    links: BTreeMap<LinkId, Link>,
+    links: BTreeMap<LinkId, NativeLink>,
     connections: BTreeMap<u64, Connection>,
     next_connection: u64,
     /// Round-robin queue of the sockets and timers that may have work, without duplicates.
@@ -126,7 +126,7 @@ impl NativeTransport {
         Self {
             options,
             keys: None,
-            offer: Offer::generate,
+            offer: TlsKeys::generate,
             allowed: Arc::default(),
             refusals: RefusalLog::default(),
             reports: Reports::default(),
@@ -178,8 +178,10 @@ impl NativeTransport {
                 // handshake cost cryptographic work.
                 let is_accepted =
                     has_capacity && (keys.is_none() || stream.ip().is_none_or(may_try));
-                match is_accepted.then(|| keys.map(Curve::server).transpose()) {
-                    Some(Ok(curve)) => self.open(stream, Owner::Listener, Role::Listener, curve),
+                match is_accepted.then(|| keys.map(CurveSession::server).transpose()) {
+                    Some(Ok(curve)) => {
+                        self.open(stream, ConnectionOwner::Listener, LocalEnd::Listener, curve)
+                    }
                     Some(Err(_)) | None => self.counters.handshakes_failed += 1,
                 }
             }
@@ -201,7 +203,13 @@ impl NativeTransport {
         Step::Again
     }
 
-    fn open(&mut self, stream: Stream, owner: Owner, role: Role, curve: Option<Curve>) {
+    fn open(
+        &mut self,
+        stream: PeerStream,
+        owner: ConnectionOwner,
+        role: LocalEnd,
+        curve: Option<CurveSession>,
+    ) {
         let id = self.next_connection;
         self.next_connection += 1;
         let waker = self.queue.waker(Key::Connection(id)).into();
@@ -213,17 +221,17 @@ impl NativeTransport {
         self.schedule(Key::Connection(id));
         self.start_ticking();
         match (owner, &mut self.listener) {
-            (Owner::Listener, Some(listener)) => {
+            (ConnectionOwner::Listener, Some(listener)) => {
                 listener.half_open.insert(id);
                 if listener.half_open.len() > HALF_OPEN_MAX
                     && let Some(oldest) = listener.half_open.first().copied()
                 {
                     // The peer is unauthenticated, so there is nothing to report.
-                    let _ = self.lose(oldest, &Loss::Silence);
+                    let _ = self.lose(oldest, &LossReason::Silence);
                 }
             }
-            (Owner::Listener, None) => {}
-            (Owner::Link(link), _) => {
+            (ConnectionOwner::Listener, None) => {}
+            (ConnectionOwner::Link(link), _) => {
                 if let Some(link) = self.links.get_mut(&link) {
                     link.connection = Some(id);
                 }
@@ -239,7 +247,9 @@ impl NativeTransport {
         }
         let Some((stream, name)) = dialed else { return Step::Idle };
         match link.curve() {
-            Ok(curve) => self.open(stream, Owner::Link(id), Role::Dialer(name), curve),
+            Ok(curve) => {
+                self.open(stream, ConnectionOwner::Link(id), LocalEnd::Dialer(name), curve)
+            }
             // A secure connection is impossible without randomness.
             Err(_) => link.lost(false),
         }
@@ -305,11 +315,13 @@ impl NativeTransport {
         }
     }
 
-    fn establish(&mut self, id: u64, owner: Owner, peer: Option<RoutingId>) -> Step {
+    fn establish(&mut self, id: u64, owner: ConnectionOwner, peer: Option<RoutingId>) -> Step {
         let Some(connection) = self.connections.get_mut(&id) else { return Step::Idle };
-        if let (Owner::Listener, Some(listener), Some(peer)) = (owner, &mut self.listener, peer) {
+        if let (ConnectionOwner::Listener, Some(listener), Some(peer)) =
+            (owner, &mut self.listener, peer)
+        {
             if listener.routes.contains_key(&peer) {
-                return self.lose(id, &Loss::Taken);
+                return self.lose(id, &LossReason::Taken);
             }
             listener.routes.insert(peer, id);
             listener.half_open.remove(&id);
@@ -319,19 +331,19 @@ impl NativeTransport {
         let encryption = connection.encryption();
         tracing::debug!(address = connection.socket_addr(), encryption, "connection established");
         match owner {
-            Owner::Link(link) => Step::Event(Event::Ready { link }),
-            Owner::Listener => Step::Again,
+            ConnectionOwner::Link(link) => Step::Event(Event::Ready { link }),
+            ConnectionOwner::Listener => Step::Again,
         }
     }
 
     /// Removes a lost connection.
-    fn lose(&mut self, id: u64, loss: &Loss) -> Step {
+    fn lose(&mut self, id: u64, loss: &LossReason) -> Step {
         let Some(mut connection) = self.connections.remove(&id) else { return Step::Idle };
         connection.send_error(loss);
         tracing::debug!(owner = ?connection.owner, %loss, "connection lost");
         let established = connection.established;
         match (connection.owner, &mut self.listener) {
-            (Owner::Listener, Some(listener)) => {
+            (ConnectionOwner::Listener, Some(listener)) => {
                 listener.half_open.remove(&id);
                 if let Some(peer) = connection.peer {
                     listener.routes.remove(&peer);
@@ -343,14 +355,14 @@ impl NativeTransport {
                 }
                 connection.log_refusal(loss, &mut self.refusals);
             }
-            (Owner::Listener, None) => {}
-            (Owner::Link(link), _) => return self.lose_link(link, &connection, loss),
+            (ConnectionOwner::Listener, None) => {}
+            (ConnectionOwner::Link(link), _) => return self.lose_link(link, &connection, loss),
         }
         Step::Again
     }
 
     /// Redials after a link lost its connection, unless the failure is permanent.
-    fn lose_link(&mut self, link: LinkId, connection: &Connection, loss: &Loss) -> Step {
+    fn lose_link(&mut self, link: LinkId, connection: &Connection, loss: &LossReason) -> Step {
         self.schedule(Key::Dial(link));
         let Some(known) = self.links.get_mut(&link) else { return Step::Again };
         if connection.established {
@@ -359,7 +371,8 @@ impl NativeTransport {
         }
         // A listener that rejects our key has already proved its own key, so it is the intended
         // node and other addresses need not be tried.
-        let is_known = connection.is_encrypted() && matches!(loss, Loss::Wire(WireError::Refused));
+        let is_known =
+            connection.is_encrypted() && matches!(loss, LossReason::Wire(WireError::Refused));
         if known.has_untried_address() && !is_known {
             known.try_another();
             self.reports.push(Report::DialFailed { link, reason: loss.to_string() });
@@ -372,7 +385,7 @@ impl NativeTransport {
         }
         // After a timeout, reset the backoff: we have already waited, and the peer may resume at
         // any moment.
-        known.lost(matches!(loss, Loss::Silence));
+        known.lost(matches!(loss, LossReason::Silence));
         self.reports.push(Report::DialFailed { link, reason: loss.to_string() });
         Step::Again
     }
@@ -451,8 +464,8 @@ impl NativeTransport {
 
 fn route(connection: &Connection) -> Option<Route> {
     match connection.owner {
-        Owner::Link(link) => Some(Route::Upstream(link)),
-        Owner::Listener => connection.peer.map(Route::Downstream),
+        ConnectionOwner::Link(link) => Some(Route::Upstream(link)),
+        ConnectionOwner::Listener => connection.peer.map(Route::Downstream),
     }
 }
 
@@ -511,7 +524,7 @@ impl Transport for NativeTransport {
 
     fn unbind(&mut self) {
         self.listener = None;
-        self.connections.retain(|_, connection| connection.owner != Owner::Listener);
+        self.connections.retain(|_, connection| connection.owner != ConnectionOwner::Listener);
     }
 
     fn dial(
@@ -538,7 +551,7 @@ impl Transport for NativeTransport {
             (Some(_), None) => return refused("the address has a key, but this node has none"),
         };
         let waker = self.queue.waker(Key::Dial(link)).into();
-        self.links.insert(link, Link::new(address, keys, routing_id, waker));
+        self.links.insert(link, NativeLink::new(address, keys, routing_id, waker));
         self.schedule(Key::Dial(link));
         Ok(())
     }

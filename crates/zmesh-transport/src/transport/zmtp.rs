@@ -14,7 +14,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 pub(super) mod curve;
 
 pub use curve::Broken;
-use curve::{Curve, MESSAGE_OVERHEAD, REFUSAL};
+use curve::{CurveSession, MESSAGE_OVERHEAD, REFUSAL};
 
 use crate::keys::{KeyPair, PublicKey};
 
@@ -141,7 +141,7 @@ pub struct Codec {
     /// The properties that a client sends; `None` for a server.
     client: Option<Bytes>,
     /// The CURVE state; `None` if unencrypted.
-    curve: Option<Box<Curve>>,
+    curve: Option<Box<CurveSession>>,
     state: State,
     frame_bytes_max: usize,
     /// Whether the peer speaks ZMTP 3.1 or later.
@@ -157,11 +157,15 @@ impl Codec {
     ///
     /// [`WireError::Curve`]: the system's random number generator failed.
     pub fn server(keys: Option<KeyPair>, frame_bytes_max: usize) -> Result<Self, WireError> {
-        Ok(Self::new(None, keys.map(Curve::server).transpose()?, frame_bytes_max))
+        Ok(Self::new(None, keys.map(CurveSession::server).transpose()?, frame_bytes_max))
     }
 
     /// Creates the codec of a client with these [`properties`], or else of a server.
-    pub(super) fn new(client: Option<Bytes>, curve: Option<Curve>, frame_bytes_max: usize) -> Self {
+    pub(super) fn new(
+        client: Option<Bytes>,
+        curve: Option<CurveSession>,
+        frame_bytes_max: usize,
+    ) -> Self {
         let (state, curve, wanted) = (State::Greeting, curve.map(Box::new), GREETING_BYTES);
         Self { client, curve, state, frame_bytes_max, has_commands: false, wanted }
     }
@@ -483,13 +487,13 @@ pub(super) fn put_command(name: &[u8], rest: &[u8], output: &mut BytesMut) {
 }
 
 fn put_box(
-    curve: &mut Curve,
+    curve: &mut CurveSession,
     flags: u8,
     parts: &[&[u8]],
     output: &mut BytesMut,
 ) -> Result<(), WireError> {
     let bytes = parts.iter().map(|part| part.len()).sum();
-    put_head(0, Curve::sealed_bytes(bytes), output);
+    put_head(0, CurveSession::sealed_bytes(bytes), output);
     Ok(curve.seal(flags, parts, output)?)
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use zmesh_protocol::join::{APPLICATION_BYTES_MAX, SUBJECT};
 
-use super::{Core, Delivery, Output};
+use super::{Core, Inbound, Output};
 use crate::error::ErrorCode;
 use crate::keys::{AllowList, PublicKey};
 use crate::node::permissions::Sender;
@@ -75,7 +75,7 @@ impl<T> Core<T> {
             return self.reply_error(now, route, envelope.request, ErrorCode::Busy, message);
         }
         let time_left = envelope.time_left.unwrap_or(Duration::MAX).min(APPLICATION_TIME_MAX);
-        self.outputs.push(Output::Deliver(Delivery {
+        self.outputs.push(Output::Deliver(Inbound {
             peer: self.settings.identity.node.clone(),
             sender: Sender::default(),
             route,

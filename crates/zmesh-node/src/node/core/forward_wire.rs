@@ -81,14 +81,14 @@ pub(crate) struct Spread {
     pub(crate) hops: u8,
     pub(crate) from: NodeId,
     pub(crate) subject: Subject,
-    pub(crate) to: Vec<Receiver>,
+    pub(crate) to: Vec<SpreadTarget>,
     /// The end of the payload, shared by all receivers.
     pub(crate) tail: Bytes,
 }
 
 /// One receiver of a [`Spread`].
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) struct Receiver {
+pub(crate) struct SpreadTarget {
     pub(crate) node: NodeId,
     /// The incarnation of the receiver.
     pub(crate) incarnation: Incarnation,
@@ -98,7 +98,7 @@ pub(crate) struct Receiver {
 
 impl Spread {
     pub(crate) fn encode(&self) -> Bytes {
-        let bytes = |to: &Receiver| RECEIVER_BYTES + to.node.as_str().len() + to.head.len();
+        let bytes = |to: &SpreadTarget| RECEIVER_BYTES + to.node.as_str().len() + to.head.len();
         let heads: usize = self.to.iter().map(bytes).sum();
         let mut out = BytesMut::with_capacity(SPREAD_BYTES + heads + self.tail.len());
         out.put_u8(self.hops);
@@ -118,7 +118,7 @@ impl Spread {
         let (hops, from) = (input.u8()?, node(&mut input)?);
         let subject = Subject::new(&input.text()?).map_err(|_| Malformed)?;
         let to = input.list(|input| {
-            Ok(Receiver {
+            Ok(SpreadTarget {
                 node: node(input)?,
                 incarnation: Incarnation(input.u64()?),
                 head: input.value()?,
@@ -128,7 +128,7 @@ impl Spread {
     }
 
     /// The complete payload for one receiver.
-    pub(crate) fn payload(&self, to: &Receiver) -> Bytes {
+    pub(crate) fn payload(&self, to: &SpreadTarget) -> Bytes {
         [&to.head[..], &self.tail].concat().into()
     }
 }
@@ -184,7 +184,7 @@ mod tests {
 
     #[test]
     fn tick_for_several_is_that_of_the_document() {
-        let to = |node: &str, head: &'static [u8]| Receiver {
+        let to = |node: &str, head: &'static [u8]| SpreadTarget {
             node: node.parse().unwrap(),
             incarnation: Incarnation(0x1122),
             head: Bytes::from_static(head),

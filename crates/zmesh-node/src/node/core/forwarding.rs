@@ -10,11 +10,11 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::forward_wire::{
-    self, FORWARD_SUBJECT, Forward, HOPS_MAX, Header, Receiver, SPREAD_SUBJECT, Spread,
+    self, FORWARD_SUBJECT, Forward, HOPS_MAX, Header, SPREAD_SUBJECT, Spread, SpreadTarget,
 };
 use super::senders::without_behalf;
 use super::state::requests::{OpenRequest, RequestOrigin};
-use super::{Core, Delivery, Message, Output, ReplyTo};
+use super::{Core, Inbound, Message, Output, ReplyTo};
 use crate::error::{Effect, ErrorCode};
 use crate::id::{NodeId, RequestId};
 use crate::node::error::{HandlerError, InvalidMessage, RequestError};
@@ -148,7 +148,7 @@ impl<T> Core<T> {
             return self.not_forwarded(now, to, Some(&forward), code, &message);
         }
         let sender = self.sender(route, Some(&forward.from), &mut headers);
-        self.outputs.push(Output::Deliver(Delivery {
+        self.outputs.push(Output::Deliver(Inbound {
             peer: forward.from,
             sender,
             route,
@@ -224,7 +224,7 @@ impl<T> Core<T> {
     ) -> BTreeSet<NodeId> {
         let receiver = |(node, head): (NodeId, Bytes)| {
             let (_, _, incarnation) = self.peers.first_hop(node.as_str())?;
-            Some(Receiver { node, incarnation, head })
+            Some(SpreadTarget { node, incarnation, head })
         };
         let to = heads.into_iter().filter_map(receiver).collect();
         let from = self.settings.identity.node.clone();
@@ -244,7 +244,7 @@ impl<T> Core<T> {
         headers: &Headers,
     ) -> BTreeSet<NodeId> {
         let Spread { hops, from, subject, to, tail } = spread;
-        let mut by_route: BTreeMap<Route, Vec<Receiver>> = BTreeMap::new();
+        let mut by_route: BTreeMap<Route, Vec<SpreadTarget>> = BTreeMap::new();
         for receiver in to {
             match self.peers.first_hop(receiver.node.as_str()) {
                 Some((_, route, incarnation))
@@ -308,7 +308,7 @@ impl<T> Core<T> {
             }
             let mut headers = headers.clone();
             let sender = self.sender(route, Some(&spread.from), &mut headers);
-            self.outputs.push(Output::Deliver(Delivery {
+            self.outputs.push(Output::Deliver(Inbound {
                 peer: spread.from.clone(),
                 sender,
                 route,

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::forward_wire::{self, FORWARD_SUBJECT, SPREAD_SUBJECT};
 use super::state::requests::OpenRequest;
 use super::wiring::Handshake;
-use super::{CALL_SUBJECT, CANCEL_SUBJECT, Core, Delivery, FLOW_CONTROL_PREFIX, Output, Reply};
+use super::{CALL_SUBJECT, CANCEL_SUBJECT, Core, FLOW_CONTROL_PREFIX, Inbound, Output, Reply};
 use crate::error::ErrorCode;
 use crate::id::Incarnation;
 use crate::keys::{PublicKey, Role};
@@ -286,7 +286,7 @@ impl<T> Core<T> {
             _ => {}
         }
         let sender = self.sender(route, None, &mut headers);
-        self.outputs.push(Output::Deliver(Delivery {
+        self.outputs.push(Output::Deliver(Inbound {
             peer,
             sender,
             route,

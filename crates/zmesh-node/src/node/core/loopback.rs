@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::message::{LOOPBACK, OutgoingResponse};
 use super::state::requests::OpenRequest;
-use super::{Core, Delivery, Message, Reply};
+use super::{Core, Inbound, Message, Reply};
 use crate::error::ErrorCode;
 use crate::id::RequestId;
 use crate::node::error::{RequestError, TickError};
@@ -66,7 +66,7 @@ impl<T> Core<T> {
     ) {
         let mut headers = message.headers.clone();
         let sender = self.sender(LOOPBACK, None, &mut headers);
-        self.outputs.push_loopback(Delivery {
+        self.outputs.push_loopback(Inbound {
             peer: self.settings.identity.node.clone(),
             sender,
             route: LOOPBACK,

@@ -25,7 +25,7 @@ pub(crate) const FLOW_CONTROL_PREFIX: &str = "_tick.";
 
 /// A request or a tick for the handlers.
 #[derive(Clone, Debug)]
-pub(crate) struct Delivery {
+pub(crate) struct Inbound {
     pub(crate) peer: NodeId,
     pub(crate) sender: Sender,
     pub(crate) route: Route,
@@ -39,7 +39,7 @@ pub(crate) struct Delivery {
     pub(crate) deadline: Option<Time>,
 }
 
-impl Delivery {
+impl Inbound {
     /// Where to send the answer.
     pub(crate) fn reply_to(&self) -> ReplyTo {
         ReplyTo { route: self.route, request: self.request, system: self.subject.is_system() }

@@ -12,7 +12,7 @@ use super::{Core, Message};
 use crate::id::NodeId;
 use crate::keys::{PublicKey, Role};
 use crate::node::error::InvalidMessage;
-use crate::node::permissions::{BEHALF_HEADER, Behalf, Origin, OwnRights, Sender};
+use crate::node::permissions::{BEHALF_HEADER, Behalf, MessageOrigin, OwnRights, Sender};
 use crate::protocol::headers::Headers;
 use crate::time::Time;
 use crate::transport::Route;
@@ -58,7 +58,7 @@ impl<T> Core<T> {
 
     /// Resolves a sender again, under the current policy and allow-list.
     pub(crate) fn resolve_sender(&self, sender: &Sender) -> Sender {
-        let Some(Origin { route, remote, behalf, .. }) = sender.origin() else {
+        let Some(MessageOrigin { route, remote, behalf, .. }) = sender.origin() else {
             return Sender::default();
         };
         let current = self.cached(*route, remote.as_ref(), behalf.as_ref().map(Behalf::as_str));

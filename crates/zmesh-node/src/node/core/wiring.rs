@@ -1,7 +1,7 @@
 //! Connects the dialers, the listener and discovery within a node: their outputs become messages,
 //! entries of the peer table and events.
 
-use super::state::links::{Departure, direction};
+use super::state::links::{LeftPeer, direction};
 use super::{Core, Output};
 use crate::error::ErrorCode;
 use crate::link::dialer::{self, Dialer, DialerEvent};
@@ -307,7 +307,7 @@ impl<T> Core<T> {
 
     fn left(&mut self, now: Time, route: Route, reason: LeaveReason) {
         let departure = self.links.leave(route, reason, &mut self.peers);
-        let Some(Departure { peer, incarnation, unsent }) = departure else { return };
+        let Some(LeftPeer { peer, incarnation, unsent }) = departure else { return };
         if let Route::Downstream(route) = route {
             self.authority.forget_key(route);
         }

@@ -1,9 +1,9 @@
 //! Unwraps the calls that address a server by id, and treats them as application requests.
 
 use super::Dispatcher;
-use super::job::Job;
+use super::job::HandlerJob;
 use crate::error::ErrorCode;
-use crate::node::core::Delivery;
+use crate::node::core::Inbound;
 use crate::node::error::HandlerError;
 use crate::node::handler::Call;
 use crate::node::handler::registry::Handler;
@@ -11,7 +11,7 @@ use crate::node::handler::served::Addressee;
 use crate::protocol::handlers::Verb;
 
 impl Dispatcher {
-    pub(super) fn deliver_addressed(&mut self, mut delivery: Delivery) {
+    pub(super) fn deliver_addressed(&mut self, mut delivery: Inbound) {
         let (reply_to, deadline) = (delivery.reply_to(), delivery.deadline);
         let (handler, stream) = match self.unwrap(&mut delivery) {
             Ok(found) => found,
@@ -24,11 +24,14 @@ impl Dispatcher {
         call.peer.stream = Some(stream);
         // The handler applies the middleware itself, before it encodes its reply.
         let (order, handler, middleware) = (handler.order, handler.call, None);
-        self.submit(order, Job { handler, call, middleware, reply_to, deadline, receipt: None });
+        self.submit(
+            order,
+            HandlerJob { handler, call, middleware, reply_to, deadline, receipt: None },
+        );
     }
 
     /// Replaces subject and payload by those of the call, and returns its handler and stream id.
-    fn unwrap(&mut self, delivery: &mut Delivery) -> Result<(Handler, u64), HandlerError> {
+    fn unwrap(&mut self, delivery: &mut Inbound) -> Result<(Handler, u64), HandlerError> {
         let malformed = |_| {
             HandlerError::new(ErrorCode::InvalidPayload, "malformed, see docs/internals/calls.md")
         };

@@ -30,14 +30,14 @@ pub(super) struct Drops {
 
 #[derive(Debug, Default)]
 struct State {
-    senders: BTreeMap<NodeId, Dropped>,
+    senders: BTreeMap<NodeId, DroppedTicks>,
     /// Whether the reporting task is running.
     is_reported: bool,
 }
 
 /// The dropped ticks of one sender.
 #[derive(Debug)]
-struct Dropped {
+struct DroppedTicks {
     ticks: u64,
     /// The subject of the last dropped tick.
     subject: Subject,
@@ -53,7 +53,7 @@ impl Drops {
                 dropped.subject = subject.clone();
             }
             None => {
-                let dropped = Dropped { ticks: 1, subject: subject.clone() };
+                let dropped = DroppedTicks { ticks: 1, subject: subject.clone() };
                 state.senders.insert(sender.clone(), dropped);
             }
         }
@@ -62,7 +62,7 @@ impl Drops {
         }
     }
 
-    fn take(&self) -> BTreeMap<NodeId, Dropped> {
+    fn take(&self) -> BTreeMap<NodeId, DroppedTicks> {
         let mut state = self.state.lock();
         state.is_reported = !state.senders.is_empty();
         std::mem::take(&mut state.senders)
@@ -76,10 +76,10 @@ async fn report(drops: Arc<Drops>, shared: Arc<Shared>) {
             return;
         }
         let ticks: u64 = senders.values().map(|dropped| dropped.ticks).sum();
-        if let Some((peer, Dropped { subject, .. })) = senders.first_key_value() {
+        if let Some((peer, DroppedTicks { subject, .. })) = senders.first_key_value() {
             tracing::warn!(ticks, %peer, %subject, "dropped ticks: their handlers are too slow");
         }
-        for (peer, Dropped { ticks, subject }) in senders {
+        for (peer, DroppedTicks { ticks, subject }) in senders {
             notify_sender(&shared, &peer, ticks, &subject);
             let subject = subject.as_str().to_owned();
             drop(shared.events.send(Event::TicksDropped { peer, subject, ticks }));

@@ -10,26 +10,26 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use super::lane::{Arrivals, Lane, weight};
-use super::{Backlog, QueueId, Queued};
+use super::lane::{Arrivals, HandlerLane, weight};
+use super::{BusyQueues, QueueId, QueuedJob};
 use crate::node::handler::queue::HandlerQueue;
 use crate::node::handler::registry::Order;
 
 /// The lanes of a node.
 pub(super) struct Handoff {
-    backlog: Backlog,
+    backlog: BusyQueues,
     arrivals: Arc<Arrivals>,
-    lanes: BTreeMap<QueueId, Arc<Lane>>,
+    lanes: BTreeMap<QueueId, Arc<HandlerLane>>,
     /// The lane of the last message.
-    lane: Option<Arc<Lane>>,
+    lane: Option<Arc<HandlerLane>>,
     /// The messages that this lane has not been given yet, and their weight.
-    batch: VecDeque<Queued>,
+    batch: VecDeque<QueuedJob>,
     weight: usize,
 }
 
 impl Handoff {
     /// `payload_bytes_max` is the node's limit on the payloads that wait for handlers.
-    pub(super) fn new(backlog: Backlog, payload_bytes_max: usize) -> Self {
+    pub(super) fn new(backlog: BusyQueues, payload_bytes_max: usize) -> Self {
         Self {
             backlog,
             arrivals: Arc::new(Arrivals::new(payload_bytes_max)),
@@ -46,14 +46,14 @@ impl Handoff {
         &mut self,
         order: Order,
         id: &QueueId,
-        queue: &Arc<HandlerQueue<Queued>>,
-        message: Queued,
+        queue: &Arc<HandlerQueue<QueuedJob>>,
+        message: QueuedJob,
     ) {
         if !self.lane.as_ref().is_some_and(|lane| lane.feeds(queue)) {
             self.flush();
             let lane = self.lanes.entry(id.clone()).or_insert_with(|| {
                 let (backlog, arrivals) = (self.backlog.clone(), Arc::clone(&self.arrivals));
-                Arc::new(Lane::new(backlog, arrivals, order, Arc::clone(queue)))
+                Arc::new(HandlerLane::new(backlog, arrivals, order, Arc::clone(queue)))
             });
             self.lane = Some(Arc::clone(lane));
         }

@@ -21,7 +21,7 @@ use crate::protocol::envelope::Format;
 use crate::time::Time;
 
 /// A message for one handler.
-pub(super) struct Job {
+pub(super) struct HandlerJob {
     pub(super) handler: HandlerFn,
     pub(super) call: Call,
     pub(super) middleware: Option<Arc<[Arc<dyn Middleware>]>>,
@@ -29,10 +29,10 @@ pub(super) struct Job {
     pub(super) deadline: Option<Time>,
     /// Acknowledges a flow-controlled tick on drop, which happens when the handler starts or the
     /// job is discarded.
-    pub(super) receipt: Option<Arc<Receipt>>,
+    pub(super) receipt: Option<Arc<TickAck>>,
 }
 
-impl Job {
+impl HandlerJob {
     /// The bytes that count against the total limit. System handlers have their own limits, and a
     /// slow application must not starve them.
     pub(super) fn held_bytes(&self) -> usize {
@@ -44,7 +44,7 @@ impl Job {
     }
 
     #[inline(always)]
-    pub(super) fn start(self, shared: &Shared, now: Option<Time>) -> Running {
+    pub(super) fn start(self, shared: &Shared, now: Option<Time>) -> RunningHandler {
         let is_system = self.is_system();
         let is_counted = self.reply_to.request != RequestId::NONE && !is_system;
         let began = is_counted.then(|| now.unwrap_or_else(|| shared.clock.now()));
@@ -63,19 +63,19 @@ impl Job {
             Some(all) => Box::pin(async { Next::new(all, handler).run(self.call).await }),
         };
         let future = span.within(|| Inherited::enter(context.as_ref(), begin));
-        Running { future: span.around(future), began, context }
+        RunningHandler { future: span.around(future), began, context }
     }
 }
 
 /// A handler that has started.
-pub(super) struct Running {
+pub(super) struct RunningHandler {
     future: HandlerFuture,
     /// The start time; set only for application requests.
     began: Option<Time>,
     context: Option<Inherited>,
 }
 
-impl Running {
+impl RunningHandler {
     /// Polls the handler and converts a panic into an error. Records a request's duration, and
     /// returns its end time.
     pub(super) fn poll(
@@ -108,13 +108,13 @@ fn note_panic(shared: &Shared, panic: &(dyn Any + Send)) -> Outcome {
 }
 
 /// Acknowledges a flow-controlled tick once all its handlers have started.
-pub(super) struct Receipt {
+pub(super) struct TickAck {
     pub(super) shared: Arc<Shared>,
     pub(super) reply_to: ReplyTo,
     pub(super) dropped: AtomicBool,
 }
 
-impl Drop for Receipt {
+impl Drop for TickAck {
     fn drop(&mut self) {
         let outcome = if self.dropped.load(Ordering::Relaxed) {
             Err(HandlerError::new(ErrorCode::Busy, "the handler queue is full"))

@@ -22,7 +22,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::{Backlog, Hold, Outcome, Queued, ReplyTo, Started, complete, reply, start_next};
+use super::{
+    BusyQueues, Hold, Outcome, QueuedJob, ReplyTo, StartedHandler, complete, reply, start_next,
+};
 use crate::id::RequestId;
 use crate::node::handler::queue::HandlerQueue;
 use crate::node::handler::registry::{Order, SHARED_QUEUE};
@@ -46,20 +48,20 @@ const PREEMPTION_MAX: Duration = Duration::from_millis(500);
 /// The driver stops delivering while the messages in all lanes weigh more than this many bytes.
 const WEIGHT_MAX: usize = 1 << 20;
 /// The weight of a message in addition to its payload.
-const MESSAGE_WEIGHT: usize = size_of::<Queued>();
+const MESSAGE_WEIGHT: usize = size_of::<QueuedJob>();
 
 /// The messages of one handler queue that have arrived, and are neither started nor queued yet.
-pub(super) struct Lane {
-    backlog: Backlog,
+pub(super) struct HandlerLane {
+    backlog: BusyQueues,
     arrivals: Arc<Arrivals>,
     order: Order,
-    queue: Arc<HandlerQueue<Queued>>,
+    queue: Arc<HandlerQueue<QueuedJob>>,
     state: Mutex<State>,
 }
 
 #[derive(Default)]
 struct State {
-    messages: VecDeque<Queued>,
+    messages: VecDeque<QueuedJob>,
     /// The weight of the messages that were taken, but still count as [`Arrivals`].
     taken: usize,
     /// Whether a task is taking the messages.
@@ -91,17 +93,17 @@ struct Reply {
 /// The work that is left for the holder of a slot.
 enum Rest {
     /// A handler that has to wait.
-    Pending(Started),
+    Pending(StartedHandler),
     /// A message whose handler has not started.
-    Waiting(Queued),
+    Waiting(QueuedJob),
 }
 
-impl Lane {
+impl HandlerLane {
     pub(super) fn new(
-        backlog: Backlog,
+        backlog: BusyQueues,
         arrivals: Arc<Arrivals>,
         order: Order,
-        queue: Arc<HandlerQueue<Queued>>,
+        queue: Arc<HandlerQueue<QueuedJob>>,
     ) -> Self {
         Self { backlog, arrivals, order, queue, state: Mutex::default() }
     }
@@ -111,12 +113,12 @@ impl Lane {
         self.state.lock().is_running
     }
 
-    pub(super) fn feeds(&self, queue: &Arc<HandlerQueue<Queued>>) -> bool {
+    pub(super) fn feeds(&self, queue: &Arc<HandlerQueue<QueuedJob>>) -> bool {
         Arc::ptr_eq(&self.queue, queue)
     }
 
     /// Adds messages of this total weight, and starts the lane's tasks unless they are running.
-    pub(super) fn append(self: &Arc<Self>, messages: &mut VecDeque<Queued>, weight: usize) {
+    pub(super) fn append(self: &Arc<Self>, messages: &mut VecDeque<QueuedJob>, weight: usize) {
         self.arrivals.weight.fetch_add(weight, Ordering::SeqCst);
         let mut state = self.state.lock();
         state.messages.append(messages);
@@ -164,14 +166,14 @@ impl Lane {
     }
 
     /// Takes the next message. If there is none, the task must end.
-    fn take(&self) -> Option<Queued> {
+    fn take(&self) -> Option<QueuedJob> {
         let mut state = self.state.lock();
         state.is_running = !state.messages.is_empty();
         state.take()
     }
 
     /// Whether a tick would be dropped although its handler is quick.
-    fn must_wait(&self, Queued { job, .. }: &Queued) -> bool {
+    fn must_wait(&self, QueuedJob { job, .. }: &QueuedJob) -> bool {
         let quick_at = self.state.lock().quick_at;
         job.reply_to.request == RequestId::NONE
             && quick_at.is_some_and(|at| self.backlog.shared.clock.now() < at + PREEMPTION_MAX)
@@ -216,7 +218,7 @@ impl Lane {
     /// Runs the handler of a message that holds a slot until its first await, and the handlers of
     /// further messages while they complete immediately. The lane's task passes its `generation`.
     /// The caller flushes afterwards.
-    fn start(&self, mut message: Queued, generation: Option<u64>) -> Option<Rest> {
+    fn start(&self, mut message: QueuedJob, generation: Option<u64>) -> Option<Rest> {
         let (shared, queue) = (&self.backlog.shared, &self.queue);
         let mut began = shared.clock.now();
         let (until, mut last_subject) = (began + RUN_MAX, None);
@@ -238,7 +240,7 @@ impl Lane {
                 state.quick_at = None;
                 return Some(Rest::Pending(started));
             };
-            let Started { future, reply_to, held, hold } = started;
+            let StartedHandler { future, reply_to, held, hold } = started;
             drop((future, held));
             let is_answered = reply_to.request != RequestId::NONE || outcome.is_err();
             let reply = is_answered.then(move || Reply { began, to: reply_to, outcome, hold });
@@ -310,14 +312,14 @@ impl Lane {
 }
 
 impl State {
-    fn take(&mut self) -> Option<Queued> {
+    fn take(&mut self) -> Option<QueuedJob> {
         let message = self.messages.pop_front()?;
         self.taken += weight(&message);
         Some(message)
     }
 
     /// Takes the next message for a task that has just left a handler, unless handlers are slow.
-    fn begin_next(&mut self) -> Option<Queued> {
+    fn begin_next(&mut self) -> Option<QueuedJob> {
         self.starts += 1;
         if self.average <= SLOW { self.take() } else { None }
     }
@@ -374,6 +376,6 @@ impl Arrivals {
     }
 }
 
-pub(super) fn weight(message: &Queued) -> usize {
+pub(super) fn weight(message: &QueuedJob) -> usize {
     MESSAGE_WEIGHT + message.job.call.payload.len()
 }

@@ -100,15 +100,15 @@ struct State<J> {
     running: usize,
     /// The subject of the message that was started last.
     last_started: Subject,
-    senders: BTreeMap<NodeId, Sender<J>>,
+    senders: BTreeMap<NodeId, PeerQueue<J>>,
     /// The senders in round-robin order.
     turns: VecDeque<NodeId>,
     is_watched: bool,
 }
 
 /// The queued messages of one sender. Removed when it is empty.
-struct Sender<J> {
-    waiting: VecDeque<Waiting<J>>,
+struct PeerQueue<J> {
+    waiting: VecDeque<QueuedMessage<J>>,
     bytes: usize,
     /// The number of messages popped from `waiting`.
     popped: u64,
@@ -118,7 +118,7 @@ struct Sender<J> {
 }
 
 /// A queued message.
-pub(crate) struct Waiting<J> {
+pub(crate) struct QueuedMessage<J> {
     pub(crate) job: J,
     pub(crate) subject: Subject,
     /// The size of the payload in bytes.
@@ -179,7 +179,7 @@ impl<J> HandlerQueue<J> {
     /// Whether a further message of `sender` would be refused.
     pub(crate) fn is_full(&self, sender: &NodeId, bytes: usize) -> bool {
         let state = self.state.lock();
-        let is_full = |queued: &Sender<J>| {
+        let is_full = |queued: &PeerQueue<J>| {
             queued.waiting.len() >= self.limits.messages_max
                 || queued.bytes + bytes > self.limits.bytes_max
         };
@@ -188,7 +188,7 @@ impl<J> HandlerQueue<J> {
 
     /// Queues a message that found no free slot. First checks for a free slot again: another thread
     /// may have released the last busy slot since, and nothing would then pop the message.
-    pub(crate) fn push(&self, sender: &NodeId, message: Waiting<J>) -> Pushed<J> {
+    pub(crate) fn push(&self, sender: &NodeId, message: QueuedMessage<J>) -> Pushed<J> {
         let mut state = self.state.lock();
         if state.running < self.limits.running_max {
             state.running += 1;
@@ -196,7 +196,7 @@ impl<J> HandlerQueue<J> {
         }
         let State { senders, turns, .. } = &mut *state;
         if !senders.contains_key(sender) {
-            senders.insert(sender.clone(), Sender::new());
+            senders.insert(sender.clone(), PeerQueue::new());
             turns.push_back(sender.clone());
         }
         let Some(of_sender) = senders.get_mut(sender) else { return Pushed::Kept };
@@ -240,7 +240,7 @@ impl<J> HandlerQueue<J> {
     pub(crate) fn held_up(&self, now: Time) -> Option<(Subject, Subject)> {
         let state = self.state.lock();
         let mut waiting = state.senders.values().flat_map(|sender| &sender.waiting);
-        let is_held_up = |message: &&Waiting<J>| {
+        let is_held_up = |message: &&QueuedMessage<J>| {
             message.subject != state.last_started && message.since + HELD_UP_MIN <= now
         };
         Some((waiting.find(is_held_up)?.subject.clone(), state.last_started.clone()))
@@ -254,18 +254,18 @@ impl<J> HandlerQueue<J> {
     }
 }
 
-impl<J> Sender<J> {
+impl<J> PeerQueue<J> {
     fn new() -> Self {
         Self { waiting: VecDeque::new(), bytes: 0, popped: 0, latest: HashMap::new() }
     }
 
-    fn has_capacity(&self, message: &Waiting<J>, limits: Limits) -> bool {
+    fn has_capacity(&self, message: &QueuedMessage<J>, limits: Limits) -> bool {
         let extra = if message.is_flow_controlled { EXTRA_MESSAGES } else { 0 };
         self.waiting.len() < limits.messages_max.saturating_add(extra)
             && (self.bytes + message.bytes <= limits.bytes_max || message.is_flow_controlled)
     }
 
-    fn push(&mut self, message: Waiting<J>, limits: Limits) -> Pushed<J> {
+    fn push(&mut self, message: QueuedMessage<J>, limits: Limits) -> Pushed<J> {
         if limits.keep == Keep::LatestOfSubject {
             let place = self.latest.get(&message.subject).map(|number| number - self.popped);
             let place = place.and_then(|place| usize::try_from(place).ok());
@@ -294,7 +294,7 @@ impl<J> Sender<J> {
         if dropped.is_empty() { Pushed::Kept } else { Pushed::Dropped(dropped) }
     }
 
-    fn pop(&mut self) -> Option<Waiting<J>> {
+    fn pop(&mut self) -> Option<QueuedMessage<J>> {
         let message = self.waiting.pop_front()?;
         self.popped += 1;
         self.latest.remove(&message.subject);

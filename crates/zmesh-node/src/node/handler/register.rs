@@ -11,7 +11,7 @@ use zmesh_protocol::access::{self, Denied};
 
 use super::queue::Keep;
 use super::registry::{Handler, Order, SHARED_QUEUE};
-use super::served::{Entry, Terms};
+use super::served::{Entry, ServerTerms};
 use super::shortcut::Shortcut;
 use crate::keys::Role;
 use crate::node::Node;
@@ -328,7 +328,7 @@ impl On<'_> {
     }
 
     /// Registers a server that only calls reach, and returns its id.
-    pub(crate) fn offer(self, terms: Terms, call: HandlerFn) -> Result<u64, RegisterError> {
+    pub(crate) fn offer(self, terms: ServerTerms, call: HandlerFn) -> Result<u64, RegisterError> {
         let shared = &self.node.handle.shared;
         let (pattern, handler) = self.build(call)?;
         let entry = Entry { pattern: pattern.as_str().into(), terms, is_addressed: true };
@@ -352,7 +352,7 @@ impl On<'_> {
         }
         // Callers do not evaluate regular expressions. They try this node if nobody else serves
         // a subject.
-        let terms = Terms { is_fallback: is_regex, ..Terms::default() };
+        let terms = ServerTerms { is_fallback: is_regex, ..ServerTerms::default() };
         let text = if is_regex { ">" } else { pattern.as_str() }.into();
         let entry = Entry { pattern: text, terms, is_addressed };
         match registry.served.add(entry, is_addressed.then_some((pattern, handler))) {

@@ -28,13 +28,13 @@ pub(crate) struct Served<H> {
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct Entry {
     pub(crate) pattern: Box<str>,
-    pub(crate) terms: Terms,
+    pub(crate) terms: ServerTerms,
     pub(crate) is_addressed: bool,
 }
 
 /// Which calls a server gets, of those that match its pattern.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub(crate) struct Terms {
+pub(crate) struct ServerTerms {
     /// Empty if there is none.
     pub(crate) tag: Box<str>,
     pub(crate) is_fallback: bool,
@@ -42,7 +42,7 @@ pub(crate) struct Terms {
 
 /// The changes to a node's servers.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(crate) struct Update {
+pub(crate) struct ServerUpdate {
     pub(crate) origin: Incarnation,
     /// The revision that this delta applies to; 0 for the full list.
     pub(crate) base: u64,
@@ -89,14 +89,14 @@ impl<H> Served<H> {
     }
 
     /// The update for a node that has the revision `known`. It is never larger than the limit.
-    pub(crate) fn since(&self, origin: Incarnation, known: u64) -> Update {
+    pub(crate) fn since(&self, origin: Incarnation, known: u64) -> ServerUpdate {
         let (mut base, mut removed) = self.journal.since(known);
         removed.retain(|id| *id <= base);
         if self.bytes + 8 * removed.len() > LIST_BYTES_MAX {
             (base, removed) = (0, Vec::new());
         }
         let added = self.servers.range(base + 1..).map(|(id, (entry, _))| (*id, entry.clone()));
-        Update { origin, base, revision: self.revision(), added: added.collect(), removed }
+        ServerUpdate { origin, base, revision: self.revision(), added: added.collect(), removed }
     }
 }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::Outcome;
-use crate::node::core::{Delivery, ReplyTo};
+use crate::node::core::{Inbound, ReplyTo};
 use crate::node::error::HandlerError;
 use crate::node::permissions::Sender;
 use crate::protocol::envelope::Format;
@@ -26,7 +26,7 @@ pub(crate) type Finish = Arc<dyn Fn(ReplyTo, Outcome) + Send + Sync>;
 /// A request that has just arrived.
 pub(crate) struct Offer<'a> {
     finish: &'a Finish,
-    delivery: &'a Delivery,
+    delivery: &'a Inbound,
     is_taken: bool,
 }
 
@@ -37,7 +37,7 @@ pub(crate) struct Responder {
 }
 
 /// Offers a request to a shortcut, and returns whether it was taken.
-pub(crate) fn offer(shortcut: &Shortcut, finish: &Finish, delivery: &Delivery) -> bool {
+pub(crate) fn offer(shortcut: &Shortcut, finish: &Finish, delivery: &Inbound) -> bool {
     let mut offer = Offer { finish, delivery, is_taken: false };
     shortcut(&mut offer);
     offer.is_taken

@@ -10,7 +10,7 @@ use crate::node::Node;
 use crate::node::core::CALL_SUBJECT;
 use crate::node::error::RequestError;
 use crate::node::handler::Middleware;
-use crate::node::handler::served::{Addressee, Update};
+use crate::node::handler::served::{Addressee, ServerUpdate};
 use crate::node::send::body::Body;
 use crate::node::shared::{InFlight, Ticket};
 use crate::time::Time;
@@ -65,7 +65,7 @@ impl Node {
     }
 
     /// The changes to this node's servers since a [revision](Self::served_revision).
-    pub(crate) fn served_since(&self, known: u64) -> Update {
+    pub(crate) fn served_since(&self, known: u64) -> ServerUpdate {
         self.handle.shared.registry.read().served.since(self.incarnation(), known)
     }
 

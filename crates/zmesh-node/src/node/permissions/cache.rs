@@ -11,28 +11,28 @@ const SLOT_BITS: u32 = 8;
 
 /// A cache of successful checks. `P` is everything but the subject that a check depends on.
 #[derive(Debug)]
-pub(crate) struct Allowed<P> {
+pub(crate) struct CheckCache<P> {
     /// Empty until the first insertion.
     slots: Vec<[(P, Vec<u8>); 2]>,
 }
 
 /// The place of a peer and a subject.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Slot(usize);
+pub(crate) struct CacheSlot(usize);
 
-impl Slot {
+impl CacheSlot {
     #[inline]
     pub(crate) fn of(peer: &[u8], subject: &[u8]) -> Self {
         Self(usize::try_from(hash(hash(0, peer), subject) >> (u64::BITS - SLOT_BITS)).unwrap_or(0))
     }
 }
 
-impl<P: Default> Allowed<P> {
+impl<P: Default> CheckCache<P> {
     /// Whether the slot has the subject with this peer. `is_peer` must reject the default peer.
     #[inline]
     pub(crate) fn contains(
         &self,
-        slot: Slot,
+        slot: CacheSlot,
         subject: &[u8],
         is_peer: impl Fn(&P) -> bool,
     ) -> bool {
@@ -41,7 +41,7 @@ impl<P: Default> Allowed<P> {
     }
 
     /// Puts the subject into the slot. The caller must overwrite the peer.
-    pub(crate) fn insert(&mut self, slot: Slot, subject: &[u8]) -> &mut P {
+    pub(crate) fn insert(&mut self, slot: CacheSlot, subject: &[u8]) -> &mut P {
         self.slots.resize_with(1 << SLOT_BITS, Default::default);
         self.slots[slot.0].reverse();
         let (peer, former) = &mut self.slots[slot.0][0];
@@ -50,7 +50,7 @@ impl<P: Default> Allowed<P> {
     }
 }
 
-impl<P> Default for Allowed<P> {
+impl<P> Default for CheckCache<P> {
     fn default() -> Self {
         Self { slots: Vec::new() }
     }
@@ -76,9 +76,10 @@ mod tests {
     #[test]
     fn slot_holds_its_last_two_pairs() {
         let subjects = [b"requests.a.created", b"requests.b.created", b"requests.c.created"];
-        let (mut allowed, slot) = (Allowed::<u8>::default(), Slot::of(b"peer", subjects[0]));
-        let found = |allowed: &Allowed<u8>, peer: u8| {
-            subjects.map(|it| allowed.contains(Slot::of(b"peer", it), it, |it| *it == peer))
+        let (mut allowed, slot) =
+            (CheckCache::<u8>::default(), CacheSlot::of(b"peer", subjects[0]));
+        let found = |allowed: &CheckCache<u8>, peer: u8| {
+            subjects.map(|it| allowed.contains(CacheSlot::of(b"peer", it), it, |it| *it == peer))
         };
         assert_eq!(found(&allowed, 1), [false; 3]);
         for subject in subjects {

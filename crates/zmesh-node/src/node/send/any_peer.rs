@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::request::{self, Target};
+use super::request::{self, RequestTarget};
 use crate::id::NodeId;
 use crate::node::route::{Choice, Filter};
 use crate::node::{Node, Request, TickError};
@@ -56,7 +56,7 @@ impl Any {
 
     /// Like [`request`](Self::request), with a payload of raw bytes.
     pub fn request_raw(&self, subject: &str, payload: impl Into<Bytes>) -> Request<Bytes> {
-        let target = Target::Any(self.filter.clone(), self.choice.clone());
+        let target = RequestTarget::Any(self.filter.clone(), self.choice.clone());
         self.node.new_request(target, subject, self.node.raw(payload), request::bytes)
     }
 

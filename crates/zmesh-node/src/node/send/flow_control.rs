@@ -19,7 +19,7 @@ use crate::id::{Incarnation, NodeId};
 use crate::node::Node;
 use crate::node::core::{FLOW_CONTROL_PREFIX, Message};
 use crate::node::error::{RequestError, TickError};
-use crate::node::shared::flow_window::{Window, permits_for};
+use crate::node::shared::flow_window::{FlowWindow, permits_for};
 use crate::node::shared::{Shared, Ticket};
 use crate::protocol::envelope::SUBJECT_BYTES_MAX;
 
@@ -105,7 +105,7 @@ impl TickWait {
 /// caches the result in `window`.
 async fn supports_acks(
     shared: &Shared,
-    window: &Window,
+    window: &FlowWindow,
     peer: &NodeId,
     incarnation: Incarnation,
 ) -> bool {
@@ -125,7 +125,7 @@ async fn supports_acks(
 
 async fn send_flow_controlled(
     shared: &Shared,
-    window: &Window,
+    window: &FlowWindow,
     peer: &NodeId,
     message: Message<'_>,
 ) -> Result<(), TickError> {

@@ -25,7 +25,7 @@ use crate::protocol::envelope::Format;
 use crate::protocol::value;
 
 /// The recipient of a request.
-pub(crate) enum Target {
+pub(crate) enum RequestTarget {
     Any(Filter, Choice),
     Node(Box<str>),
 }
@@ -34,7 +34,7 @@ pub(crate) enum Target {
 #[must_use = "a request is sent when it is awaited"]
 pub struct Request<R> {
     pub(crate) shared: Arc<Shared>,
-    pub(crate) target: Target,
+    pub(crate) target: RequestTarget,
     pub(crate) subject: Box<str>,
     pub(crate) body: Encoded,
     pub(crate) timeout: Duration,
@@ -82,7 +82,7 @@ impl<R> Request<R> {
     /// Sets how a matching node is chosen [default: the node with the fewest requests in flight
     /// from this node]. Has no effect on a request to a specific node.
     pub fn choose(mut self, by: Choice) -> Self {
-        if let Target::Any(_, choice) = &mut self.target {
+        if let RequestTarget::Any(_, choice) = &mut self.target {
             *choice = by;
         }
         self
@@ -101,8 +101,8 @@ impl<R> Request<R> {
         let (system, timeout) = (self.system, self.timeout);
         let span = Span::request(&self.subject, &mut body.headers);
         let to = match self.target {
-            Target::Node(node) => node,
-            Target::Any(filter, choice) => {
+            RequestTarget::Node(node) => node,
+            RequestTarget::Any(filter, choice) => {
                 let (deadline, tried) = (shared.clock.now() + timeout, Vec::new());
                 let subject = self.subject;
                 let mut failover = Box::new(Failover {

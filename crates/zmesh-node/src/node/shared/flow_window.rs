@@ -15,14 +15,14 @@ const PERMIT_BYTES: usize = 16 * 1024;
 
 /// The windows of all receivers and subjects.
 #[derive(Debug, Default)]
-pub(crate) struct Windows(Mutex<BTreeMap<Receiver, Arc<Window>>>);
+pub(crate) struct Windows(Mutex<BTreeMap<WindowKey, Arc<FlowWindow>>>);
 
 /// A peer and a subject.
-type Receiver = (NodeId, Box<str>);
+type WindowKey = (NodeId, Box<str>);
 
 /// The window for the ticks of one subject to one peer.
 #[derive(Debug)]
-pub(crate) struct Window {
+pub(crate) struct FlowWindow {
     pub(crate) permits: Arc<Semaphore>,
     /// The incarnation of the peer that was probed, and whether it acknowledges flow-controlled
     /// ticks.
@@ -30,7 +30,7 @@ pub(crate) struct Window {
 }
 
 impl Windows {
-    pub(crate) fn of(&self, peer: &NodeId, subject: &str) -> Arc<Window> {
+    pub(crate) fn of(&self, peer: &NodeId, subject: &str) -> Arc<FlowWindow> {
         let mut windows = self.0.lock();
         let key = (peer.clone(), subject.into());
         if let Some(window) = windows.get(&key) {
@@ -41,7 +41,7 @@ impl Windows {
             windows.retain(|_, window| window.permits.available_permits() < PERMITS as usize);
         }
         let permits = Arc::new(Semaphore::new(PERMITS as usize));
-        let window = Arc::new(Window { permits, supports_acks: Mutex::default() });
+        let window = Arc::new(FlowWindow { permits, supports_acks: Mutex::default() });
         windows.insert(key, Arc::clone(&window));
         window
     }

@@ -5,7 +5,7 @@ use crate::protocol::envelope::{Format, Subject};
 use crate::protocol::headers::Headers;
 use crate::publish::message::PatternId;
 
-const FEED: Feed = Feed { publisher: Incarnation(7), id: 1 };
+const FEED: PublisherFeed = PublisherFeed { publisher: Incarnation(7), id: 1 };
 
 fn secs(seconds: u64) -> Time {
     Time::from_start(Duration::from_secs(seconds))
@@ -30,7 +30,7 @@ fn message(subject: &str, number: u64) -> Message {
 
 /// Sends the message with this number, after `dropped` dropped messages.
 fn send(inbox: &mut Inbox, now: u64, number: u64, dropped: u64) {
-    let counts = Counts { sent: number, dropped };
+    let counts = SentCounts { sent: number, dropped };
     inbox.receive(secs(now), &node("p"), FEED, counts, message("a", number));
 }
 
@@ -72,7 +72,7 @@ fn lost_messages_are_reported_at_their_position() {
     assert_eq!(drain(&mut inbox), "-2 4");
     send(&mut inbox, 1, 2, 0);
     assert_eq!(drain(&mut inbox), "");
-    assert_eq!(inbox.progress(FEED), Some(Progress { id: 0, taken: 4, lost: 2 }));
+    assert_eq!(inbox.progress(FEED), Some(ReadProgress { id: 0, taken: 4, lost: 2 }));
 }
 
 /// Drops by the publisher need no timeout: it reports them with its next message or response.
@@ -81,11 +81,11 @@ fn publisher_drops_are_reported_immediately() {
     let mut inbox = inbox(OnSlow::DropOldest);
     send(&mut inbox, 0, 1, 0);
     send(&mut inbox, 0, 2, 5);
-    inbox.record_counts(secs(0), FEED, &node("p"), Counts { sent: 2, dropped: 9 });
+    inbox.record_counts(secs(0), FEED, &node("p"), SentCounts { sent: 2, dropped: 9 });
     assert_eq!(drain(&mut inbox), "1 -5 2 -4");
     // New counts show one more drop and a message that never arrived. Both are reported after the
     // reorder timeout.
-    inbox.record_counts(secs(0), FEED, &node("p"), Counts { sent: 3, dropped: 10 });
+    inbox.record_counts(secs(0), FEED, &node("p"), SentCounts { sent: 3, dropped: 10 });
     assert_eq!(drain(&mut inbox), "");
     inbox.handle_timeout(secs(1));
     assert_eq!(drain(&mut inbox), "-2");
@@ -102,7 +102,7 @@ fn possible_gap_keeps_its_position_and_survives_an_overflow() {
     inbox.push_gap(&node("p"));
     (4..=6).for_each(|number| send(&mut inbox, 0, number, 0));
     assert_eq!(drain(&mut inbox), "-1 -0 4 5 6");
-    assert_eq!(inbox.received, Received { messages: 6, missed: 1, gaps: 2 });
+    assert_eq!(inbox.received, ReceivedTotals { messages: 6, missed: 1, gaps: 2 });
 }
 
 #[test]
@@ -135,15 +135,15 @@ fn subscriber_that_blocks_has_a_limit_too() {
 fn latest_message_replaces_its_predecessor() {
     let mut inbox = inbox(OnSlow::KeepLatest);
     for (number, subject) in (1..).zip(["a", "b", "a", "a", "c"]) {
-        let counts = Counts { sent: number, dropped: 0 };
+        let counts = SentCounts { sent: number, dropped: 0 };
         inbox.receive(secs(0), &node("p"), FEED, counts, message(subject, number));
     }
     let first = inbox.take().unwrap().unwrap();
     assert_eq!((first.subject(), &first.payload[..], first.replaced), ("a", &b"4"[..], 2));
-    assert_eq!(inbox.progress(FEED), Some(Progress { id: 0, taken: 3, lost: 2 }));
+    assert_eq!(inbox.progress(FEED), Some(ReadProgress { id: 0, taken: 3, lost: 2 }));
     // A fourth subject is one too many for the queue.
     for (number, subject) in [(6, "d"), (7, "b"), (8, "e")] {
-        let counts = Counts { sent: number, dropped: 0 };
+        let counts = SentCounts { sent: number, dropped: 0 };
         inbox.receive(secs(0), &node("p"), FEED, counts, message(subject, number));
     }
     assert_eq!(drain(&mut inbox), "-2 5 6 8");
@@ -204,7 +204,7 @@ proptest::proptest! {
                 take(&mut inbox);
             }
         }
-        inbox.record_counts(secs(now), FEED, &node("p"), Counts { sent: 40, dropped: 3 });
+        inbox.record_counts(secs(now), FEED, &node("p"), SentCounts { sent: 40, dropped: 3 });
         inbox.handle_timeout(secs(now + 1));
         inbox.handle_timeout(secs(now + 2));
         take(&mut inbox);

@@ -4,14 +4,14 @@
 //! Pure. Invariant: nothing else is sent or subscribed between [`Publisher::audience`] and
 //! [`Publisher::count`].
 
-use super::{Batch, Key, Publisher};
+use super::{Key, NodeBatch, Publisher};
 use crate::id::NodeId;
 use crate::protocol::envelope::Subject;
 use crate::publish::wire::BURST_MESSAGES_MAX;
 
 /// The subscriptions that get a burst.
 #[derive(Debug)]
-pub(in crate::publish) struct Audience {
+pub(in crate::publish) struct BurstAudience {
     from: NodeId,
     subject: Subject,
     keys: Vec<Key>,
@@ -24,7 +24,7 @@ pub(in crate::publish) struct Audience {
     sizes: Vec<usize>,
 }
 
-impl Audience {
+impl BurstAudience {
     /// Adds a message to the burst, and returns the number of messages in it.
     pub(in crate::publish) fn add(&mut self, bytes: usize) -> usize {
         self.messages_left = self.messages_left.saturating_sub(1);
@@ -47,8 +47,8 @@ impl Publisher {
         &self,
         from: &NodeId,
         subject: &Subject,
-        batches: &[Batch],
-    ) -> Option<Audience> {
+        batches: &[NodeBatch],
+    ) -> Option<BurstAudience> {
         let (mut keys, mut disconnected) = (Vec::new(), Vec::new());
         let (mut messages_left, mut bytes_left) = (BURST_MESSAGES_MAX, usize::MAX);
         for key in self.index.matching(subject.as_str()) {
@@ -78,7 +78,7 @@ impl Publisher {
         let is_all = batches.iter().map(|batch| batch.targets.len()).sum::<usize>() == keys.len();
         let is_apart = batches.windows(2).all(|pair| pair[0].node != pair[1].node);
         let (from, subject, sizes) = (from.clone(), subject.clone(), Vec::new());
-        (is_all && is_apart).then_some(Audience {
+        (is_all && is_apart).then_some(BurstAudience {
             from,
             subject,
             keys,
@@ -92,7 +92,7 @@ impl Publisher {
     /// Whether another message is for the same subscriptions, and all have capacity for it.
     pub(in crate::publish) fn continues(
         &self,
-        audience: &Audience,
+        audience: &BurstAudience,
         from: &NodeId,
         subject: &Subject,
         bytes: usize,
@@ -106,7 +106,7 @@ impl Publisher {
     }
 
     /// Counts the messages of a burst that has ended.
-    pub(in crate::publish) fn count(&mut self, audience: Audience) {
+    pub(in crate::publish) fn count(&mut self, audience: BurstAudience) {
         let (messages, bytes) = (audience.sizes.len() as u64, audience.sizes.iter().sum::<usize>());
         // The first message was counted when its offer was created.
         self.totals.published += messages - 1;

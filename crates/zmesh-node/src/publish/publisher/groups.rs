@@ -8,7 +8,7 @@
 
 use std::cmp::Ordering;
 
-use super::{Key, Publisher, Subscription};
+use super::{Key, Publisher, RemoteSubscription};
 use crate::id::NodeId;
 use crate::node::route::sticky_weight;
 
@@ -22,6 +22,23 @@ impl Publisher {
         // Without this, all publishers would send their first message to the same member.
         let weight = |(node, id): &Key| sticky_weight(&(self.seed ^ id).to_le_bytes(), node);
         rank(one).cmp(&rank(other)).then_with(|| weight(one).cmp(&weight(other)))
+    }
+
+    /// Counts a message that none of the candidates gets.
+    pub(super) fn count_drop(&mut self, candidates: &[Key], timed_out: bool) {
+        for (node, id) in candidates {
+            let Some(peer) = self.peers.get_mut(node) else { continue };
+            let Some(subscription) = peer.subscriptions.get_mut(id) else { continue };
+            if peer.disconnected.is_some() {
+                subscription.unclaimed += 1;
+            } else if let Some(credit) = &mut subscription.credit {
+                credit.stalled |= timed_out;
+            }
+            subscription.counts.dropped += 1;
+            self.totals.dropped += 1;
+            // Only one candidate would have received the message.
+            return;
+        }
     }
 
     /// Moves to a returning member the losses that were counted for disconnected members with the
@@ -45,7 +62,7 @@ impl Publisher {
         }
     }
 
-    fn subscription_mut(&mut self, node: &NodeId, id: u64) -> Option<&mut Subscription> {
+    fn subscription_mut(&mut self, node: &NodeId, id: u64) -> Option<&mut RemoteSubscription> {
         self.peers.get_mut(node)?.subscriptions.get_mut(&id)
     }
 }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use zmesh_protocol::access::{Denied, Verb};
 
-use super::{Peer, Publisher};
+use super::{Publisher, SubscribedNode};
 use crate::id::NodeId;
 use crate::node::Sender;
 use crate::protocol::handlers::Pattern;
@@ -19,7 +19,7 @@ impl Publisher {
     /// a link is checked again when it returns.
     pub(in crate::publish) fn restrict(&mut self, restricted: BTreeMap<NodeId, Sender>) {
         self.restricted = restricted;
-        let is_outdated = |(node, peer): &(&NodeId, &Peer)| {
+        let is_outdated = |(node, peer): &(&NodeId, &SubscribedNode)| {
             peer.disconnected.is_none() && !peer.subscriber.is_same(&self.subscriber(node))
         };
         let outdated = self.peers.iter().filter(is_outdated).map(|(node, _)| node.clone());

@@ -10,8 +10,12 @@ fn node(name: &str) -> NodeId {
     name.parse().unwrap()
 }
 
-fn link(incarnation: u64) -> Link {
-    Link { incarnation: Incarnation(incarnation), subscribes: true, distance: Distance::default() }
+fn link(incarnation: u64) -> LinkedNode {
+    LinkedNode {
+        incarnation: Incarnation(incarnation),
+        subscribes: true,
+        distance: Distance::default(),
+    }
 }
 
 fn wanted(id: u64, pattern: &str) -> Wanted {
@@ -23,7 +27,7 @@ fn wanted(id: u64, pattern: &str) -> Wanted {
         wait_ms: 0,
         messages_max: 2,
         bytes_max: 100,
-        counts: Counts::default(),
+        counts: SentCounts::default(),
     }
 }
 
@@ -54,11 +58,11 @@ fn publish(publisher: &mut Publisher, now: Time, subject: &str) -> (Vec<String>,
     (got, publisher.wait_until(now, &mut offer))
 }
 
-fn send(publisher: &mut Publisher, now: Time, offer: &mut Offer) -> Vec<String> {
+fn send(publisher: &mut Publisher, now: Time, offer: &mut OfferedMessage) -> Vec<String> {
     let mut got = Vec::new();
     for batch in publisher.batches(offer) {
         got.extend(batch.targets.iter().map(|(id, _)| format!("{}{id}", batch.node)));
-        publisher.settle(now, offer, batch, Sent::Yes);
+        publisher.settle(now, offer, batch, SentBatch::Yes);
     }
     got
 }
@@ -117,7 +121,7 @@ fn subscriber_without_a_link_is_remembered_for_a_while() {
     let back = everything(vec![wanted(1, "x")]);
     let answer = publisher.apply(secs(0), &node("a"), link(1), back.clone()).unwrap();
     let continuity = Some(Continuity { epoch: 1, idle: Some(Duration::ZERO) });
-    assert_eq!(answer, Answer::Known(vec![(1, Counts { sent: 1, dropped: 2 })], continuity));
+    assert_eq!(answer, Answer::Known(vec![(1, SentCounts { sent: 1, dropped: 2 })], continuity));
     assert_eq!(publish(&mut publisher, secs(1), "x").0, ["a1"]);
 
     publisher.linked(secs(2), &BTreeMap::new());
@@ -136,7 +140,7 @@ fn subscriber_without_a_link_is_remembered_for_a_while() {
 #[test]
 fn messages_wait_for_the_subscriptions_of_a_new_node() {
     let mut publisher = Publisher::default();
-    let silent = Link { subscribes: false, ..link(1) };
+    let silent = LinkedNode { subscribes: false, ..link(1) };
     let linked = [(node("a"), link(1)), (node("b"), silent)].into();
     publisher.linked(secs(0), &linked);
     assert_eq!(publisher.expects_until(secs(0)), Some(secs(1)));
@@ -165,7 +169,7 @@ fn publisher_waits_for_a_blocking_subscriber_up_to_a_limit() {
     assert_eq!(lost(&publisher), [1, 0]);
     assert_eq!(publish(&mut publisher, secs(2), "x"), (vec!["b1".to_owned()], None));
 
-    let taken = |taken| Progress { id: 1, taken, lost: 0 };
+    let taken = |taken| ReadProgress { id: 1, taken, lost: 0 };
     let progress =
         |taken| Interest { base: 1, revision: 1, progress: vec![taken], ..Interest::default() };
     publisher.apply(secs(0), &node("a"), link(1), progress(taken(1))).unwrap();
@@ -215,7 +219,7 @@ fn one_subscription_of_a_queue_group_gets_a_message() {
     // The link to b is full: only a is left, and the publisher waits for it.
     let mut offer = publisher.offer(secs(0), &node("me"), "x", 10);
     for batch in publisher.batches(&mut offer) {
-        let sent = if batch.node == node("b") { Sent::Full } else { Sent::Yes };
+        let sent = if batch.node == node("b") { SentBatch::Full } else { SentBatch::Yes };
         publisher.settle(secs(0), &mut offer, batch, sent);
     }
     assert!(publisher.batches(&mut offer).is_empty());
@@ -255,7 +259,10 @@ fn queue_group_prefers_the_zone_and_then_the_site() {
     let mut publisher = publisher(&nearest_first.map(|(name, ..)| (name, member("g", "x"))));
     for gone in 0..4 {
         let linked = nearest_first[gone..].iter().map(|&(name, is_other_zone, is_other_site)| {
-            (node(name), Link { distance: Distance { is_other_zone, is_other_site }, ..link(1) })
+            (
+                node(name),
+                LinkedNode { distance: Distance { is_other_zone, is_other_site }, ..link(1) },
+            )
         });
         publisher.linked(secs(0), &linked.collect());
         let nearest = format!("{}1", nearest_first[gone].0);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::{CONFIRM_TIMEOUT, Service};
 use crate::node::lifecycle::{Draining, LastTick, Participant, Stage};
 use crate::publish::subscriber::Subscriber;
-use crate::publish::wire::{BURST, Envelope};
+use crate::publish::wire::{BURST, PublishEnvelope};
 
 /// How long to wait for messages in transit from publishers that confirm without final counts.
 const TRANSIT_GRACE: Duration = Duration::from_millis(50);
@@ -36,7 +36,7 @@ impl Participant for Service {
     fn last_ticks(&self) -> Vec<LastTick> {
         let mut publishing = self.publishing.lock();
         let others = publishing.counted().final_counts().filter(|(node, _)| **node != self.own);
-        let head = |counts: &[_]| Envelope::head(self.incarnation, counts, None);
+        let head = |counts: &[_]| PublishEnvelope::head(self.incarnation, counts, None);
         others.map(|(node, counts)| (node.clone(), BURST, head(&counts))).collect()
     }
 }
@@ -73,16 +73,16 @@ impl Service {
     }
 
     /// Makes a drain wait for a publication until the guard is dropped.
-    pub(in crate::publish) fn pending(&self) -> Pending<'_> {
+    pub(in crate::publish) fn pending(&self) -> PendingPublish<'_> {
         self.pending.fetch_add(1, Ordering::SeqCst);
-        Pending(self)
+        PendingPublish(self)
     }
 }
 
 /// A publication that has begun and is waiting.
-pub(in crate::publish) struct Pending<'a>(&'a Service);
+pub(in crate::publish) struct PendingPublish<'a>(&'a Service);
 
-impl Drop for Pending<'_> {
+impl Drop for PendingPublish<'_> {
     fn drop(&mut self) {
         if self.0.pending.fetch_sub(1, Ordering::SeqCst) == 1 {
             self.0.progressed.notify_waiters();

@@ -21,8 +21,8 @@ use crate::publish::OnSlow;
 use crate::publish::error::{SubscribeError, names};
 use crate::publish::message::{Loss, Message};
 use crate::publish::screening::Screening;
-use crate::publish::subscriber::{Options, Subscriber, Update};
-use crate::publish::wire::{Answer, Envelope, INTEREST};
+use crate::publish::subscriber::{InterestUpdate, Options, Subscriber};
+use crate::publish::wire::{Answer, INTEREST, PublishEnvelope};
 use crate::time::Time;
 
 /// How long a change of the subscriptions waits for a publisher's confirmation by default.
@@ -70,7 +70,7 @@ impl Service {
         subscribing.table.charge(id, node.memory().limited());
         drop(subscribing);
         if !self.has_task.swap(true, Ordering::AcqRel) {
-            node.spawn_task(Task(Arc::clone(self)).run(
+            node.spawn_task(SubscribingTask(Arc::clone(self)).run(
                 node.bare(),
                 node.events(),
                 node.rights_changes(),
@@ -218,7 +218,7 @@ impl Service {
     pub(in crate::publish) fn receive(
         &self,
         from: &NodeId,
-        envelope: Envelope,
+        envelope: PublishEnvelope,
         screening: &Screening,
     ) {
         let mut subscribing = self.subscribing.lock();
@@ -288,7 +288,7 @@ impl Service {
     }
 
     /// Records a response. The task then wakes the readers and waiters that it concerns.
-    fn take_answer(&self, update: &Update, answer: Result<Answer, String>) {
+    fn take_answer(&self, update: &InterestUpdate, answer: Result<Answer, String>) {
         self.subscribing.lock().table.answered(self.clock.now(), update, answer);
         self.work.notify_one();
     }
@@ -308,9 +308,9 @@ impl Service {
 }
 
 /// The background task. Dropping it ends the subscriptions, also if the runtime ends first.
-struct Task(Arc<Service>);
+struct SubscribingTask(Arc<Service>);
 
-impl Task {
+impl SubscribingTask {
     async fn run(self, node: Node, mut events: Events, mut rights: watch::Receiver<()>) {
         let service = &self.0;
         loop {
@@ -339,7 +339,7 @@ impl Task {
     }
 }
 
-impl Drop for Task {
+impl Drop for SubscribingTask {
     fn drop(&mut self) {
         let mut subscribing = self.0.subscribing.lock();
         subscribing.has_stopped = true;

@@ -5,7 +5,7 @@
 //!
 //! Pure.
 
-use super::{Stage, Subscriber, Subscription};
+use super::{LocalSubscription, Stage, Subscriber};
 
 impl Subscriber {
     /// Withdraws all queue group members, and returns the revision that publishers must confirm;
@@ -68,7 +68,7 @@ impl Subscriber {
             .fold(self.abandoned, usize::saturating_add)
     }
 
-    fn members(&self) -> impl Iterator<Item = &Subscription> {
+    fn members(&self) -> impl Iterator<Item = &LocalSubscription> {
         self.subscriptions.values().filter(|subscription| subscription.stage != Stage::Open)
     }
 }

@@ -11,11 +11,11 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use super::{Subscriber, Update};
+use super::{InterestUpdate, Subscriber};
 use crate::id::{Incarnation, NodeId};
-use crate::publish::inbox::Feed;
-use crate::publish::publisher::Link;
-use crate::publish::wire::{Answer, Continuity, Counts, Interest, Progress};
+use crate::publish::inbox::PublisherFeed;
+use crate::publish::publisher::LinkedNode;
+use crate::publish::wire::{Answer, Continuity, Interest, ReadProgress, SentCounts};
 use crate::time::Time;
 
 /// The delay before retrying a publisher that refused or did not respond. It grows to a tenth of
@@ -32,7 +32,7 @@ const DEPARTED_KEPT: usize = 256;
 
 /// A node that may publish.
 #[derive(Debug)]
-pub(super) struct Publisher {
+pub(super) struct RemotePublisher {
     pub(super) incarnation: Incarnation,
     /// The subscription revision that this publisher is known to have.
     pub(super) known: u64,
@@ -61,7 +61,7 @@ pub(super) struct Publisher {
 #[derive(Debug, Default)]
 pub(super) struct Departed {
     /// Each publisher, when it left, and its name.
-    records: BTreeMap<Incarnation, (Time, NodeId, Publisher)>,
+    records: BTreeMap<Incarnation, (Time, NodeId, RemotePublisher)>,
     /// The departures within the [`RETURN_GRACE`], oldest first, including those that were undone.
     recent: VecDeque<(Time, Incarnation)>,
     /// The earlier departures.
@@ -70,7 +70,7 @@ pub(super) struct Departed {
 
 impl Subscriber {
     /// Updates the set of linked nodes and their incarnations.
-    pub(in crate::publish) fn linked(&mut self, now: Time, linked: &BTreeMap<NodeId, Link>) {
+    pub(in crate::publish) fn linked(&mut self, now: Time, linked: &BTreeMap<NodeId, LinkedNode>) {
         let gone = self.publishers.iter().filter(|(node, publisher)| {
             linked.get(*node).is_none_or(|link| link.incarnation != publisher.incarnation)
         });
@@ -79,12 +79,12 @@ impl Subscriber {
             self.departed.recent.push_back((now, publisher.incarnation));
             self.departed.records.insert(publisher.incarnation, (now, node, publisher));
         }
-        for (node, &Link { incarnation, .. }) in linked {
+        for (node, &LinkedNode { incarnation, .. }) in linked {
             self.publishers.entry(node.clone()).or_insert_with(|| {
                 let before = self.departed.records.remove(&incarnation);
                 let (confirmed, epoch) =
                     before.map_or((self.established, None), |(.., it)| (it.confirmed, it.epoch));
-                Publisher::new(incarnation, confirmed, epoch)
+                RemotePublisher::new(incarnation, confirmed, epoch)
             });
         }
     }
@@ -113,7 +113,7 @@ impl Subscriber {
         now: Time,
         node: &NodeId,
         incarnation: Incarnation,
-        counts: Vec<(u64, Counts)>,
+        counts: Vec<(u64, SentCounts)>,
     ) {
         let Some(publisher) = self.publisher_mut(node, incarnation) else { return };
         publisher.has_finished = true;
@@ -123,7 +123,11 @@ impl Subscriber {
         }
     }
 
-    fn publisher_mut(&mut self, node: &NodeId, incarnation: Incarnation) -> Option<&mut Publisher> {
+    fn publisher_mut(
+        &mut self,
+        node: &NodeId,
+        incarnation: Incarnation,
+    ) -> Option<&mut RemotePublisher> {
         let linked = self.publishers.get_mut(node).filter(|it| it.incarnation == incarnation);
         linked.or_else(|| self.departed.records.get_mut(&incarnation).map(|(.., it)| it))
     }
@@ -163,7 +167,7 @@ impl Subscriber {
 
     /// The next update that is due. The caller reports the response with
     /// [`answered`](Self::answered).
-    pub(in crate::publish) fn poll_update(&mut self, now: Time) -> Option<Update> {
+    pub(in crate::publish) fn poll_update(&mut self, now: Time) -> Option<InterestUpdate> {
         let revision = self.journal.revision();
         let (node, publisher) = self
             .publishers
@@ -175,7 +179,7 @@ impl Subscriber {
         let reports = std::mem::take(&mut publisher.reports);
         let (node, incarnation, known) = (node.clone(), publisher.incarnation, publisher.known);
         let interest = self.interest(incarnation, known, &reports);
-        Some(Update { node, incarnation, interest })
+        Some(InterestUpdate { node, incarnation, interest })
     }
 
     fn interest(
@@ -186,7 +190,9 @@ impl Subscriber {
     ) -> Interest {
         let (base, removed) = self.journal.since(known);
         let added = self.patterns.range(base + 1..);
-        let added = added.filter_map(|(&id, it)| self.wanted(Feed { publisher, id }, it)).collect();
+        let added = added
+            .filter_map(|(&id, it)| self.wanted(PublisherFeed { publisher, id }, it))
+            .collect();
         let reported: Vec<u64> = match base {
             0 => self.patterns.keys().copied().collect(),
             _ => reports.iter().copied().collect(),
@@ -194,9 +200,9 @@ impl Subscriber {
         let progress = reported.into_iter().filter_map(|id| {
             let subscription = self.patterns.get(&id)?.subscription;
             let inbox = &mut self.subscriptions.get_mut(&subscription)?.inbox;
-            let progress = inbox.progress(Feed { publisher, id })?;
-            inbox.reported(Feed { publisher, id }, progress);
-            Some(Progress { id, ..progress })
+            let progress = inbox.progress(PublisherFeed { publisher, id })?;
+            inbox.reported(PublisherFeed { publisher, id }, progress);
+            Some(ReadProgress { id, ..progress })
         });
         let progress = progress.collect();
         Interest {
@@ -213,7 +219,7 @@ impl Subscriber {
     pub(in crate::publish) fn answered(
         &mut self,
         now: Time,
-        update: &Update,
+        update: &InterestUpdate,
         answer: Result<Answer, String>,
     ) {
         let publisher = self.publishers.get_mut(&update.node);
@@ -242,7 +248,12 @@ impl Subscriber {
 
     /// Reports a possible gap for each confirmed pattern that the publisher lacked while it
     /// published.
-    fn report_uncounted(&mut self, now: Time, update: &Update, continuity: Option<Continuity>) {
+    fn report_uncounted(
+        &mut self,
+        now: Time,
+        update: &InterestUpdate,
+        continuity: Option<Continuity>,
+    ) {
         let Some(publisher) = self.publishers.get_mut(&update.node) else { return };
         let epoch = continuity.map(|it| it.epoch);
         let had_forgotten = publisher.epoch.is_some() && publisher.epoch != epoch;
@@ -289,7 +300,7 @@ impl Subscriber {
     }
 }
 
-impl Publisher {
+impl RemotePublisher {
     fn new(incarnation: Incarnation, confirmed: u64, epoch: Option<u64>) -> Self {
         Self {
             incarnation,

@@ -6,8 +6,8 @@ use crate::node::journal::REMOVED_KEPT;
 use crate::node::reach::Distance;
 use crate::protocol::envelope::{Format, Subject};
 use crate::protocol::headers::Headers;
-use crate::publish::publisher::Link;
-use crate::publish::wire::{Answer, Progress};
+use crate::publish::publisher::LinkedNode;
+use crate::publish::wire::{Answer, ReadProgress};
 
 fn secs(seconds: u64) -> Time {
     Time::from_start(Duration::from_secs(seconds))
@@ -28,9 +28,9 @@ fn options(pattern: &str) -> Options {
     }
 }
 
-fn linked(name: &str, incarnation: u64) -> BTreeMap<NodeId, Link> {
+fn linked(name: &str, incarnation: u64) -> BTreeMap<NodeId, LinkedNode> {
     let (incarnation, distance) = (Incarnation(incarnation), Distance::default());
-    [(node(name), Link { incarnation, subscribes: false, distance })].into()
+    [(node(name), LinkedNode { incarnation, subscribes: false, distance })].into()
 }
 
 /// A subscriber that is linked to the publisher `p`.
@@ -93,7 +93,7 @@ fn unresponsive_publisher_is_retried_later() {
     assert_eq!(ids(&confirm_next(&mut subscriber, secs(1)).unwrap()), (0, vec![1, 2], vec![]));
 
     // A response from another incarnation does not affect the current one.
-    let update = Update { incarnation: Incarnation(9), ..update };
+    let update = InterestUpdate { incarnation: Incarnation(9), ..update };
     subscriber.answered(secs(1), &update, Err("gone".to_owned()));
     assert!(subscriber.unaware(id).next().is_none());
 }
@@ -106,11 +106,11 @@ fn progress_is_reported_when_a_publisher_may_be_waiting() {
     let id = subscriber.subscribe(options("a")).unwrap();
     confirm_next(&mut subscriber, secs(0)).unwrap();
     for sent in 1..=4 {
-        let envelope = Envelope {
+        let envelope = PublishEnvelope {
             origin: Incarnation(1),
-            targets: vec![(id, Counts { sent, dropped: 0 })],
+            targets: vec![(id, SentCounts { sent, dropped: 0 })],
             from: None,
-            contents: vec![Content {
+            contents: vec![Publication {
                 format: Format::Raw,
                 subject: Subject::new("a").unwrap(),
                 payload: bytes::Bytes::new(),
@@ -126,7 +126,7 @@ fn progress_is_reported_when_a_publisher_may_be_waiting() {
     assert_eq!(subscriber.poll_timeout(), Some(secs(0) + REPORT_DELAY));
     subscriber.take(|| secs(0), id).unwrap().unwrap();
     let progress = confirm_next(&mut subscriber, secs(0)).unwrap().progress;
-    assert_eq!(progress, [Progress { id, taken: 2, lost: 0 }]);
+    assert_eq!(progress, [ReadProgress { id, taken: 2, lost: 0 }]);
     assert!(confirm_next(&mut subscriber, secs(9)).is_none());
 }
 

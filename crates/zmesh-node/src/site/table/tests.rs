@@ -15,9 +15,9 @@ struct World {
 }
 
 struct Simulated {
-    table: Table,
+    table: RouteTable,
     incarnation: Incarnation,
-    linked: BTreeMap<NodeId, Side>,
+    linked: BTreeMap<NodeId, SiteSide>,
 }
 
 impl World {
@@ -28,9 +28,9 @@ impl World {
         for site in 0..sites {
             for node in 0..nodes {
                 let others = (0..nodes).filter(|other| *other != node);
-                let linked = others.map(|other| (name(site, other), Side::Inside)).collect();
+                let linked = others.map(|other| (name(site, other), SiteSide::Inside)).collect();
                 let incarnation = Incarnation((site * nodes + node + 1) as u64);
-                let table = Table::new(name(site, node));
+                let table = RouteTable::new(name(site, node));
                 world.nodes.insert(name(site, node), Simulated { table, incarnation, linked });
             }
         }
@@ -42,7 +42,7 @@ impl World {
         for (one, other) in [(from, to), (to, from)] {
             let linked = &mut self.nodes.get_mut(&id(one)).unwrap().linked;
             if is_up {
-                linked.insert(id(other), Side::Outside);
+                linked.insert(id(other), SiteSide::Outside);
             } else {
                 linked.remove(&id(other));
             }
@@ -57,7 +57,7 @@ impl World {
         let labels: Arc<Labels> =
             Arc::new([("role".to_owned(), "worker".to_owned())].into_iter().collect());
         for node in self.nodes.values_mut() {
-            let neighbour = |(name, side): (&NodeId, &Side)| {
+            let neighbour = |(name, side): (&NodeId, &SiteSide)| {
                 let (incarnation, side, labels) = (incarnations[name], *side, Arc::clone(&labels));
                 (name.clone(), Neighbour { incarnation, side, labels })
             };
@@ -76,7 +76,7 @@ impl World {
                         self.nodes[requester].table.seen(&responder, incarnation).unwrap().revision
                             > 0;
                     let leads = self.nodes[&responder].table.leads_outside();
-                    if side == Side::Outside || leads || was_asked {
+                    if side == SiteSide::Outside || leads || was_asked {
                         has_changes |= self.ask(requester, &responder);
                     }
                 }
@@ -180,12 +180,12 @@ fn name_stays_with_the_process_that_has_it() {
     let mut world = World::new(3, 1);
     world.uplink("s1-0", "s0-0", true);
     world.settle();
-    let offer = |incarnation| Offer {
+    let offer = |incarnation| RouteOffer {
         incarnation: Incarnation(incarnation),
         path: Vec::new(),
         labels: Arc::default(),
     };
-    let page = |revision, offer| Page {
+    let page = |revision, offer| RoutePage {
         is_full: revision == 1,
         revision,
         last: revision,
@@ -193,7 +193,7 @@ fn name_stays_with_the_process_that_has_it() {
     };
     let hub = &mut world.nodes.get_mut(&id("s0-0")).unwrap().table;
     let neighbour =
-        Neighbour { incarnation: Incarnation(3), side: Side::Outside, labels: Arc::default() };
+        Neighbour { incarnation: Incarnation(3), side: SiteSide::Outside, labels: Arc::default() };
     let first = Neighbour { incarnation: Incarnation(2), ..neighbour.clone() };
     hub.linked([(id("s1-0"), first), (id("s2-0"), neighbour)].into_iter().collect());
     let nothing = Seen::default();
@@ -206,7 +206,7 @@ fn name_stays_with_the_process_that_has_it() {
         twins[0].routes,
         [["s2-0", "twin"].map(id).to_vec(), ["s1-0", "twin"].map(id).to_vec()]
     );
-    let incarnation = |hub: &mut Table| {
+    let incarnation = |hub: &mut RouteTable| {
         let remote = hub.take_remote().into_iter().find(|(node, _)| *node == id("twin"));
         remote.and_then(|(_, remote)| remote).map(|remote| remote.incarnation)
     };
@@ -263,10 +263,10 @@ fn routes_converge_for_any_tree_or_cycle() {
 /// A neighbour that missed more removals than are remembered gets a full list, in several pages.
 #[test]
 fn forgotten_changes_cause_a_new_list() {
-    let (mut hub, mut site) = (Table::new(id("hub")), Table::new(id("a")));
+    let (mut hub, mut site) = (RouteTable::new(id("hub")), RouteTable::new(id("a")));
     let neighbour = |incarnation| Neighbour {
         incarnation: Incarnation(incarnation),
-        side: Side::Outside,
+        side: SiteSide::Outside,
         labels: Arc::default(),
     };
     let linked = |names: std::ops::Range<u64>| {
@@ -274,7 +274,7 @@ fn forgotten_changes_cause_a_new_list() {
         many.chain([(id("a"), neighbour(1))]).collect::<BTreeMap<_, _>>()
     };
     site.linked([(id("hub"), neighbour(2))].into_iter().collect());
-    let mut catch_up = |hub: &Table| {
+    let mut catch_up = |hub: &RouteTable| {
         let mut pages = 0;
         loop {
             let seen = site.seen(&id("hub"), Incarnation(2)).unwrap();

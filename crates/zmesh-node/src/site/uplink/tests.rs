@@ -2,14 +2,14 @@
 
 use super::*;
 
-/// A fake [`View`].
+/// A fake [`UplinkView`].
 #[derive(Default)]
 struct World {
     linked: Option<(Address, NodeId)>,
     has_other_route: bool,
 }
 
-impl View for World {
+impl UplinkView for World {
     fn linked(&self, address: &Address) -> Option<NodeId> {
         self.linked.as_ref().filter(|(at, _)| at == address).map(|(_, node)| node.clone())
     }
@@ -32,17 +32,21 @@ fn uplinks(hubs: &[&str], own: Option<&str>) -> Uplinks {
     Uplinks::new(given, own.map(|name| hub(name).0), fastrand::Rng::with_seed(1))
 }
 
-fn yes(hubs: &[&str]) -> Option<Joined> {
-    Some(Joined { refusal: None, hubs: hubs.iter().map(|name| hub(name).0).collect() })
+fn yes(hubs: &[&str]) -> Option<JoinReply> {
+    Some(JoinReply { refusal: None, hubs: hubs.iter().map(|name| hub(name).0).collect() })
 }
 
-fn no(reason: Reason, hubs: &[&str]) -> Option<Joined> {
+fn no(reason: Reason, hubs: &[&str]) -> Option<JoinReply> {
     let refusal = Some((reason, "no".to_owned()));
-    Some(Joined { refusal, hubs: hubs.iter().map(|name| hub(name).0).collect() })
+    Some(JoinReply { refusal, hubs: hubs.iter().map(|name| hub(name).0).collect() })
 }
 
-fn lost(name: &str) -> [Action; 3] {
-    [Action::Lost(hub(name).1), Action::HangUp(hub(name).0), Action::Dial(hub(name).0)]
+fn lost(name: &str) -> [UplinkAction; 3] {
+    [
+        UplinkAction::Lost(hub(name).1),
+        UplinkAction::HangUp(hub(name).0),
+        UplinkAction::Dial(hub(name).0),
+    ]
 }
 
 fn secs(seconds: u64) -> Time {
@@ -50,9 +54,14 @@ fn secs(seconds: u64) -> Time {
 }
 
 /// Links the dialed hub and delivers its response.
-fn join(uplinks: &mut Uplinks, now: Time, name: &str, answer: Option<Joined>) -> Vec<Action> {
+fn join(
+    uplinks: &mut Uplinks,
+    now: Time,
+    name: &str,
+    answer: Option<JoinReply>,
+) -> Vec<UplinkAction> {
     let world = World { linked: Some(hub(name)), ..World::default() };
-    assert_eq!(uplinks.step(now, &world), [Action::Join(hub(name).1)], "{name}");
+    assert_eq!(uplinks.step(now, &world), [UplinkAction::Join(hub(name).1)], "{name}");
     uplinks.answered(now, &hub(name).1, answer, &world)
 }
 
@@ -60,18 +69,18 @@ fn join(uplinks: &mut Uplinks, now: Time, name: &str, answer: Option<Joined>) ->
 fn next_hub_is_tried_when_one_is_lost_or_silent() {
     let mut uplinks = uplinks(&["a", "b"], None);
     let unlinked = World::default();
-    assert_eq!(uplinks.step(secs(0), &unlinked), [Action::Dial(hub("a").0)]);
+    assert_eq!(uplinks.step(secs(0), &unlinked), [UplinkAction::Dial(hub("a").0)]);
     assert_eq!(uplinks.step(secs(2), &unlinked), []);
-    assert_eq!(uplinks.step(secs(3), &unlinked), [Action::Dial(hub("b").0)], "a is silent");
+    assert_eq!(uplinks.step(secs(3), &unlinked), [UplinkAction::Dial(hub("b").0)], "a is silent");
     let linked = World { linked: Some(hub("b")), ..World::default() };
-    let to_b = [Action::HangUp(hub("a").0), Action::Join(hub("b").1)];
+    let to_b = [UplinkAction::HangUp(hub("a").0), UplinkAction::Join(hub("b").1)];
     assert_eq!(uplinks.step(secs(3), &linked), to_b);
     assert_eq!(uplinks.answered(secs(3), &hub("b").1, yes(&["c"]), &linked), []);
     assert_eq!(uplinks.hub(), Some(&hub("b").1));
     // Failover order: the lost hub, the advertised hub, then the first again.
     assert_eq!(uplinks.step(secs(9), &unlinked), lost("b"));
-    assert_eq!(uplinks.step(secs(10), &unlinked), [Action::Dial(hub("c").0)]);
-    let to_a = [Action::HangUp(hub("c").0), Action::Dial(hub("a").0)];
+    assert_eq!(uplinks.step(secs(10), &unlinked), [UplinkAction::Dial(hub("c").0)]);
+    let to_a = [UplinkAction::HangUp(hub("c").0), UplinkAction::Dial(hub("a").0)];
     assert_eq!(uplinks.step(secs(13), &unlinked), to_a);
     assert_eq!(uplinks.step(secs(16), &unlinked), [], "b is still dialed");
 }
@@ -85,11 +94,11 @@ fn lost_hub_is_joined_whenever_it_returns() {
         assert_eq!(uplinks.step(secs(0), &World::default()), lost("a"));
         for second in 1..outage {
             let actions = uplinks.step(secs(second), &World::default());
-            assert!(!actions.contains(&Action::HangUp(hub("a").0)));
+            assert!(!actions.contains(&UplinkAction::HangUp(hub("a").0)));
         }
         let (now, back) = (secs(outage), World { linked: Some(hub("a")), ..World::default() });
-        assert_eq!(uplinks.step(now, &back).pop(), Some(Action::Join(hub("a").1)));
-        let restored = Action::Restored(hub("a").1, Duration::from_secs(outage));
+        assert_eq!(uplinks.step(now, &back).pop(), Some(UplinkAction::Join(hub("a").1)));
+        let restored = UplinkAction::Restored(hub("a").1, Duration::from_secs(outage));
         assert_eq!(uplinks.answered(now, &hub("a").1, yes(&[]), &back), [restored]);
     }
 }
@@ -110,12 +119,12 @@ fn refused_node_follows_referrals_and_backs_off_when_all_refuse() {
     let mut uplinks = uplinks(&["a"], None);
     uplinks.step(secs(0), &World::default());
     let actions = join(&mut uplinks, secs(0), "a", no(Reason::Full, &["b"]));
-    assert_eq!(actions[..2], [Action::HangUp(hub("a").0), Action::Dial(hub("b").0)]);
+    assert_eq!(actions[..2], [UplinkAction::HangUp(hub("a").0), UplinkAction::Dial(hub("b").0)]);
     let actions = join(&mut uplinks, secs(0), "b", no(Reason::Full, &[]));
-    assert_eq!(actions[0], Action::HangUp(hub("b").0));
+    assert_eq!(actions[0], UplinkAction::HangUp(hub("b").0));
     assert_eq!(uplinks.status(), Uplink::Resting);
     assert_eq!(uplinks.step(secs(4), &World::default()), []);
-    assert_eq!(uplinks.step(secs(10), &World::default()), [Action::Dial(hub("a").0)]);
+    assert_eq!(uplinks.step(secs(10), &World::default()), [UplinkAction::Dial(hub("a").0)]);
 }
 
 /// Of several nodes of a site with the same uplink, one connects, and another takes over when it
@@ -125,12 +134,12 @@ fn uplink_stands_by_while_another_route_exists() {
     let mut uplinks = uplinks(&["a"], None);
     uplinks.step(secs(0), &World::default());
     let actions = join(&mut uplinks, secs(0), "a", no(Reason::Loop, &[]));
-    assert_eq!(actions[0], Action::HangUp(hub("a").0));
+    assert_eq!(actions[0], UplinkAction::HangUp(hub("a").0));
     assert_eq!(uplinks.status(), Uplink::StandingBy { hub: hub("a").1 });
     let routed = World { has_other_route: true, ..World::default() };
     assert_eq!(uplinks.step(secs(2), &routed), []);
     assert_eq!(uplinks.poll_timeout(), None, "a standby does not poll");
-    assert_eq!(uplinks.step(secs(3), &World::default()), [Action::Dial(hub("a").0)]);
+    assert_eq!(uplinks.step(secs(3), &World::default()), [UplinkAction::Dial(hub("a").0)]);
 }
 
 /// Two concurrent uplinks create a cycle that neither hub could detect.
@@ -144,7 +153,7 @@ fn uplink_is_dropped_if_a_second_route_persists() {
     assert_eq!(uplinks.step(secs(1), &doubled), []);
     assert_eq!(uplinks.step(secs(3), &single), []);
     assert_eq!(uplinks.step(secs(5), &doubled), [], "the grace period restarts");
-    assert_eq!(uplinks.step(secs(12), &doubled), [Action::HangUp(hub("a").0)]);
+    assert_eq!(uplinks.step(secs(12), &doubled), [UplinkAction::HangUp(hub("a").0)]);
 }
 
 /// When the only hub fails, the nodes behind it use the first of them as their hub.
@@ -159,7 +168,7 @@ fn node_that_reaches_itself_in_the_list_becomes_the_hub() {
         assert_eq!(uplinks.step(secs(1), &World::default()), lost("a"));
     }
     assert_eq!(first.step(secs(2), &World::default()), [], "it keeps dialing a");
-    assert_eq!(second.step(secs(2), &World::default()), [Action::Dial(hub("x").0)]);
+    assert_eq!(second.step(secs(2), &World::default()), [UplinkAction::Dial(hub("x").0)]);
 }
 
 #[test]
@@ -169,7 +178,7 @@ fn join_is_renewed_and_a_slow_response_is_tolerated() {
     join(&mut uplinks, secs(0), "a", yes(&[]));
     let linked = World { linked: Some(hub("a")), ..World::default() };
     assert_eq!(uplinks.step(secs(29), &linked), []);
-    assert_eq!(uplinks.step(secs(30), &linked), [Action::Join(hub("a").1)]);
+    assert_eq!(uplinks.step(secs(30), &linked), [UplinkAction::Join(hub("a").1)]);
     assert_eq!(uplinks.answered(secs(35), &hub("a").1, None, &linked), []);
     assert_eq!(uplinks.hub(), Some(&hub("a").1));
 }

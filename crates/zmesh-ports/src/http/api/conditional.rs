@@ -7,7 +7,7 @@ use hyper::{Response, StatusCode};
 use super::idempotency;
 use crate::error::{Effect, ErrorCode};
 use crate::http::conditions::{Preconditions, etag};
-use crate::http::problem::Problem;
+use crate::http::problem::HttpProblem;
 use crate::http::request::Request;
 use crate::http::response::Body;
 use crate::kv::{Condition, Error, Kv, Revision};
@@ -29,7 +29,7 @@ pub(super) struct Guarded {
 
 impl Guarded {
     /// Reads the guards of a request to the cluster that `kv` is pinned to.
-    pub(super) fn new(kv: &Kv, request: &Request, key: &Bytes) -> Result<Self, Problem> {
+    pub(super) fn new(kv: &Kv, request: &Request, key: &Bytes) -> Result<Self, HttpProblem> {
         let idempotency = idempotency::key(request)?;
         let preconditions = Preconditions::of(request, kv.client().cluster())?;
         let first_guess = preconditions.first_guess()?;
@@ -46,7 +46,7 @@ impl Guarded {
     pub(super) async fn run<T, F>(
         &self,
         write: impl Fn(Kv, Vec<Condition>) -> F,
-    ) -> Result<T, Problem>
+    ) -> Result<T, HttpProblem>
     where
         F: Future<Output = Result<T, Error>>,
     {
@@ -57,7 +57,7 @@ impl Guarded {
             let Err(Error::Conflict { current }) = result else { return Ok(result?) };
             guess = self.preconditions.next_guess(guess, current);
             if guess.is_none() {
-                let conflict = Problem::from(Error::Conflict { current });
+                let conflict = HttpProblem::from(Error::Conflict { current });
                 return Err(conflict.status(StatusCode::PRECONDITION_FAILED));
             }
             step = step.max(GRANT_STEP) + 1;
@@ -74,9 +74,9 @@ impl Guarded {
 pub(super) async fn in_one_cluster<F>(
     store: &Kv,
     handle: impl Fn(Kv) -> F,
-) -> Result<Response<Body>, Problem>
+) -> Result<Response<Body>, HttpProblem>
 where
-    F: Future<Output = Result<Response<Body>, Problem>>,
+    F: Future<Output = Result<Response<Body>, HttpProblem>>,
 {
     let first = store.pinned().await?;
     let cluster = first.client().cluster();

@@ -8,7 +8,7 @@ use super::topics::fields;
 use crate::error::{Effect, ErrorCode};
 use crate::http::mesh::Mesh;
 use crate::http::output::Writer;
-use crate::http::problem::Problem;
+use crate::http::problem::HttpProblem;
 use crate::http::request::Request;
 use crate::http::response::{self, Body};
 use crate::log::groups::{DeadRecord, Group, GroupError, Outcome};
@@ -22,11 +22,11 @@ pub(super) async fn one(
     request: &Request,
     group: Group,
     offset: &str,
-) -> Result<Response<Body>, Problem> {
+) -> Result<Response<Body>, HttpProblem> {
     let offset = parse_offset(offset)?;
     let not_dead = || {
         let message = format!("record {offset} is not a dead letter");
-        Problem::new(ErrorCode::NotFound, Effect::None, message)
+        HttpProblem::new(ErrorCode::NotFound, Effect::None, message)
     };
     if request.is_read() {
         let dead = group.dead_record(offset).await?.ok_or_else(not_dead)?;
@@ -36,7 +36,7 @@ pub(super) async fn one(
         [(_, Outcome::Done)] => Ok(response::empty(StatusCode::NO_CONTENT)),
         [(_, Outcome::Full)] => {
             let message = format!("record {offset} would exceed the pending limit");
-            Err(Problem::new(ErrorCode::GroupFull, Effect::None, message))
+            Err(HttpProblem::new(ErrorCode::GroupFull, Effect::None, message))
         }
         _ => Err(not_dead()),
     }
@@ -47,7 +47,7 @@ pub(super) async fn many(
     mesh: &Mesh,
     request: &Request,
     group: Group,
-) -> Result<Response<Body>, Problem> {
+) -> Result<Response<Body>, HttpProblem> {
     if request.is_read() {
         return list(mesh, request, &group).await;
     }
@@ -60,7 +60,9 @@ pub(super) async fn many(
         (None, true) if request.method == Method::DELETE => group.drop_all_dead().await?,
         (None, true) => group.requeue_all().await?,
         _ => {
-            return Err(Problem::invalid("select dead letters with either \"offsets\" or \"all\""));
+            return Err(HttpProblem::invalid(
+                "select dead letters with either \"offsets\" or \"all\"",
+            ));
         }
     };
     Ok(response::written(&mesh.replies, |writer| {
@@ -72,12 +74,16 @@ pub(super) async fn many(
     })?)
 }
 
-async fn list(mesh: &Mesh, request: &Request, group: &Group) -> Result<Response<Body>, Problem> {
+async fn list(
+    mesh: &Mesh,
+    request: &Request,
+    group: &Group,
+) -> Result<Response<Body>, HttpProblem> {
     let parameters = request.query()?;
     let from: u64 = parameters.parsed("from")?.unwrap_or(0);
     let limit = parameters.parsed("limit")?.unwrap_or(PAGE_SIZE);
     if limit == 0 {
-        return Err(Problem::invalid("\"limit\" must not be 0"));
+        return Err(HttpProblem::invalid("\"limit\" must not be 0"));
     }
     let page = group.dead_records(from, limit).await?;
     let next = json!({ "next": page.last().map_or(from, |last| last.offset + 1) });
@@ -109,6 +115,6 @@ fn write(writer: &mut Writer<'_>, dead: &DeadRecord) {
     writer.valued(json, stored.value());
 }
 
-fn parse_offset(text: &str) -> Result<u64, Problem> {
-    text.parse().map_err(|_| Problem::invalid(format!("{text:?} is not an offset")))
+fn parse_offset(text: &str) -> Result<u64, HttpProblem> {
+    text.parse().map_err(|_| HttpProblem::invalid(format!("{text:?} is not an offset")))
 }

@@ -20,8 +20,8 @@ use tokio::time::timeout;
 
 use crate::error::ErrorCode;
 use crate::http::mesh::Mesh;
-use crate::http::output::{Dropped, Output, Replies, Writer};
-use crate::http::problem::Problem;
+use crate::http::output::{Output, ReplyBudget, ReplyDropped, Writer};
+use crate::http::problem::HttpProblem;
 use crate::http::request::{Request, preferred};
 use crate::http::response::{self, Body, EVENTS};
 use crate::port::credentials::Credentials;
@@ -41,7 +41,7 @@ const LAST_EVENT_ID: &str = "last-event-id";
 pub(super) struct EventSender {
     to: mpsc::Sender<Output>,
     credentials: Credentials,
-    replies: Replies,
+    replies: ReplyBudget,
     _slot: OwnedSemaphorePermit,
 }
 
@@ -69,7 +69,7 @@ impl EventSource {
     }
 
     /// If `problem` is temporary, responds with a stream that reports it and ends.
-    pub(in crate::http) fn interrupt(self, problem: &Problem) -> Option<Response<Body>> {
+    pub(in crate::http) fn interrupt(self, problem: &HttpProblem) -> Option<Response<Body>> {
         let is_temporary = problem.status.is_server_error() || problem.code.is_retryable();
         // Only a browser is sure to have its id from the store. Another client may have made it up.
         let is_doubtful = self == Self::Reconnecting && problem.code == ErrorCode::Behind;
@@ -108,12 +108,12 @@ pub(super) fn respond<F>(
     slots: &Arc<Semaphore>,
     request: &Request,
     write: impl FnOnce(EventSender) -> F,
-) -> Result<Response<Body>, Problem>
+) -> Result<Response<Body>, HttpProblem>
 where
     F: Future<Output = ()> + Send + 'static,
 {
     let slot = Arc::clone(slots).try_acquire_owned();
-    let slot = slot.map_err(|_| Problem::busy("too many streams are open"))?;
+    let slot = slot.map_err(|_| HttpProblem::busy("too many streams are open"))?;
     let (to, from) = mpsc::channel(1);
     tokio::spawn(write(EventSender {
         to,
@@ -143,7 +143,7 @@ impl EventSender {
 
     /// Sends the error that ends the stream. If it is final, a client that reconnects gets it as an
     /// HTTP status.
-    pub(super) async fn fail(&self, problem: &Problem) {
+    pub(super) async fn fail(&self, problem: &HttpProblem) {
         self.report("problem", &problem.to_json()).await;
     }
 
@@ -162,10 +162,10 @@ impl EventSender {
     }
 
     /// Like [`send`](Self::send), for events that have been written.
-    pub(super) async fn put(&self, events: Result<Output, Dropped>) -> bool {
+    pub(super) async fn put(&self, events: Result<Output, ReplyDropped>) -> bool {
         let fits = events.is_ok();
         let output = events.unwrap_or_else(|error| {
-            Bytes::from(named("problem", &Problem::from(error).of_read().to_json())).into()
+            Bytes::from(named("problem", &HttpProblem::from(error).of_read().to_json())).into()
         });
         self.credentials.is_valid() && self.to.send(output).await.is_ok() && fits
     }

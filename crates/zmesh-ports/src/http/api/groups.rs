@@ -6,7 +6,7 @@ use serde_json::json;
 use super::topics::fields;
 use crate::http::mesh::Mesh;
 use crate::http::output::Writer;
-use crate::http::problem::Problem;
+use crate::http::problem::HttpProblem;
 use crate::http::request::{Request, decode_text};
 use crate::http::response::{self, Body};
 use crate::log::groups::{Backoff, GroupPolicy};
@@ -17,7 +17,7 @@ use crate::log::{NAME_BYTES_MAX, is_name};
 const FETCHED_MAX: u32 = 100;
 
 /// Returns the consumer group that a path refers to.
-pub(super) fn named(mesh: &Mesh, topic: &str, group: &str) -> Result<Group, Problem> {
+pub(super) fn named(mesh: &Mesh, topic: &str, group: &str) -> Result<Group, HttpProblem> {
     Ok(mesh
         .log
         .topic(decode_text(topic)?)
@@ -25,7 +25,7 @@ pub(super) fn named(mesh: &Mesh, topic: &str, group: &str) -> Result<Group, Prob
 }
 
 /// Creates or deletes a consumer group, or returns its status.
-pub(super) async fn one(request: &Request, group: Group) -> Result<Response<Body>, Problem> {
+pub(super) async fn one(request: &Request, group: Group) -> Result<Response<Body>, HttpProblem> {
     match request.method {
         Method::GET | Method::HEAD => {
             let mut status = json!(group.status().await?);
@@ -36,12 +36,12 @@ pub(super) async fn one(request: &Request, group: Group) -> Result<Response<Body
         Method::DELETE => {
             group.delete().await?;
         }
-        _ => return Err(Problem::method("GET, HEAD, PUT, DELETE")),
+        _ => return Err(HttpProblem::method("GET, HEAD, PUT, DELETE")),
     }
     Ok(response::empty(StatusCode::NO_CONTENT))
 }
 
-async fn create(request: &Request, group: &Group) -> Result<(), Problem> {
+async fn create(request: &Request, group: &Group) -> Result<(), HttpProblem> {
     let parameters = request.query()?;
     let start = match parameters.get("from")? {
         None | Some("first") => Start::First,
@@ -54,12 +54,13 @@ async fn create(request: &Request, group: &Group) -> Result<(), Problem> {
         (options.ack_timeout, options.session_timeout) = (timeout, timeout);
     }
     options.tries_max = parameters.parsed("tries")?.unwrap_or(options.tries_max);
-    let invalid = |_| Problem::invalid("\"timeout\" must be 1s to 24h, and \"tries\" at least 1");
+    let invalid =
+        |_| HttpProblem::invalid("\"timeout\" must be 1s to 24h, and \"tries\" at least 1");
     options.check().map_err(invalid)?;
     Ok(group.create_with(start, options, policy(request)?).await?)
 }
 
-fn policy(request: &Request) -> Result<GroupPolicy, Problem> {
+fn policy(request: &Request) -> Result<GroupPolicy, HttpProblem> {
     let parameters = request.query()?;
     let backoff = parameters.duration("backoff")?.map_or_else(Backoff::default, Backoff::new);
     let backoff = backoff
@@ -70,7 +71,7 @@ fn policy(request: &Request) -> Result<GroupPolicy, Problem> {
         GroupPolicy::default().backoff(backoff).ordered_by_key(parameters.flag("ordered_by_key")?);
     let limits = "\"backoff\" must not exceed \"backoff_max\", which is at most 24h, \
                   \"backoff_factor\" 1 to 1000, and \"backoff_jitter\" 0 to 1";
-    policy.check().map(|()| policy).map_err(|_| Problem::invalid(limits))
+    policy.check().map(|()| policy).map_err(|_| HttpProblem::invalid(limits))
 }
 
 /// Delivers records to a consumer.
@@ -78,7 +79,7 @@ pub(super) async fn fetch(
     mesh: &Mesh,
     request: &Request,
     group: Group,
-) -> Result<Response<Body>, Problem> {
+) -> Result<Response<Body>, HttpProblem> {
     let parameters = request.query()?;
     let member =
         checked("the parameter \"member\"", parameters.get("member")?.unwrap_or_default())?;
@@ -101,7 +102,7 @@ pub(super) async fn settle(
     request: &Request,
     group: Group,
     delivery: &str,
-) -> Result<Response<Body>, Problem> {
+) -> Result<Response<Body>, HttpProblem> {
     let parameters = request.query()?;
     let verdict = match (parameters.get("verdict")?.unwrap_or("ack"), parameters.duration("after")?)
     {
@@ -114,10 +115,10 @@ pub(super) async fn settle(
         }
         _ => {
             let message = "\"verdict\" must be ack, nack, retry, extend or bury; only nack accepts \"after\" (max 24h)";
-            return Err(Problem::invalid(message));
+            return Err(HttpProblem::invalid(message));
         }
     };
-    let unknown = || Problem::invalid("invalid delivery URL");
+    let unknown = || HttpProblem::invalid("invalid delivery URL");
     let receipt = Receipt::parse(&decode_text(delivery)?).ok_or_else(unknown)?;
     match verdict {
         Some(verdict) => group.settle(receipt, verdict).await?,
@@ -126,8 +127,8 @@ pub(super) async fn settle(
     Ok(response::empty(StatusCode::NO_CONTENT))
 }
 
-fn checked<'a>(what: &str, name: &'a str) -> Result<&'a str, Problem> {
+fn checked<'a>(what: &str, name: &'a str) -> Result<&'a str, HttpProblem> {
     let rule =
         || format!("{what} needs a name of 1 to {NAME_BYTES_MAX} letters, digits, - _ and .");
-    if is_name(name.as_bytes()) { Ok(name) } else { Err(Problem::invalid(rule())) }
+    if is_name(name.as_bytes()) { Ok(name) } else { Err(HttpProblem::invalid(rule())) }
 }

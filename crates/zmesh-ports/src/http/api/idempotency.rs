@@ -10,7 +10,7 @@ use ring::digest::{Context, SHA256};
 
 use crate::error::Effect;
 use crate::http::mesh::Mesh;
-use crate::http::problem::Problem;
+use crate::http::problem::HttpProblem;
 use crate::http::request::Request;
 use crate::kv::Kv;
 use crate::replica::session::IdempotencyKey;
@@ -18,14 +18,14 @@ use crate::replica::session::IdempotencyKey;
 const HEADER: HeaderName = HeaderName::from_static("idempotency-key");
 
 /// Returns the idempotency key of a write, if the client sent one.
-pub(super) fn key(request: &Request) -> Result<Option<IdempotencyKey>, Problem> {
+pub(super) fn key(request: &Request) -> Result<Option<IdempotencyKey>, HttpProblem> {
     let mut given = request.headers.get_all(&HEADER).iter();
     let Some(key) = given.next().filter(|_| !request.is_read()) else { return Ok(None) };
     // The IETF draft requires a quoted string, but many clients omit the quotes.
     let key = key.as_bytes().trim_ascii();
     let key = key.strip_prefix(b"\"").and_then(|key| key.strip_suffix(b"\"")).unwrap_or(key);
     if key.is_empty() || given.next().is_some() {
-        return Err(Problem::invalid("Idempotency-Key must appear once and not be empty")
+        return Err(HttpProblem::invalid("Idempotency-Key must appear once and not be empty")
             .next("generate a key for each write, such as a UUID"));
     }
     let header = |name| request.headers.get(name).map_or(&b""[..], |value| value.as_bytes());
@@ -42,12 +42,12 @@ pub(super) fn key(request: &Request) -> Result<Option<IdempotencyKey>, Problem> 
 }
 
 /// Returns a store handle that applies the request's idempotency key.
-pub(super) fn store(mesh: &Mesh, request: &Request) -> Result<Kv, Problem> {
+pub(super) fn store(mesh: &Mesh, request: &Request) -> Result<Kv, HttpProblem> {
     Ok(key(request)?.map_or_else(|| mesh.kv.clone(), |key| mesh.kv.once(key)))
 }
 
 /// Adds retry advice to the error of a write whose outcome is unknown.
-pub(super) fn advise(request: &Request, problem: Problem) -> Problem {
+pub(super) fn advise(request: &Request, problem: HttpProblem) -> HttpProblem {
     let has_key = request.headers.contains_key(&HEADER) && !problem.code.is_applied();
     match problem.effect {
         Effect::Unknown if has_key => {

@@ -18,11 +18,11 @@ use crate::http::entries::{entry, milliseconds, with_attributes};
 use crate::http::input;
 use crate::http::mesh::Mesh;
 use crate::http::output::Writer;
-use crate::http::problem::Problem;
+use crate::http::problem::HttpProblem;
 use crate::http::request::{Form, Request, decode_bytes};
 use crate::http::response::{self, BYTES, Body};
 use crate::http::ttl_leases::revoke_if_empty;
-use crate::http::watchers::Keys;
+use crate::http::watchers::WatchedKeys;
 use crate::kv::script::{Outcome, Script};
 use crate::kv::{
     Clear, Entry, Error, Failure, KeyRange, Kind, Kv, Revision, Set, StepResult, Written,
@@ -36,10 +36,10 @@ const TTL: HeaderName = HeaderName::from_static("zmesh-ttl-ms");
 const PAGE_SIZE: u32 = 1_000;
 
 /// Lists or watches the keys with a prefix.
-pub(super) async fn list(mesh: &Mesh, request: &Request) -> Result<Response<Body>, Problem> {
+pub(super) async fn list(mesh: &Mesh, request: &Request) -> Result<Response<Body>, HttpProblem> {
     if request.form() == Form::Events {
         let parameters = request.query()?;
-        let keys = Keys::Prefix(parameters.bytes("prefix").unwrap_or_default());
+        let keys = WatchedKeys::Prefix(parameters.bytes("prefix").unwrap_or_default());
         return watch(mesh, request, keys, parameters.parsed("after")?).await;
     }
     let parameters = request.query()?;
@@ -50,7 +50,7 @@ pub(super) async fn list(mesh: &Mesh, request: &Request) -> Result<Response<Body
     }
     let limit = parameters.parsed("limit")?.unwrap_or(PAGE_SIZE);
     if limit == 0 {
-        return Err(Problem::invalid("\"limit\" must not be 0"));
+        return Err(HttpProblem::invalid("\"limit\" must not be 0"));
     }
     let keys_only = parameters.flag("keys_only")?;
     let mut list = mesh.kv.list(range).limit(limit);
@@ -84,25 +84,25 @@ pub(super) async fn one(
     mesh: &Mesh,
     request: &Request,
     key: &str,
-) -> Result<Response<Body>, Problem> {
+) -> Result<Response<Body>, HttpProblem> {
     let key = &decode_bytes(key);
     match request.method {
         Method::GET | Method::HEAD if request.form() == Form::Events => {
             let after = request.query()?.parsed("after")?;
-            watch(mesh, request, Keys::One(key.clone()), after).await
+            watch(mesh, request, WatchedKeys::One(key.clone()), after).await
         }
         Method::GET | Method::HEAD => {
             in_one_cluster(&mesh.kv, |kv| get(mesh, kv, request, key)).await
         }
         Method::PUT => in_one_cluster(&mesh.kv, |kv| put(mesh, kv, request, key)).await,
         Method::DELETE => in_one_cluster(&mesh.kv, |kv| delete(kv, request, key)).await,
-        _ => Err(Problem::method("GET, HEAD, PUT, DELETE")),
+        _ => Err(HttpProblem::method("GET, HEAD, PUT, DELETE")),
     }
 }
 
 /// The error for an absent key.
-pub(super) fn not_found() -> Problem {
-    Problem::new(ErrorCode::NotFound, Effect::None, "key not found")
+pub(super) fn not_found() -> HttpProblem {
+    HttpProblem::new(ErrorCode::NotFound, Effect::None, "key not found")
 }
 
 async fn get(
@@ -110,7 +110,7 @@ async fn get(
     kv: Kv,
     request: &Request,
     key: &Bytes,
-) -> Result<Response<Body>, Problem> {
+) -> Result<Response<Body>, HttpProblem> {
     let at = request.query()?.parsed::<Revision>("at")?;
     let preconditions = Preconditions::of(request, kv.client().cluster())?;
     let get = at.into_iter().fold(kv.get(key.clone()), |get, at| get.at(at));
@@ -138,11 +138,11 @@ async fn put(
     kv: Kv,
     request: &Request,
     key: &Bytes,
-) -> Result<Response<Body>, Problem> {
+) -> Result<Response<Body>, HttpProblem> {
     let parameters = request.query()?;
     let (ttl, lease) = (parameters.duration("ttl")?, leases::parameter(&parameters)?);
     if ttl.is_some() && lease.is_some() {
-        return Err(Problem::invalid("specify a ttl or a lease, not both"));
+        return Err(HttpProblem::invalid("specify a ttl or a lease, not both"));
     }
     let value = input::value(request)?;
     let kv = lease.into_iter().fold(kv, |kv, lease| kv.of_revision(lease));
@@ -159,7 +159,8 @@ async fn put(
         ttl => return Ok(written(&kv, &set(ttl, lease.map(|it| it.number)).await?)),
     };
     // Even if the lease may have been granted, the key was not written.
-    let lease = guarded.granting().grant(ttl).await.map_err(|it| Problem::from(it).of_read())?.id;
+    let lease =
+        guarded.granting().grant(ttl).await.map_err(|it| HttpProblem::from(it).of_read())?.id;
     let result = set(None, Some(lease)).await;
     match &result {
         Ok(_) => mesh.ttl_leases.replace(&kv, key, lease).await,
@@ -170,7 +171,7 @@ async fn put(
     Ok(written(&kv, &result?))
 }
 
-async fn delete(kv: Kv, request: &Request, key: &Bytes) -> Result<Response<Body>, Problem> {
+async fn delete(kv: Kv, request: &Request, key: &Bytes) -> Result<Response<Body>, HttpProblem> {
     let guarded = Guarded::new(&kv, request, key)?;
     let clear = guarded.run(|kv, conditions| {
         conditions.into_iter().fold(kv.clear(key.clone()), Clear::when).into_future()
@@ -183,7 +184,10 @@ fn written(kv: &Kv, Written { revision, .. }: &Written) -> Response<Body> {
 }
 
 /// Runs a transaction.
-pub(super) async fn transaction(mesh: &Mesh, request: &Request) -> Result<Response<Body>, Problem> {
+pub(super) async fn transaction(
+    mesh: &Mesh,
+    request: &Request,
+) -> Result<Response<Body>, HttpProblem> {
     let script = input::script(request)?;
     let has_else = script.has_else();
     let kv = idempotency::store(mesh, request)?;
@@ -194,7 +198,7 @@ pub(super) async fn transaction(mesh: &Mesh, request: &Request) -> Result<Respon
             u32::from(unmet.condition) + 1,
             unmet.current
         );
-        return Err(Problem::new(ErrorCode::CasFailed, Effect::None, message));
+        return Err(HttpProblem::new(ErrorCode::CasFailed, Effect::None, message));
     }
     Ok(response::written(&mesh.replies, |writer| report(writer, &script, &outcome))?)
 }

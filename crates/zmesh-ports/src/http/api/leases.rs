@@ -6,15 +6,15 @@ use serde_json::json;
 use super::idempotency;
 use crate::error::{Effect, ErrorCode};
 use crate::http::mesh::Mesh;
-use crate::http::problem::Problem;
+use crate::http::problem::HttpProblem;
 use crate::http::request::{Parameters, Request, decode_text};
 use crate::http::response::{self, Body};
 use crate::kv::{Error, Fence, Kv, Lease, Revision};
 
 /// Grants a lease.
-pub(super) async fn grant(mesh: &Mesh, request: &Request) -> Result<Response<Body>, Problem> {
+pub(super) async fn grant(mesh: &Mesh, request: &Request) -> Result<Response<Body>, HttpProblem> {
     let ttl = request.query()?.duration("ttl")?;
-    let ttl = ttl.ok_or_else(|| Problem::invalid("a TTL is required, such as ?ttl=30s"))?;
+    let ttl = ttl.ok_or_else(|| HttpProblem::invalid("a TTL is required, such as ?ttl=30s"))?;
     let kv = idempotency::store(mesh, request)?.pinned().await?;
     Ok(lease_response(StatusCode::CREATED, &kv, kv.grant(ttl).await?))
 }
@@ -24,7 +24,7 @@ pub(super) async fn one(
     mesh: &Mesh,
     request: &Request,
     id: &str,
-) -> Result<Response<Body>, Problem> {
+) -> Result<Response<Body>, HttpProblem> {
     let id = checked(decode_text(id)?.parse().map_err(|_| no_lease())?)?;
     let kv = idempotency::store(mesh, request)?.of_revision(id);
     Ok(if request.method == Method::DELETE {
@@ -40,11 +40,12 @@ pub(super) async fn lock(
     mesh: &Mesh,
     request: &Request,
     name: &str,
-) -> Result<Response<Body>, Problem> {
+) -> Result<Response<Body>, HttpProblem> {
     let name = decode_text(name)?;
     match request.method {
         Method::GET | Method::HEAD => {
-            let free = || Problem::new(ErrorCode::NotFound, Effect::None, "the lock is not held");
+            let free =
+                || HttpProblem::new(ErrorCode::NotFound, Effect::None, "the lock is not held");
             let holder = mesh.kv.elected(&name).await?.ok_or_else(free)?;
             Ok(holder_response(&Fence { key: holder.key, token: holder.created }))
         }
@@ -54,7 +55,7 @@ pub(super) async fn lock(
             let wait = parameters.wait("wait")?.unwrap_or_default();
             match mesh.kv.of_revision(lease).lock_by(&name, lease.number, wait).await {
                 Ok(Some(fence)) => Ok(holder_response(&fence)),
-                Ok(None) => Err(Problem::new(
+                Ok(None) => Err(HttpProblem::new(
                     ErrorCode::CasFailed,
                     Effect::None,
                     "the lock is already held",
@@ -67,15 +68,15 @@ pub(super) async fn lock(
             let lease = parameter(&request.query()?)?.ok_or_else(no_lease)?;
             Ok(revision_response(mesh.kv.of_revision(lease).unlock_by(&name, lease.number).await?))
         }
-        _ => Err(Problem::method("GET, HEAD, PUT, DELETE")),
+        _ => Err(HttpProblem::method("GET, HEAD, PUT, DELETE")),
     }
 }
 
 /// Converts the error of a failed lock request. If the store stopped responding, the request may
 /// already be in the wait queue, so its lease may still acquire the lock later.
-fn lock_error(error: Error) -> Problem {
+fn lock_error(error: Error) -> HttpProblem {
     if error.is_retryable() {
-        Problem::new(error.code(), Effect::Unknown, error.to_string())
+        HttpProblem::new(error.code(), Effect::Unknown, error.to_string())
             .next("retry with the same lease, or revoke the lease")
     } else {
         error.into()
@@ -83,20 +84,20 @@ fn lock_error(error: Error) -> Problem {
 }
 
 /// Parses the parameter `lease`.
-pub(super) fn parameter(parameters: &Parameters) -> Result<Option<Revision>, Problem> {
+pub(super) fn parameter(parameters: &Parameters) -> Result<Option<Revision>, HttpProblem> {
     parameters.parsed("lease")?.map(checked).transpose()
 }
 
-fn checked(id: Revision) -> Result<Revision, Problem> {
+fn checked(id: Revision) -> Result<Revision, HttpProblem> {
     match id.number {
-        0 => Err(Problem::invalid("0 is not a lease id")
+        0 => Err(HttpProblem::invalid("0 is not a lease id")
             .next("get a lease with POST /v1/leases?ttl=30s; for a key without one, omit ?lease=")),
         _ => Ok(id),
     }
 }
 
-fn no_lease() -> Problem {
-    Problem::invalid("a lease id is required").next("get one with POST /v1/leases?ttl=30s")
+fn no_lease() -> HttpProblem {
+    HttpProblem::invalid("a lease id is required").next("get one with POST /v1/leases?ttl=30s")
 }
 
 fn lease_response(status: StatusCode, kv: &Kv, lease: Lease) -> Response<Body> {

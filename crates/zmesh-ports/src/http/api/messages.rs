@@ -6,9 +6,9 @@ use hyper::{Response, StatusCode};
 use serde_json::json;
 
 use crate::error::{Effect, ErrorCode};
-use crate::http::input::{self, Payload};
+use crate::http::input::{self, HttpPayload};
 use crate::http::mesh::Mesh;
-use crate::http::problem::Problem;
+use crate::http::problem::HttpProblem;
 use crate::http::request::{Form, Parameters, Request, decode_text};
 use crate::http::response::{self, BYTES, Body};
 use crate::id::NodeId;
@@ -27,17 +27,17 @@ enum Recipient {
 }
 
 impl Recipient {
-    fn of(parameters: &Parameters) -> Result<Self, Problem> {
+    fn of(parameters: &Parameters) -> Result<Self, HttpProblem> {
         let filter = |name: &str| {
             let filter = parameters.get(name)?.map(str::parse::<Filter>).transpose();
-            filter.map_err(|error| Problem::invalid(error.to_string()))
+            filter.map_err(|error| HttpProblem::invalid(error.to_string()))
         };
         let node = parameters.get("to")?.map(|node| Self::Node(node.to_owned()));
         let given = [node, filter("any")?.map(Self::Any), filter("all")?.map(Self::All)];
         let mut given = given.into_iter().flatten();
         match (given.next(), given.next()) {
             (Some(to), None) => Ok(to),
-            _ => Err(Problem::invalid(
+            _ => Err(HttpProblem::invalid(
                 "specify one recipient: to=NAME, or any=FILTER such as role=math",
             )
             .next("add ?any= for any node; /v1/status lists the nodes")),
@@ -50,12 +50,12 @@ pub(super) async fn call(
     mesh: &Mesh,
     request: &Request,
     subject: &str,
-) -> Result<Response<Body>, Problem> {
+) -> Result<Response<Body>, HttpProblem> {
     let (parameters, subject) = (request.query()?, decode_text(subject)?);
     let node = mesh.node.with_headers(request.forwarded_headers()?);
     let mut call = match input::payload(request)? {
-        Payload::Json(value) => node.call::<_, ()>(&subject, &value).undecoded(),
-        Payload::Raw(bytes) => node.call_raw(&subject, Format::Raw, bytes),
+        HttpPayload::Json(value) => node.call::<_, ()>(&subject, &value).undecoded(),
+        HttpPayload::Raw(bytes) => node.call_raw(&subject, Format::Raw, bytes),
     };
     if parameters.flag("idempotent")? {
         call = call.idempotent();
@@ -72,22 +72,22 @@ pub(super) async fn request(
     mesh: &Mesh,
     request: &Request,
     subject: &str,
-) -> Result<Response<Body>, Problem> {
+) -> Result<Response<Body>, HttpProblem> {
     let parameters = request.query()?;
     let (to, subject) = (Recipient::of(&parameters)?, decode_text(subject)?);
     let timeout = parameters.wait("timeout")?;
     let node = mesh.node.with_headers(request.forwarded_headers()?);
     let call = match (to, input::payload(request)?) {
-        (Recipient::Node(to), Payload::Json(value)) => {
+        (Recipient::Node(to), HttpPayload::Json(value)) => {
             node.request::<_, ()>(to, &subject, &value).undecoded()
         }
-        (Recipient::Node(to), Payload::Raw(bytes)) => {
+        (Recipient::Node(to), HttpPayload::Raw(bytes)) => {
             node.request_raw(to, &subject, bytes).undecoded()
         }
-        (Recipient::Any(filter) | Recipient::All(filter), Payload::Json(value)) => {
+        (Recipient::Any(filter) | Recipient::All(filter), HttpPayload::Json(value)) => {
             node.any(filter).request::<_, ()>(&subject, &value).undecoded()
         }
-        (Recipient::Any(filter) | Recipient::All(filter), Payload::Raw(bytes)) => {
+        (Recipient::Any(filter) | Recipient::All(filter), HttpPayload::Raw(bytes)) => {
             node.any(filter).request_raw(&subject, bytes).undecoded()
         }
     };
@@ -104,7 +104,7 @@ fn respond(
     from: &NodeId,
     format: Format,
     payload: Bytes,
-) -> Result<Response<Body>, Problem> {
+) -> Result<Response<Body>, HttpProblem> {
     let mut response = match request.form() {
         Form::Bytes => response::buffered(StatusCode::OK, BYTES, payload),
         Form::Events | Form::Json => {
@@ -123,9 +123,9 @@ fn respond(
 }
 
 /// The handler has run, so the error must not claim that the request had no effect.
-fn no_json_form(error: &NoJsonForm) -> Problem {
+fn no_json_form(error: &NoJsonForm) -> HttpProblem {
     let message = format!("the request was handled, but its reply has no JSON form: {error}");
-    Problem::new(ErrorCode::InvalidPayload, Effect::Unknown, message)
+    HttpProblem::new(ErrorCode::InvalidPayload, Effect::Unknown, message)
         .next("to get such replies as MessagePack, send `Accept: application/octet-stream`")
 }
 
@@ -134,21 +134,21 @@ pub(super) fn tick(
     mesh: &Mesh,
     request: &Request,
     subject: &str,
-) -> Result<Response<Body>, Problem> {
+) -> Result<Response<Body>, HttpProblem> {
     let to = Recipient::of(&request.query()?)?;
     let (subject, payload) = (&decode_text(subject)?, input::payload(request)?);
     let node = mesh.node.with_headers(request.forwarded_headers()?);
     let sent = match (to, payload) {
-        (Recipient::All(filter), Payload::Json(it)) => node.tick_all(&filter, subject, &it),
-        (Recipient::All(filter), Payload::Raw(it)) => node.tick_all_raw(&filter, subject, it),
-        (Recipient::Any(filter), Payload::Json(it)) => {
+        (Recipient::All(filter), HttpPayload::Json(it)) => node.tick_all(&filter, subject, &it),
+        (Recipient::All(filter), HttpPayload::Raw(it)) => node.tick_all_raw(&filter, subject, it),
+        (Recipient::Any(filter), HttpPayload::Json(it)) => {
             node.any(filter).tick(subject, &it).and(Ok(1))
         }
-        (Recipient::Any(filter), Payload::Raw(it)) => {
+        (Recipient::Any(filter), HttpPayload::Raw(it)) => {
             node.any(filter).tick_raw(subject, it).and(Ok(1))
         }
-        (Recipient::Node(to), Payload::Json(it)) => node.tick(to, subject, &it).and(Ok(1)),
-        (Recipient::Node(to), Payload::Raw(it)) => node.tick_raw(to, subject, it).and(Ok(1)),
+        (Recipient::Node(to), HttpPayload::Json(it)) => node.tick(to, subject, &it).and(Ok(1)),
+        (Recipient::Node(to), HttpPayload::Raw(it)) => node.tick_raw(to, subject, it).and(Ok(1)),
     }?;
     Ok(response::json(StatusCode::ACCEPTED, &json!({ "sent": sent })))
 }

@@ -9,15 +9,15 @@ use serde_json::json;
 use crate::access::Verb;
 use crate::http::entries::milliseconds;
 use crate::http::mesh::Mesh;
-use crate::http::monitor::history::{STEP, Subject};
+use crate::http::monitor::history::{STEP, SeriesSubject};
 use crate::http::monitor::rules::RULES;
-use crate::http::problem::Problem;
+use crate::http::problem::HttpProblem;
 use crate::http::request::Request;
 use crate::http::response::{self, Body};
 use crate::port::credentials::is_visible;
 
 /// Returns the nodes of the mesh, and the warnings.
-pub(super) async fn nodes(mesh: &Mesh, request: &Request) -> Result<Response<Body>, Problem> {
+pub(super) async fn nodes(mesh: &Mesh, request: &Request) -> Result<Response<Body>, HttpProblem> {
     mesh.monitor.survey_nodes().await;
     let (now, rights) = (mesh.node.clock().now(), request.credentials.rights());
     let state = mesh.monitor.state();
@@ -40,7 +40,7 @@ pub(super) async fn nodes(mesh: &Mesh, request: &Request) -> Result<Response<Bod
 }
 
 /// Returns the topics with their consumer groups.
-pub(super) async fn topics(mesh: &Mesh, request: &Request) -> Result<Response<Body>, Problem> {
+pub(super) async fn topics(mesh: &Mesh, request: &Request) -> Result<Response<Body>, HttpProblem> {
     mesh.monitor.survey_topics().await;
     let (now, rights) = (mesh.node.clock().now(), request.credentials.rights());
     let state = mesh.monitor.state();
@@ -53,17 +53,17 @@ pub(super) async fn topics(mesh: &Mesh, request: &Request) -> Result<Response<Bo
 }
 
 /// Returns the last hour of the mesh, a node, a topic or a consumer group.
-pub(super) fn history(mesh: &Mesh, request: &Request) -> Result<Response<Body>, Problem> {
+pub(super) fn history(mesh: &Mesh, request: &Request) -> Result<Response<Body>, HttpProblem> {
     let parameters = request.query()?;
     let topic = parameters.get("topic")?;
     let subject = match (parameters.get("node")?, topic, parameters.get("group")?) {
-        (None, None, None) => Subject::Mesh,
-        (Some(node), None, None) => Subject::Node(node.to_owned()),
-        (None, Some(topic), None) => Subject::Topic(topic.to_owned()),
+        (None, None, None) => SeriesSubject::Mesh,
+        (Some(node), None, None) => SeriesSubject::Node(node.to_owned()),
+        (None, Some(topic), None) => SeriesSubject::Topic(topic.to_owned()),
         (None, Some(topic), Some(group)) => {
-            Subject::Group { topic: topic.to_owned(), group: group.to_owned() }
+            SeriesSubject::Group { topic: topic.to_owned(), group: group.to_owned() }
         }
-        _ => return Err(Problem::invalid("specify a node, a topic, or a topic and a group")),
+        _ => return Err(HttpProblem::invalid("specify a node, a topic, or a topic and a group")),
     };
     if let Some(topic) = topic.filter(|it| !is_visible(&request.credentials.rights(), it)) {
         request.credentials.require(Verb::Consume, topic.as_bytes())?;

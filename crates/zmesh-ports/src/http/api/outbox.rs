@@ -5,13 +5,13 @@ use serde_json::json;
 
 use crate::error::{Effect, ErrorCode};
 use crate::http::mesh::Mesh;
-use crate::http::problem::Problem;
+use crate::http::problem::HttpProblem;
 use crate::http::request::{Request, decode_text};
 use crate::http::response::{self, Body};
 use crate::kv::Feed;
 
 /// Lists the feeds.
-pub(super) async fn feeds(mesh: &Mesh) -> Result<Response<Body>, Problem> {
+pub(super) async fn feeds(mesh: &Mesh) -> Result<Response<Body>, HttpProblem> {
     let feeds: Vec<_> = mesh.kv.feeds().await?.iter().map(Feed::to_json).collect();
     Ok(response::json(StatusCode::OK, &json!({ "feeds": feeds })))
 }
@@ -21,11 +21,12 @@ pub(super) async fn feed(
     mesh: &Mesh,
     request: &Request,
     name: &str,
-) -> Result<Response<Body>, Problem> {
+) -> Result<Response<Body>, HttpProblem> {
     let name = decode_text(name)?;
     if request.is_read() {
         let feed = mesh.kv.feeds().await?.into_iter().find(|feed| feed.name == name);
-        let missing = || Problem::new(ErrorCode::NotFound, Effect::None, "there is no such feed");
+        let missing =
+            || HttpProblem::new(ErrorCode::NotFound, Effect::None, "there is no such feed");
         return Ok(response::json(StatusCode::OK, &feed.ok_or_else(missing)?.to_json()));
     }
     if request.method == Method::DELETE {
@@ -34,7 +35,7 @@ pub(super) async fn feed(
     }
     let parameters = request.query()?;
     let (Some(prefix), Some(topic)) = (parameters.bytes("prefix"), parameters.get("topic")?) else {
-        return Err(Problem::invalid("a feed needs ?prefix= and ?topic="));
+        return Err(HttpProblem::invalid("a feed needs ?prefix= and ?topic="));
     };
     let create = mesh.kv.create_feed(name, prefix, &mesh.log.topic(topic));
     if parameters.flag("current_keys")? { create.with_current_keys() } else { create }.await?;
@@ -42,7 +43,7 @@ pub(super) async fn feed(
 }
 
 /// Lists the topics for which something waits.
-pub(super) async fn backlogs(mesh: &Mesh) -> Result<Response<Body>, Problem> {
+pub(super) async fn backlogs(mesh: &Mesh) -> Result<Response<Body>, HttpProblem> {
     Ok(response::json(StatusCode::OK, &json!({ "topics": mesh.kv.outbox().await? })))
 }
 
@@ -51,7 +52,7 @@ pub(super) async fn pending(
     mesh: &Mesh,
     request: &Request,
     topic: &str,
-) -> Result<Response<Body>, Problem> {
+) -> Result<Response<Body>, HttpProblem> {
     let topic = decode_text(topic)?;
     if request.is_read() {
         let records = mesh.kv.pending_records(&topic).await?;
@@ -62,7 +63,7 @@ pub(super) async fn pending(
         })?);
     }
     let revision = request.query()?.parsed("through")?;
-    let missing = || Problem::invalid("?through= must be the last revision to discard");
+    let missing = || HttpProblem::invalid("?through= must be the last revision to discard");
     let discarded = mesh.kv.discard_pending(&topic, revision.ok_or_else(missing)?).await?;
     Ok(response::json(StatusCode::OK, &json!({ "discarded": discarded })))
 }

@@ -6,10 +6,10 @@ use serde_json::json;
 use super::events::{self, EventSender, event, last_event_id};
 use super::topics::start_position;
 use crate::error::Effect;
-use crate::http::input::{self, Payload};
+use crate::http::input::{self, HttpPayload};
 use crate::http::mesh::Mesh;
 use crate::http::output::Writer;
-use crate::http::problem::Problem;
+use crate::http::problem::HttpProblem;
 use crate::http::request::{Request, decode_text};
 use crate::http::response::{self, Body};
 use crate::log::Topic;
@@ -29,18 +29,22 @@ pub(super) async fn subject(
     mesh: &Mesh,
     request: &Request,
     subject: &str,
-) -> Result<Response<Body>, Problem> {
+) -> Result<Response<Body>, HttpProblem> {
     match request.method {
         Method::POST => publish(mesh, request, &decode_text(subject)?).await,
         _ => subscribe(mesh, request, &decode_text(subject)?).await,
     }
 }
 
-async fn publish(mesh: &Mesh, request: &Request, subject: &str) -> Result<Response<Body>, Problem> {
+async fn publish(
+    mesh: &Mesh,
+    request: &Request,
+    subject: &str,
+) -> Result<Response<Body>, HttpProblem> {
     let node = mesh.node.with_headers(request.forwarded_headers()?);
     let mut message = match input::payload(request)? {
-        Payload::Json(value) => node.publish(subject, &value),
-        Payload::Raw(bytes) => node.publish_raw(subject, bytes),
+        HttpPayload::Json(value) => node.publish(subject, &value),
+        HttpPayload::Raw(bytes) => node.publish_raw(subject, bytes),
     };
     if let Some(topic) = request.query()?.get("topic")? {
         message = message.keep(&mesh.log.topic(topic));
@@ -52,7 +56,7 @@ async fn subscribe(
     mesh: &Mesh,
     request: &Request,
     pattern: &str,
-) -> Result<Response<Body>, Problem> {
+) -> Result<Response<Body>, HttpProblem> {
     let parameters = request.query()?;
     // All clients of this gateway publish as this node, and must receive each other's messages.
     let subscribe = mesh.node.subscribe(pattern).echo();
@@ -83,7 +87,7 @@ async fn subscribe(
                 follow(messages, Some(topic), id, out)
             })
         }
-        _ => Err(Problem::invalid("\"from\" requires \"topic\", and \"group\" excludes both")),
+        _ => Err(HttpProblem::invalid("\"from\" requires \"topic\", and \"group\" excludes both")),
     }
 }
 
@@ -119,7 +123,7 @@ async fn follow(
                 }
                 Err(loss) => {
                     return out
-                        .fail(&Problem::new(loss.code(), Effect::None, loss.to_string()))
+                        .fail(&HttpProblem::new(loss.code(), Effect::None, loss.to_string()))
                         .await;
                 }
             };
@@ -146,6 +150,6 @@ fn write(writer: &mut Writer<'_>, mut message: Message) {
     }
 }
 
-fn refused(error: SubscribeError) -> Problem {
-    Problem::new(error.code(), Effect::None, error.to_string())
+fn refused(error: SubscribeError) -> HttpProblem {
+    HttpProblem::new(error.code(), Effect::None, error.to_string())
 }

@@ -10,7 +10,7 @@ use super::idempotency;
 use crate::error::{Effect, ErrorCode};
 use crate::http::mesh::Mesh;
 use crate::http::output::Writer;
-use crate::http::problem::Problem;
+use crate::http::problem::HttpProblem;
 use crate::http::request::{Request, decode_text};
 use crate::http::response::{self, Body};
 use crate::log::{PAGE_ROWS_MAX, ScheduledRecord, Topic, WithHeaders};
@@ -24,7 +24,7 @@ pub(super) enum When {
 
 impl When {
     /// Reads the parameters of an append. Returns `None` if it is not scheduled.
-    pub(super) fn of(request: &Request) -> Result<Option<Self>, Problem> {
+    pub(super) fn of(request: &Request) -> Result<Option<Self>, HttpProblem> {
         let parameters = request.query()?;
         let delay = match parameters.get("deliver_after")? {
             // Other durations must not be 0, but a computed delay may be.
@@ -36,12 +36,12 @@ impl When {
             parse_due(text).or_else(|error| parse_due(&text.replace(' ', "+")).map_err(|_| error))
         });
         let time =
-            time.transpose().map_err(|it| Problem::invalid(format!("\"deliver_at\": {it}")))?;
+            time.transpose().map_err(|it| HttpProblem::invalid(format!("\"deliver_at\": {it}")))?;
         match (time, delay, parameters.get("at")?) {
             (None, None, _) => Ok(None),
             (Some(time), None, None) => Ok(Some(Self::At(time))),
             (None, Some(delay), None) => Ok(Some(Self::After(delay))),
-            _ => Err(Problem::invalid(
+            _ => Err(HttpProblem::invalid(
                 "\"at\", \"deliver_at\" and \"deliver_after\" exclude each other",
             )),
         }
@@ -54,7 +54,7 @@ pub(super) async fn add(
     topic: &Topic,
     records: Vec<WithHeaders>,
     when: When,
-) -> Result<Response<Body>, Problem> {
+) -> Result<Response<Body>, HttpProblem> {
     let mut scheduling = match when {
         When::After(delay) => topic.append_batch(records).deliver_after(delay),
         When::At(time) => topic.append_batch(records).deliver_at(time),
@@ -72,7 +72,7 @@ pub(super) async fn list(
     mesh: &Mesh,
     request: &Request,
     name: &str,
-) -> Result<Response<Body>, Problem> {
+) -> Result<Response<Body>, HttpProblem> {
     let (topic, parameters) = (mesh.log.topic(decode_text(name)?), request.query()?);
     let (after, records) = (parameters.parsed("after")?.unwrap_or(0), parameters.flag("records")?);
     let limit = parameters.parsed("limit")?.unwrap_or(PAGE_ROWS_MAX).clamp(1, PAGE_ROWS_MAX);
@@ -99,14 +99,19 @@ pub(super) async fn list(
 }
 
 /// Cancels a pending record.
-pub(super) async fn cancel(mesh: &Mesh, name: &str, id: &str) -> Result<Response<Body>, Problem> {
+pub(super) async fn cancel(
+    mesh: &Mesh,
+    name: &str,
+    id: &str,
+) -> Result<Response<Body>, HttpProblem> {
     let topic = mesh.log.topic(decode_text(name)?);
-    let id: u64 =
-        id.parse().map_err(|_| Problem::invalid(format!("the id must be a number, not {id:?}")))?;
+    let id: u64 = id
+        .parse()
+        .map_err(|_| HttpProblem::invalid(format!("the id must be a number, not {id:?}")))?;
     if topic.cancel_scheduled(id).await? {
         return Ok(response::json(StatusCode::OK, &json!({ "id": id, "cancelled": true })));
     }
     let message =
         format!("record {id} is not pending: it was appended or cancelled, or never existed");
-    Err(Problem::new(ErrorCode::NotFound, Effect::None, message))
+    Err(HttpProblem::new(ErrorCode::NotFound, Effect::None, message))
 }

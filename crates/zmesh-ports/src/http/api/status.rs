@@ -7,7 +7,7 @@ use serde_json::json;
 use tokio::task::JoinSet;
 
 use crate::http::mesh::Mesh;
-use crate::http::problem::Problem;
+use crate::http::problem::HttpProblem;
 use crate::http::request::Request;
 use crate::http::response::{self, Body};
 use crate::id::NodeId;
@@ -21,7 +21,7 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 const PEERS_MAX: usize = 64;
 
 /// Returns this node's status and, with `all`, that of every peer that has an address.
-pub(super) async fn status(mesh: &Mesh, request: &Request) -> Result<Response<Body>, Problem> {
+pub(super) async fn status(mesh: &Mesh, request: &Request) -> Result<Response<Body>, HttpProblem> {
     let rights = request.credentials.rights();
     let own = mesh.overview().await.seen_with(&rights);
     if !request.query()?.flag("all")? {

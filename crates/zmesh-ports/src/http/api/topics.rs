@@ -13,7 +13,7 @@ use crate::error::{Effect, ErrorCode};
 use crate::http::input;
 use crate::http::mesh::Mesh;
 use crate::http::output::Writer;
-use crate::http::problem::Problem;
+use crate::http::problem::HttpProblem;
 use crate::http::request::{Form, Request, decode_text};
 use crate::http::response::{self, BYTES, Body};
 use crate::log::{
@@ -35,7 +35,7 @@ enum ReadFrom {
 }
 
 /// Lists topics.
-pub(super) async fn list(mesh: &Mesh, request: &Request) -> Result<Response<Body>, Problem> {
+pub(super) async fn list(mesh: &Mesh, request: &Request) -> Result<Response<Body>, HttpProblem> {
     let parameters = request.query()?;
     let prefix = parameters.get("prefix")?.unwrap_or_default();
     let after = parameters.get("after")?.unwrap_or_default();
@@ -51,7 +51,7 @@ pub(super) async fn list(mesh: &Mesh, request: &Request) -> Result<Response<Body
 }
 
 /// Describes one topic.
-pub(super) async fn one(mesh: &Mesh, name: &str) -> Result<Response<Body>, Problem> {
+pub(super) async fn one(mesh: &Mesh, name: &str) -> Result<Response<Body>, HttpProblem> {
     let topic = mesh.log.topic(decode_text(name)?);
     let mut found = view(topic.name(), &topic.view().await?);
     found["scheduled"] = topic.scheduled_count().await?.into();
@@ -75,7 +75,7 @@ pub(super) async fn records(
     mesh: &Mesh,
     request: &Request,
     name: &str,
-) -> Result<Response<Body>, Problem> {
+) -> Result<Response<Body>, HttpProblem> {
     let topic = mesh.log.topic(decode_text(name)?);
     match request.method {
         Method::GET | Method::HEAD if request.form() == Form::Events => {
@@ -83,7 +83,7 @@ pub(super) async fn records(
         }
         Method::GET | Method::HEAD => read(mesh, request, &topic).await,
         Method::POST => append(request, &topic).await,
-        _ => Err(Problem::method("GET, HEAD, POST")),
+        _ => Err(HttpProblem::method("GET, HEAD, POST")),
     }
 }
 
@@ -93,17 +93,17 @@ pub(super) async fn record(
     request: &Request,
     name: &str,
     offset: &str,
-) -> Result<Response<Body>, Problem> {
-    let offset: u64 = offset
-        .parse()
-        .map_err(|_| Problem::invalid(format!("the offset must be a number, not {offset:?}")))?;
+) -> Result<Response<Body>, HttpProblem> {
+    let offset: u64 = offset.parse().map_err(|_| {
+        HttpProblem::invalid(format!("the offset must be a number, not {offset:?}"))
+    })?;
     let topic = mesh.log.topic(decode_text(name)?);
     let limits = ReadLimits { records: 1, ..ReadLimits::default() };
     let (page, headers) = topic.read_with_headers(offset, limits).await?;
     let found = page.records.first().zip(headers.first());
     let Some((found, headers)) = found.filter(|(found, _)| found.offset == offset) else {
         let message = format!("no record at offset {offset}; the end offset is {}", page.end);
-        return Err(Problem::new(ErrorCode::NotFound, Effect::None, message));
+        return Err(HttpProblem::new(ErrorCode::NotFound, Effect::None, message));
     };
     Ok(match request.form() {
         Form::Bytes => response::buffered(StatusCode::OK, BYTES, found.value().clone()),
@@ -113,7 +113,7 @@ pub(super) async fn record(
     })
 }
 
-async fn append(request: &Request, topic: &Topic) -> Result<Response<Body>, Problem> {
+async fn append(request: &Request, topic: &Topic) -> Result<Response<Body>, HttpProblem> {
     let parameters = request.query()?;
     // Forward trace headers only if all members support record headers. Otherwise they would cause
     // the record to be rejected.
@@ -146,11 +146,15 @@ pub(super) fn fields(found: &Stored, headers: &Headers) -> Value {
     found.to_json_with(headers)
 }
 
-async fn read(mesh: &Mesh, request: &Request, topic: &Topic) -> Result<Response<Body>, Problem> {
+async fn read(
+    mesh: &Mesh,
+    request: &Request,
+    topic: &Topic,
+) -> Result<Response<Body>, HttpProblem> {
     let parameters = request.query()?;
     let limit = parameters.parsed("limit")?.unwrap_or(PAGE_SIZE);
     if limit == 0 {
-        return Err(Problem::invalid("\"limit\" must not be 0"));
+        return Err(HttpProblem::invalid("\"limit\" must not be 0"));
     }
     let limits = ReadLimits { records: limit, ..ReadLimits::default() };
     let (mut page, headers) = match parse_position(parameters.get("from")?.unwrap_or("first"))? {
@@ -180,7 +184,7 @@ async fn read(mesh: &Mesh, request: &Request, topic: &Topic) -> Result<Response<
     })?)
 }
 
-async fn tail(mesh: &Mesh, request: &Request, topic: Topic) -> Result<Response<Body>, Problem> {
+async fn tail(mesh: &Mesh, request: &Request, topic: Topic) -> Result<Response<Body>, HttpProblem> {
     let parameters = request.query()?;
     let from = last_event_id(request).or(parameters.get("from")?).unwrap_or("end");
     let (tail, id) = match start_position(&topic, from).await? {
@@ -196,7 +200,10 @@ async fn tail(mesh: &Mesh, request: &Request, topic: Topic) -> Result<Response<B
 }
 
 /// Resolves a stream's start position. Returns `None` if the topic does not exist yet.
-pub(super) async fn start_position(topic: &Topic, from: &str) -> Result<Option<Bookmark>, Problem> {
+pub(super) async fn start_position(
+    topic: &Topic,
+    from: &str,
+) -> Result<Option<Bookmark>, HttpProblem> {
     // Read once, so that an invalid position fails immediately with an HTTP status.
     let limits = ReadLimits { records: 1, bytes: 1 };
     Ok(match parse_position(from)? {
@@ -242,13 +249,13 @@ async fn follow(mut tail: Tail, mut id: String, out: EventSender) {
                     out.back_off().await;
                     break;
                 }
-                Err(error) => return out.fail(&Problem::from(error).of_read()).await,
+                Err(error) => return out.fail(&HttpProblem::from(error).of_read()).await,
             }
         }
     }
 }
 
-fn parse_position(text: &str) -> Result<ReadFrom, Problem> {
+fn parse_position(text: &str) -> Result<ReadFrom, HttpProblem> {
     match text.trim() {
         "first" => return Ok(ReadFrom::Start(Start::First)),
         "end" => return Ok(ReadFrom::Start(Start::End)),
@@ -256,7 +263,7 @@ fn parse_position(text: &str) -> Result<ReadFrom, Problem> {
     }
     let offset = text.trim().parse().map(|offset| ReadFrom::Start(Start::Offset(offset)));
     offset.or_else(|_| text.trim().parse().map(ReadFrom::Bookmark)).map_err(|_| {
-        Problem::invalid(format!(
+        HttpProblem::invalid(format!(
             "the position must be an offset, first, end or an event id, not {text:?}"
         ))
     })

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::keys::quoted;
 use crate::http::entries::with_attributes;
 use crate::http::mesh::Mesh;
-use crate::http::problem::Problem;
+use crate::http::problem::HttpProblem;
 use crate::http::request::Request;
 use crate::http::response::{self, Body};
 use crate::kv::{Attributes, Entry, KeyRange, Kind};
@@ -24,7 +24,7 @@ const READ_BYTES: u32 = 128 << 10;
 const VALUE_BYTES_MAX: usize = 16 << 20;
 
 /// Lists the keys and folders directly under a prefix.
-pub(super) async fn list(mesh: &Mesh, request: &Request) -> Result<Response<Body>, Problem> {
+pub(super) async fn list(mesh: &Mesh, request: &Request) -> Result<Response<Body>, HttpProblem> {
     let parameters = request.query()?;
     let prefix = parameters.bytes("prefix").unwrap_or_default();
     let limit = parameters.parsed("limit")?.unwrap_or(ROWS_MAX).clamp(1, ROWS_MAX);

@@ -11,7 +11,7 @@ use super::keys::not_found;
 use crate::http::conditions::Preconditions;
 use crate::http::entries::with_attributes;
 use crate::http::mesh::Mesh;
-use crate::http::problem::Problem;
+use crate::http::problem::HttpProblem;
 use crate::http::request::{Request, decode_bytes};
 use crate::http::response::{self, Body};
 use crate::kv::{Error, Kv, StepResult, Txn};
@@ -21,20 +21,20 @@ pub(super) async fn one(
     mesh: &Mesh,
     request: &Request,
     key: &str,
-) -> Result<Response<Body>, Problem> {
+) -> Result<Response<Body>, HttpProblem> {
     let key = &decode_bytes(key);
     if request.is_read() {
         return in_one_cluster(&mesh.kv, |kv| describe(kv, request, key)).await;
     }
     let ttl = request.query()?.duration("ttl")?;
     if ttl.is_none() && request.method != Method::DELETE {
-        return Err(Problem::invalid("a TTL is required, such as ?ttl=30s")
+        return Err(HttpProblem::invalid("a TTL is required, such as ?ttl=30s")
             .next("add ?ttl=, or use DELETE to remove the TTL"));
     }
     in_one_cluster(&mesh.kv, |kv| change(kv, request, key, ttl)).await
 }
 
-async fn describe(kv: Kv, request: &Request, key: &Bytes) -> Result<Response<Body>, Problem> {
+async fn describe(kv: Kv, request: &Request, key: &Bytes) -> Result<Response<Body>, HttpProblem> {
     let preconditions = Preconditions::of(request, kv.client().cluster())?;
     let (found, attributes) = kv.get(key.clone()).with_attributes().await?.ok_or_else(not_found)?;
     // The TTL changes without the revision, so the response is never "not modified".
@@ -48,7 +48,7 @@ async fn change(
     request: &Request,
     key: &Bytes,
     ttl: Option<Duration>,
-) -> Result<Response<Body>, Problem> {
+) -> Result<Response<Body>, HttpProblem> {
     let guarded = Guarded::new(&kv, request, key)?;
     let settled = guarded
         .run(|kv, conditions| async move {

@@ -13,16 +13,16 @@ use crate::access::{Access, Verb};
 use crate::http::entries::change;
 use crate::http::feed::{WatcherHandle, current_revision, page};
 use crate::http::mesh::Mesh;
-use crate::http::output::{Dropped, Output, Replies, Writer};
-use crate::http::problem::Problem;
+use crate::http::output::{Output, ReplyBudget, ReplyDropped, Writer};
+use crate::http::problem::HttpProblem;
 use crate::http::request::Request;
 use crate::http::response::Body;
-use crate::http::watchers::{BACKLOG_BYTES_MAX, Keys};
+use crate::http::watchers::{BACKLOG_BYTES_MAX, WatchedKeys};
 use crate::kv::{Error, KeyRange, Kv, Position, Query, Revision};
 use crate::port::credentials::Credentials;
 
 /// One client's watch.
-struct Watch {
+struct ClientWatch {
     kv: Kv,
     credentials: Credentials,
     access: Access,
@@ -30,18 +30,19 @@ struct Watch {
     /// The position of the first change not yet sent to the client.
     next: Position,
     catching_up: Arc<Semaphore>,
-    replies: Replies,
+    replies: ReplyBudget,
 }
 
 /// Responds with a stream of the changes to `keys`, in order.
 pub(super) async fn watch(
     mesh: &Mesh,
     request: &Request,
-    keys: Keys,
+    keys: WatchedKeys,
     after: Option<Revision>,
-) -> Result<Response<Body>, Problem> {
+) -> Result<Response<Body>, HttpProblem> {
     let resumed = last_event_id(request).map(str::parse::<Revision>).transpose();
-    let resumed = resumed.map_err(|error| Problem::invalid(format!("Last-Event-ID: {error}")))?;
+    let resumed =
+        resumed.map_err(|error| HttpProblem::invalid(format!("Last-Event-ID: {error}")))?;
     let (range, credentials) = (keys.range(), request.credentials.clone());
     covers(&credentials, &range)?;
     let after = match resumed.or(after) {
@@ -54,13 +55,23 @@ pub(super) async fn watch(
     Query::Events(page(range.clone(), next, 0)).encode().map_err(Error::from)?;
     let kv = mesh.kv.of_revision(after).pinned().await?;
     let (catching_up, replies) = (Arc::clone(&mesh.catching_up), mesh.replies.clone());
-    let watch =
-        Watch { kv, credentials, access: mesh.node.access(), range, next, catching_up, replies };
+    let watch = ClientWatch {
+        kv,
+        credentials,
+        access: mesh.node.access(),
+        range,
+        next,
+        catching_up,
+        replies,
+    };
     events::respond(mesh, &mesh.streams, request, |out| watch.follow(mesh.feed.watch(keys), out))
 }
 
 /// Returns whether a client may read all keys of a range. Fails if it may read none.
-fn covers(credentials: &Credentials, KeyRange { start, end }: &KeyRange) -> Result<bool, Problem> {
+fn covers(
+    credentials: &Credentials,
+    KeyRange { start, end }: &KeyRange,
+) -> Result<bool, HttpProblem> {
     let rights = credentials.rights();
     if !rights.overlaps_range(Verb::Read, start, end) {
         credentials.require(Verb::Read, start)?;
@@ -68,7 +79,7 @@ fn covers(credentials: &Credentials, KeyRange { start, end }: &KeyRange) -> Resu
     Ok(rights.check_range(Verb::Read, start, end).is_ok())
 }
 
-impl Watch {
+impl ClientWatch {
     async fn follow(mut self, watcher: WatcherHandle, out: EventSender) {
         // A client that disconnects before the first change resumes from this id.
         let (mut text, mut policy) = (self.position(), self.access.changes());
@@ -115,7 +126,7 @@ impl Watch {
                 // Keep the stream open after a transient error.
                 Err(error) if error.is_retryable() => self.position(),
                 Err(error) => {
-                    out.fail(&Problem::from(error).of_read()).await;
+                    out.fail(&HttpProblem::from(error).of_read()).await;
                     return false;
                 }
             };
@@ -129,7 +140,7 @@ impl Watch {
         true
     }
 
-    async fn next_page(&mut self) -> Result<Result<Output, Dropped>, Error> {
+    async fn next_page(&mut self) -> Result<Result<Output, ReplyDropped>, Error> {
         let _permit = self.catching_up.acquire().await;
         let found = self.kv.changes(page(self.range.clone(), self.next, BACKLOG_BYTES_MAX)).await?;
         self.next = found.next;
@@ -137,7 +148,7 @@ impl Watch {
     }
 
     /// Formats a heartbeat with the resume position.
-    fn position(&self) -> Result<Output, Dropped> {
+    fn position(&self) -> Result<Output, ReplyDropped> {
         self.text(std::iter::empty(), |_, ()| {})
     }
 
@@ -147,7 +158,7 @@ impl Watch {
         &self,
         changes: impl Iterator<Item = (u64, T)>,
         write: impl Fn(&mut Writer<'_>, T),
-    ) -> Result<Output, Dropped> {
+    ) -> Result<Output, ReplyDropped> {
         let id = |number| Revision { cluster: self.kv.client().cluster(), number }.to_string();
         let mut changes = changes.peekable();
         self.replies.write(|writer| {

@@ -4,12 +4,12 @@ use hyper::{Response, StatusCode};
 use serde_json::json;
 
 use crate::access::Verb;
-use crate::http::problem::Problem;
+use crate::http::problem::HttpProblem;
 use crate::http::request::Request;
 use crate::http::response::{self, Body};
 
 /// Describes the caller. A missing right is an answer here, so it is not audited as a denial.
-pub(super) fn describe(request: &Request) -> Result<Response<Body>, Problem> {
+pub(super) fn describe(request: &Request) -> Result<Response<Body>, HttpProblem> {
     let parameters = request.query()?;
     let (identity, rights) = (request.credentials.identity(), request.credentials.rights());
     let verbs = [

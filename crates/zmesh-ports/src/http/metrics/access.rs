@@ -3,10 +3,10 @@
 use zmesh_node::node::Node;
 use zmesh_node::status::PolicyStatus;
 
-use super::text::Text;
+use super::text::MetricsText;
 
 /// Writes the policy that the node applies, and how often it has denied something.
-pub(super) fn access(node: &Node, text: &mut Text) {
+pub(super) fn access(node: &Node, text: &mut MetricsText) {
     let policy = PolicyStatus::of(node);
     let help = "Revision of the access policy that the node applies; 0 without one.";
     text.gauge("zmesh_policy_revision", help).value(policy.revision);

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use zmesh_node::backup::{Phase, State};
 
-use super::text::Text;
+use super::text::MetricsText;
 use crate::node::Node;
 
 /// Writes the metrics, if the node has a target and has tried to read it.
-pub(super) fn backups(node: &Node, text: &mut Text) {
+pub(super) fn backups(node: &Node, text: &mut MetricsText) {
     let Some(state) = State::of(&node.labels()).filter(|it| it.phase != Phase::Starting) else {
         return;
     };

@@ -2,10 +2,10 @@
 
 use zmesh_base::memory::{Budget, Priority};
 
-use super::text::Text;
+use super::text::MetricsText;
 
 /// Writes the size, the use and the refusals of each share of the budget.
-pub(super) fn memory(budget: &Budget, text: &mut Text) {
+pub(super) fn memory(budget: &Budget, text: &mut MetricsText) {
     let shares = Priority::ALL.iter().map(|it| ([("share", it.name())], budget.usage(*it)));
     let shares = Vec::from_iter(shares);
     let mut limits =

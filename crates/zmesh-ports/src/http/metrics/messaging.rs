@@ -1,11 +1,11 @@
 //! Metrics of publish/subscribe and of the links between sites.
 
-use super::text::Text;
+use super::text::MetricsText;
 use crate::node::Node;
 use crate::port::traffic::{Messages, Traffic};
 
 /// Writes the node's totals of published, received and lost messages.
-pub(super) fn publications(node: &Node, text: &mut Text) {
+pub(super) fn publications(node: &Node, text: &mut MetricsText) {
     let totals = node.publications();
     for (name, help, value) in [
         ("zmesh_published_total", "Messages published or relayed by this node.", totals.published),
@@ -36,7 +36,7 @@ pub(super) fn publications(node: &Node, text: &mut Text) {
 }
 
 /// Writes the state of the uplink, and how many nodes of other sites are reached.
-pub(super) fn sites(node: &Node, text: &mut Text) {
+pub(super) fn sites(node: &Node, text: &mut MetricsText) {
     let sites = node.sites();
     text.gauge("zmesh_site_remote_nodes", "Nodes of other sites that are reached through a peer.")
         .value(node.reachable().len());
@@ -49,7 +49,7 @@ pub(super) fn sites(node: &Node, text: &mut Text) {
 }
 
 /// Writes the totals of the ports that route messages between their clients.
-pub(super) fn routed(ports: &[Traffic], text: &mut Text) {
+pub(super) fn routed(ports: &[Traffic], text: &mut MetricsText) {
     let totals = || ports.iter().filter_map(|port| Some((port.protocol(), port.messages()?)));
     let help = "Messages received from, sent to, or dropped for the clients of a port.";
     let mut messages = text.counter("zmesh_tcp_messages_total", help);

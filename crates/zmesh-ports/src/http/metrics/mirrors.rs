@@ -1,12 +1,12 @@
 //! Metrics of this cluster's mirrors, read from the local store replica.
 
-use super::text::Text;
+use super::text::MetricsText;
 use crate::mirror::{Report, State, What};
 
 const STATES: [State; 4] = [State::Copying, State::Following, State::NoContact, State::Promoted];
 
 /// Writes the state of each mirror, and the lag of those that were not promoted.
-pub(super) fn mirrors(found: &[Report], text: &mut Text) {
+pub(super) fn mirrors(found: &[Report], text: &mut MetricsText) {
     if found.is_empty() {
         return;
     }

@@ -1,10 +1,10 @@
 //! Metrics of the store's outbox, read from the local store replica.
 
-use super::text::Text;
+use super::text::MetricsText;
 use crate::kv::Backlog;
 
 /// Writes the totals. They have no topic label, so that the series exist while nothing waits.
-pub(super) fn outbox(backlogs: &[Backlog], now_ms: u64, text: &mut Text) {
+pub(super) fn outbox(backlogs: &[Backlog], now_ms: u64, text: &mut MetricsText) {
     let sum = |of: fn(&Backlog) -> u64| backlogs.iter().map(of).sum::<u64>();
     text.gauge("zmesh_outbox_records", "Records that wait in the store for their topics.")
         .value(sum(|it| it.records));

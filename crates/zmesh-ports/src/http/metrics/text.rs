@@ -38,11 +38,11 @@ impl Format {
 }
 
 /// The label names and values of a sample.
-pub(super) type Labels<'a> = &'a [(&'a str, &'a str)];
+pub(super) type SampleLabels<'a> = &'a [(&'a str, &'a str)];
 
 /// The output being rendered.
 #[derive(Debug)]
-pub(super) struct Text {
+pub(super) struct MetricsText {
     format: Format,
     text: String,
 }
@@ -54,7 +54,7 @@ pub(super) struct Metric<'a> {
     name: &'static str,
 }
 
-impl Text {
+impl MetricsText {
     pub(super) fn new(format: Format) -> Self {
         Self { format, text: String::new() }
     }
@@ -99,13 +99,13 @@ impl Metric<'_> {
     }
 
     /// Writes a sample with labels.
-    pub(super) fn with(&mut self, labels: Labels<'_>, value: impl Into<Number>) {
+    pub(super) fn with(&mut self, labels: SampleLabels<'_>, value: impl Into<Number>) {
         self.write("", labels, None, value.into());
     }
 
     /// Writes one histogram. `limits` holds the buckets' upper bounds in seconds, and `counts` the
     /// count per bucket followed by the overflow count.
-    fn buckets(&mut self, labels: Labels<'_>, limits: &[f64], counts: &[u64], sum: f64) {
+    fn buckets(&mut self, labels: SampleLabels<'_>, limits: &[f64], counts: &[u64], sum: f64) {
         let mut all = 0;
         let limits = limits.iter().map(|limit| format!("{limit:?}")).chain(["+Inf".to_owned()]);
         for (limit, count) in limits.zip(counts) {
@@ -117,11 +117,17 @@ impl Metric<'_> {
     }
 
     /// Writes one histogram of recorded durations.
-    pub(super) fn durations(&mut self, labels: Labels<'_>, found: &Durations) {
+    pub(super) fn durations(&mut self, labels: SampleLabels<'_>, found: &Durations) {
         self.buckets(labels, &histogram::LIMITS, &found.counts, found.sum);
     }
 
-    fn write(&mut self, ending: &str, labels: Labels<'_>, limit: Option<&str>, value: Number) {
+    fn write(
+        &mut self,
+        ending: &str,
+        labels: SampleLabels<'_>,
+        limit: Option<&str>,
+        value: Number,
+    ) {
         self.text.push_str(self.name);
         self.text.push_str(ending);
         let labels = labels.iter().copied().chain(limit.map(|limit| ("le", limit)));
@@ -175,7 +181,7 @@ mod tests {
     use super::*;
 
     fn sample(format: Format) -> String {
-        let mut text = Text::new(format);
+        let mut text = MetricsText::new(format);
         text.counter("a_drops_total", "Dropped.").with(&[("cause", "a\"b\\c\nd")], 7_u64);
         text.gauge("a_full", "Whether it is full.").value(true);
         let mut time = text.histogram("a_seconds", "Time.");

@@ -5,9 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::figures::{LOST, TERM};
-use super::history::{History, Subject};
+use super::history::{FigureHistory, SeriesSubject};
 use super::lags::Lags;
-use super::roster::{Presence, Roster};
+use super::roster::{NodeRoster, Presence};
 use crate::id::NodeId;
 use crate::status::{Overview, ReplicaStatus, Running, StoreStatus};
 
@@ -15,14 +15,14 @@ use crate::status::{Overview, ReplicaStatus, Running, StoreStatus};
 const TREND_SECONDS_MIN: f64 = 600.0;
 
 /// The labels of an alert, such as `instance`, `service` and `topic`.
-pub(super) type Labels = BTreeMap<&'static str, String>;
+pub(super) type AlertLabels = BTreeMap<&'static str, String>;
 
 /// What the conditions are evaluated on.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Facts<'a> {
-    pub(super) roster: &'a Roster,
+    pub(super) roster: &'a NodeRoster,
     pub(super) lags: &'a Lags,
-    pub(super) history: &'a History,
+    pub(super) history: &'a FigureHistory,
     /// The wall clock, in milliseconds since the Unix epoch.
     pub(super) unix_ms: u64,
 }
@@ -30,7 +30,7 @@ pub(super) struct Facts<'a> {
 /// One case in which a condition holds.
 #[derive(Debug)]
 pub(super) struct Finding {
-    pub(super) labels: Labels,
+    pub(super) labels: AlertLabels,
     /// The value of the expression, if the rule's summary quotes it.
     pub(super) value: String,
     /// What is known beyond the summary; may be empty.
@@ -101,7 +101,7 @@ pub(super) fn elections(facts: &Facts<'_>) -> Vec<Finding> {
     let totals = facts.roster.totals();
     let frequent = totals.iter().filter_map(|(name, term)| {
         let service = name.strip_prefix(TERM)?;
-        let count = term - facts.history.window(&Subject::Mesh, name, 15).oldest()?;
+        let count = term - facts.history.window(&SeriesSubject::Mesh, name, 15).oldest()?;
         let detail = format!("{count} elections in 15 minutes");
         (count > 5.0).then(|| Finding::new(&[("service", service)], detail))
     });
@@ -135,7 +135,7 @@ pub(super) fn store_fills_up(facts: &Facts<'_>) -> Vec<Finding> {
 }
 
 pub(super) fn evictions(facts: &Facts<'_>) -> Vec<Finding> {
-    let evicts = facts.history.window(&Subject::Mesh, "evictions", 15).mean() > 0.0;
+    let evicts = facts.history.window(&SeriesSubject::Mesh, "evictions", 15).mean() > 0.0;
     Vec::from_iter(evicts.then(|| Finding::new(&[], "")))
 }
 
@@ -178,7 +178,7 @@ pub(super) fn backup_overdue(facts: &Facts<'_>) -> Vec<Finding> {
 pub(super) fn losses(facts: &Facts<'_>) -> Vec<Finding> {
     let mut found = Vec::new();
     for Overview { status, .. } in facts.roster.reports() {
-        let subject = Subject::Node(status.node.to_string());
+        let subject = SeriesSubject::Node(status.node.to_string());
         for cause in status.drops.keys() {
             // A cause has a series from its first loss, so count the time before it as no loss.
             let window = facts.history.window(&subject, &format!("{LOST}{cause}"), 5);
@@ -218,11 +218,11 @@ pub(super) fn dead_letters(facts: &Facts<'_>) -> Vec<Finding> {
 /// Finds the nodes for which `detail` returns something.
 fn of_nodes(
     facts: &Facts<'_>,
-    detail: impl Fn(&Overview, &Subject) -> Option<String>,
+    detail: impl Fn(&Overview, &SeriesSubject) -> Option<String>,
 ) -> Vec<Finding> {
     let found = facts.roster.reports().filter_map(|report| {
         let node = &report.status.node;
-        Some(Finding::of_node(node, detail(report, &Subject::Node(node.to_string()))?))
+        Some(Finding::of_node(node, detail(report, &SeriesSubject::Node(node.to_string()))?))
     });
     found.collect()
 }

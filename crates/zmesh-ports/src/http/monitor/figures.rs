@@ -2,7 +2,7 @@
 //!
 //! Pure.
 
-use super::history::Figures;
+use super::history::NamedFigures;
 use crate::status::{Latency, Overview};
 use crate::time::histogram::LIMITS;
 
@@ -14,8 +14,8 @@ pub(super) const LOST: &str = "lost.";
 pub(super) const TERM: &str = "term.";
 
 /// Returns the gauges of `report`, and the rates and latencies since `before`.
-pub(super) fn of(report: &Overview, before: &Overview) -> Figures {
-    let mut figures = Figures::new();
+pub(super) fn of(report: &Overview, before: &Overview) -> NamedFigures {
+    let mut figures = NamedFigures::new();
     let mut put = |name: &str, value: Option<f64>| {
         figures.extend(value.map(|value| (name.to_owned(), value)));
     };

@@ -15,11 +15,11 @@ const POINTS: usize = 360;
 const SERIES_MAX: usize = 8_192;
 
 /// Rates, gauges and latencies by name. Rates are per second, and latencies in seconds.
-pub(super) type Figures = BTreeMap<String, f64>;
+pub(super) type NamedFigures = BTreeMap<String, f64>;
 
 /// What a series describes.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(in crate::http) enum Subject {
+pub(in crate::http) enum SeriesSubject {
     Mesh,
     Node(String),
     Topic(String),
@@ -28,17 +28,17 @@ pub(in crate::http) enum Subject {
 
 /// The points of each figure, oldest first. All series end at the current step; a gap is NaN.
 #[derive(Debug, Default)]
-pub(in crate::http) struct History {
-    series: BTreeMap<Subject, BTreeMap<String, VecDeque<f32>>>,
+pub(in crate::http) struct FigureHistory {
+    series: BTreeMap<SeriesSubject, BTreeMap<String, VecDeque<f32>>>,
     count: usize,
     step: u64,
 }
 
 /// The known points of a recent period: seconds before the current step (negative), and value.
 #[derive(Debug)]
-pub(super) struct Window(Vec<(f64, f64)>);
+pub(super) struct RecentPoints(Vec<(f64, f64)>);
 
-impl History {
+impl FigureHistory {
     /// Returns when the step after that of `now` begins.
     pub(super) fn next_step(now: Time) -> Time {
         Time::from_start(Duration::from_secs((step_of(now) + 1) * STEP.as_secs()))
@@ -60,7 +60,7 @@ impl History {
     }
 
     /// Sets the points of the current step.
-    pub(super) fn record(&mut self, subject: &Subject, figures: &Figures) {
+    pub(super) fn record(&mut self, subject: &SeriesSubject, figures: &NamedFigures) {
         for (name, value) in figures {
             let known = self.series.get_mut(subject).and_then(|series| series.get_mut(name));
             #[expect(clippy::cast_possible_truncation, reason = "a graph needs few digits")]
@@ -79,7 +79,7 @@ impl History {
     /// Returns the series of a subject by name.
     pub(in crate::http) fn of(
         &self,
-        subject: &Subject,
+        subject: &SeriesSubject,
     ) -> Option<&BTreeMap<String, VecDeque<f32>>> {
         self.series.get(subject)
     }
@@ -90,16 +90,16 @@ impl History {
     }
 
     /// Returns the last `minutes` of a series.
-    pub(super) fn window(&self, subject: &Subject, name: &str, minutes: u32) -> Window {
+    pub(super) fn window(&self, subject: &SeriesSubject, name: &str, minutes: u32) -> RecentPoints {
         let points = self.of(subject).and_then(|series| series.get(name)).into_iter().flatten();
         let ages = (0_u32..).map(|steps| f64::from(steps) * STEP.as_secs_f64());
         let recent = ages.zip(points.rev()).take_while(|(age, _)| *age <= f64::from(minutes * 60));
         let known = recent.filter(|(_, point)| !point.is_nan());
-        Window(known.map(|(age, point)| (-age, f64::from(*point))).collect())
+        RecentPoints(known.map(|(age, point)| (-age, f64::from(*point))).collect())
     }
 }
 
-impl Window {
+impl RecentPoints {
     pub(super) fn oldest(&self) -> Option<f64> {
         self.0.last().map(|(_, value)| *value)
     }
@@ -132,21 +132,21 @@ fn step_of(time: Time) -> u64 {
 mod tests {
     use super::*;
 
-    fn record(history: &mut History, step: u32, value: f64) {
+    fn record(history: &mut FigureHistory, step: u32, value: f64) {
         history.advance(Time::from_start(STEP * step));
-        history.record(&Subject::Mesh, &[("lag".to_owned(), value)].into());
+        history.record(&SeriesSubject::Mesh, &[("lag".to_owned(), value)].into());
     }
 
     #[test]
     fn an_hour_is_kept_with_its_gaps_and_then_forgotten() {
-        let mut history = History::default();
+        let mut history = FigureHistory::default();
         for step in (0..1_000).filter(|step| *step != 998) {
             record(&mut history, step, step.into());
         }
-        let points = &history.of(&Subject::Mesh).unwrap()["lag"];
+        let points = &history.of(&SeriesSubject::Mesh).unwrap()["lag"];
         assert_eq!((points.len(), points[0], points[359]), (POINTS, 640.0, 999.0));
         assert!(points[358].is_nan());
-        let window = history.window(&Subject::Mesh, "lag", 1);
+        let window = history.window(&SeriesSubject::Mesh, "lag", 1);
         assert_eq!((window.oldest(), window.seconds()), (Some(993.0), 60.0));
         assert!((window.slope() - 0.1).abs() < 1e-9);
         history.advance(Time::from_start(STEP * 5_000));
@@ -155,12 +155,12 @@ mod tests {
 
     #[test]
     fn a_full_history_continues_its_series_and_accepts_no_others() {
-        let mut history = History::default();
+        let mut history = FigureHistory::default();
         record(&mut history, 0, 1.0);
         let many = (0..2 * SERIES_MAX).map(|it| (it.to_string(), 0.0)).collect();
-        history.record(&Subject::Node("a".to_owned()), &many);
+        history.record(&SeriesSubject::Node("a".to_owned()), &many);
         record(&mut history, 1, 2.0);
         assert_eq!(history.count, SERIES_MAX);
-        assert_eq!(history.of(&Subject::Mesh).unwrap()["lag"], [1.0, 2.0]);
+        assert_eq!(history.of(&SeriesSubject::Mesh).unwrap()["lag"], [1.0, 2.0]);
     }
 }

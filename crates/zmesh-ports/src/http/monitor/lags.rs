@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use super::history::{Figures, Subject};
+use super::history::{NamedFigures, SeriesSubject};
 use crate::http::consumers::Consumers;
 use crate::log::groups::GroupStatus;
 use crate::time::Time;
@@ -14,37 +14,37 @@ use crate::time::Time;
 /// All topics by name.
 #[derive(Debug, Default)]
 pub(in crate::http) struct Lags {
-    topics: BTreeMap<String, Topic>,
+    topics: BTreeMap<String, TopicLags>,
     /// Whether some topics or consumer groups are omitted.
     pub(in crate::http) is_cut: bool,
     /// When the last survey ended.
     pub(in crate::http) surveyed: Time,
     /// The records appended to each topic, and acknowledged by each consumer group.
-    counts: Counts,
+    counts: LagCounts,
     /// The counts of the last two steps, older first. Rates are measured from the oldest count.
-    earlier: [Counts; 2],
+    earlier: [LagCounts; 2],
 }
 
-type Counts = BTreeMap<Subject, (Time, u64)>;
+type LagCounts = BTreeMap<SeriesSubject, (Time, u64)>;
 
 /// A topic with its consumer groups.
 #[derive(Debug, Serialize)]
-pub(in crate::http) struct Topic {
+pub(in crate::http) struct TopicLags {
     pub(in crate::http) topic: String,
     first: u64,
     end: u64,
     bytes: u64,
     scheduled: u64,
-    figures: Figures,
-    pub(super) groups: Vec<Group>,
+    figures: NamedFigures,
+    pub(super) groups: Vec<GroupLag>,
 }
 
 /// A consumer group.
 #[derive(Debug, Serialize)]
-pub(super) struct Group {
+pub(super) struct GroupLag {
     #[serde(flatten)]
     pub(super) status: GroupStatus,
-    figures: Figures,
+    figures: NamedFigures,
 }
 
 impl Lags {
@@ -54,14 +54,14 @@ impl Lags {
         self.counts.clear();
         self.topics.clear();
         for (name, view) in found.topics {
-            self.counts.insert(Subject::Topic(name.clone()), (now, view.next));
-            let topic = Topic {
+            self.counts.insert(SeriesSubject::Topic(name.clone()), (now, view.next));
+            let topic = TopicLags {
                 topic: name.clone(),
                 first: view.first,
                 end: view.next,
                 bytes: view.bytes,
                 scheduled: found.scheduled.get(&name).copied().unwrap_or(0),
-                figures: Figures::new(),
+                figures: NamedFigures::new(),
                 groups: Vec::new(),
             };
             self.topics.insert(name, topic);
@@ -70,7 +70,7 @@ impl Lags {
             let Some(topic) = self.topics.get_mut(&name) else { continue };
             let gauges = [("dead", status.dead), ("lag", status.lag)];
             let figures = gauges.map(|(name, value)| (name.to_owned(), value as f64)).into();
-            let group = Group { status, figures };
+            let group = GroupLag { status, figures };
             self.counts.insert(group.subject(&name), (now, group.status.counts.acked));
             topic.groups.push(group);
         }
@@ -84,24 +84,24 @@ impl Lags {
         self.measure();
     }
 
-    pub(in crate::http) fn topics(&self) -> impl Iterator<Item = &Topic> {
+    pub(in crate::http) fn topics(&self) -> impl Iterator<Item = &TopicLags> {
         self.topics.values()
     }
 
     /// Each consumer group with the name of its topic.
-    pub(super) fn groups(&self) -> impl Iterator<Item = (&str, &Group)> {
+    pub(super) fn groups(&self) -> impl Iterator<Item = (&str, &GroupLag)> {
         self.topics().flat_map(|it| it.groups.iter().map(|group| (it.topic.as_str(), group)))
     }
 
     /// The figures of each consumer group, and then of each topic.
-    pub(super) fn figures(&self) -> impl Iterator<Item = (Subject, &Figures)> {
+    pub(super) fn figures(&self) -> impl Iterator<Item = (SeriesSubject, &NamedFigures)> {
         let groups = self.groups().map(|(topic, group)| (group.subject(topic), &group.figures));
-        groups.chain(self.topics().map(|it| (Subject::Topic(it.topic.clone()), &it.figures)))
+        groups.chain(self.topics().map(|it| (SeriesSubject::Topic(it.topic.clone()), &it.figures)))
     }
 
     /// The sums of those figures.
-    pub(super) fn totals(&self) -> Figures {
-        let mut totals = Figures::new();
+    pub(super) fn totals(&self) -> NamedFigures {
+        let mut totals = NamedFigures::new();
         for (name, value) in self.figures().flat_map(|(_, figures)| figures) {
             *totals.entry(name.clone()).or_default() += value;
         }
@@ -109,14 +109,14 @@ impl Lags {
     }
 
     fn measure(&mut self) {
-        let rate = |name: &str, subject: &Subject| {
+        let rate = |name: &str, subject: &SeriesSubject| {
             let (now, count) = self.counts.get(subject)?;
             let (then, before) = self.earlier.iter().find_map(|counts| counts.get(subject))?;
             let seconds = Some((*now - *then).as_secs_f64()).filter(|seconds| *seconds > 0.0)?;
             Some((name.to_owned(), count.saturating_sub(*before) as f64 / seconds))
         };
         for (name, topic) in &mut self.topics {
-            topic.figures.extend(rate("appended", &Subject::Topic(name.clone())));
+            topic.figures.extend(rate("appended", &SeriesSubject::Topic(name.clone())));
             for group in &mut topic.groups {
                 let acked = rate("acked", &group.subject(name));
                 group.figures.extend(acked);
@@ -125,8 +125,8 @@ impl Lags {
     }
 }
 
-impl Group {
-    pub(super) fn subject(&self, topic: &str) -> Subject {
-        Subject::Group { topic: topic.to_owned(), group: self.status.name.clone() }
+impl GroupLag {
+    pub(super) fn subject(&self, topic: &str) -> SeriesSubject {
+        SeriesSubject::Group { topic: topic.to_owned(), group: self.status.name.clone() }
     }
 }

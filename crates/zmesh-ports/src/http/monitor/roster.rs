@@ -9,7 +9,7 @@ use serde::Serialize;
 use zmesh_node::backup;
 
 use super::figures::{self, TERM};
-use super::history::Figures;
+use super::history::NamedFigures;
 use crate::id::NodeId;
 use crate::protocol::system::Labels;
 use crate::status::{Overview, ReplicaStatus, Running};
@@ -54,7 +54,7 @@ pub(super) enum Presence {
 
 /// A node that is or was in the mesh.
 #[derive(Debug, Serialize)]
-pub(in crate::http) struct Known {
+pub(in crate::http) struct RosterNode {
     pub(super) node: NodeId,
     pub(super) presence: Presence,
     pub(super) is_member: bool,
@@ -63,7 +63,7 @@ pub(in crate::http) struct Known {
     /// What it knows about scheduled backups, if it has a target for them.
     pub(super) backup: Option<backup::State>,
     /// Empty unless it has responded to the last survey.
-    pub(super) figures: Figures,
+    pub(super) figures: NamedFigures,
     /// The last report, without its lists of other nodes.
     pub(in crate::http) status: Option<Overview>,
     /// When it was last up.
@@ -76,17 +76,17 @@ pub(in crate::http) struct Known {
 
 /// All known nodes.
 #[derive(Debug, Default)]
-pub(in crate::http) struct Roster {
-    nodes: BTreeMap<NodeId, Known>,
+pub(in crate::http) struct NodeRoster {
+    nodes: BTreeMap<NodeId, RosterNode>,
     /// The members according to the most recent replica of the store that has responded.
     members: BTreeSet<NodeId>,
 }
 
-impl Roster {
+impl NodeRoster {
     /// Applies the result of a survey.
     pub(super) fn update(&mut self, now: Time, sightings: Vec<Sighting>) {
         for known in self.nodes.values_mut() {
-            (known.presence, known.figures) = (Presence::Gone, Figures::new());
+            (known.presence, known.figures) = (Presence::Gone, NamedFigures::new());
         }
         for sighting in sightings {
             self.entry(&sighting.node).update(now, sighting);
@@ -121,13 +121,13 @@ impl Roster {
         }
     }
 
-    pub(in crate::http) fn nodes(&self) -> impl Iterator<Item = &Known> {
+    pub(in crate::http) fn nodes(&self) -> impl Iterator<Item = &RosterNode> {
         self.nodes.values()
     }
 
     /// The reports of the nodes that have responded to the last survey.
     pub(super) fn reports(&self) -> impl Iterator<Item = &Overview> {
-        self.nodes().filter_map(Known::report)
+        self.nodes().filter_map(RosterNode::report)
     }
 
     /// Each replica of those nodes, with the names of its node and its Raft group.
@@ -143,7 +143,7 @@ impl Roster {
     }
 
     /// The figures of the whole mesh: sums of rates, and the highest of other figures.
-    pub(in crate::http) fn totals(&self) -> Figures {
+    pub(in crate::http) fn totals(&self) -> NamedFigures {
         let of_nodes = |name: &'static str| {
             self.nodes().filter_map(move |known| known.figures.get(name).copied())
         };
@@ -152,7 +152,7 @@ impl Roster {
         let highest = ["commit_p99", "evictions", "handler_p99", "store_bytes"]
             .map(|name| (name, of_nodes(name).reduce(f64::max)));
         let all = sums.into_iter().chain(highest);
-        let mut totals: Figures =
+        let mut totals: NamedFigures =
             all.filter_map(|(name, value)| Some((name.to_owned(), value?))).collect();
         for (_, service, replica) in self.running() {
             let term = totals.entry(format!("{TERM}{service}")).or_default();
@@ -174,15 +174,15 @@ impl Roster {
         })
     }
 
-    fn entry(&mut self, node: &NodeId) -> &mut Known {
-        self.nodes.entry(node.clone()).or_insert_with(|| Known {
+    fn entry(&mut self, node: &NodeId) -> &mut RosterNode {
+        self.nodes.entry(node.clone()).or_insert_with(|| RosterNode {
             node: node.clone(),
             presence: Presence::Gone,
             is_member: false,
             labels: Labels::new(),
             via: None,
             backup: None,
-            figures: Figures::new(),
+            figures: NamedFigures::new(),
             status: None,
             seen: None,
             earlier: Vec::new(),
@@ -190,7 +190,7 @@ impl Roster {
     }
 }
 
-impl Known {
+impl RosterNode {
     /// The report of the last survey, if the node has responded to it.
     pub(super) fn report(&self) -> Option<&Overview> {
         self.status.as_ref().filter(|_| self.presence == Presence::Up)

@@ -8,7 +8,7 @@ use super::conditions::{self, Facts, Finding};
 
 /// An alert rule.
 #[derive(Debug, Serialize)]
-pub(in crate::http) struct Rule {
+pub(in crate::http) struct AlertRule {
     pub(super) alert: &'static str,
     /// The condition in PromQL.
     expr: &'static str,
@@ -22,7 +22,7 @@ pub(in crate::http) struct Rule {
     pub(super) check: fn(&Facts<'_>) -> Vec<Finding>,
 }
 
-impl Rule {
+impl AlertRule {
     /// Expands the template of the summary.
     pub(super) fn summarize(&self, finding: &Finding) -> String {
         let summary = self.summary.replace("{{ $value | humanizeDuration }}", &finding.value);
@@ -32,8 +32,8 @@ impl Rule {
     }
 }
 
-pub(in crate::http) const RULES: &[Rule] = &[
-    Rule {
+pub(in crate::http) const RULES: &[AlertRule] = &[
+    AlertRule {
         alert: "ZmeshNodeDown",
         expr: "up{job=\"zmesh\"} == 0",
         for_seconds: 60,
@@ -42,7 +42,7 @@ pub(in crate::http) const RULES: &[Rule] = &[
         next: "Check that the process is running, and read its log output: journalctl -u zmesh.",
         check: conditions::node_down,
     },
-    Rule {
+    AlertRule {
         alert: "ZmeshNoTargets",
         expr: "absent(up{job=\"zmesh\"})",
         for_seconds: 300,
@@ -51,7 +51,7 @@ pub(in crate::http) const RULES: &[Rule] = &[
         next: "Check that the nodes exist, and that the scrape job is named zmesh.",
         check: conditions::no_targets,
     },
-    Rule {
+    AlertRule {
         alert: "ZmeshNoLeader",
         expr: "max by (job, service) (zmesh_replica_has_leader) == 0",
         for_seconds: 30,
@@ -60,7 +60,7 @@ pub(in crate::http) const RULES: &[Rule] = &[
         next: "A majority of members must be up and able to reach each other: zmesh status --all.",
         check: conditions::no_leader,
     },
-    Rule {
+    AlertRule {
         alert: "ZmeshReplicaStopped",
         expr: "zmesh_replica_running == 0",
         for_seconds: 300,
@@ -69,7 +69,7 @@ pub(in crate::http) const RULES: &[Rule] = &[
         next: "Check /readyz on that node for the reason.",
         check: conditions::replica_stopped,
     },
-    Rule {
+    AlertRule {
         alert: "ZmeshUnderReplicated",
         expr: "zmesh_replica_under_replicated == 1",
         for_seconds: 300,
@@ -79,7 +79,7 @@ pub(in crate::http) const RULES: &[Rule] = &[
         next: "Find the member with zmesh_follower_lag_entries, then check its disk and network.",
         check: conditions::under_replicated,
     },
-    Rule {
+    AlertRule {
         alert: "ZmeshElections",
         expr: "max by (job, service) (increase(zmesh_replica_term[15m])) > 5",
         for_seconds: 0,
@@ -89,7 +89,7 @@ pub(in crate::http) const RULES: &[Rule] = &[
                dropping messages.",
         check: conditions::elections,
     },
-    Rule {
+    AlertRule {
         alert: "ZmeshDiskFull",
         expr: "zmesh_replica_has_room == 0",
         for_seconds: 0,
@@ -98,7 +98,7 @@ pub(in crate::http) const RULES: &[Rule] = &[
         next: "Free disk space on that node, or delete unused topics and keys.",
         check: conditions::disk_full,
     },
-    Rule {
+    AlertRule {
         alert: "ZmeshDiskFillsUp",
         expr: "predict_linear(zmesh_disk_free_bytes[6h], 24 * 3600) < 0",
         for_seconds: 3_600,
@@ -107,7 +107,7 @@ pub(in crate::http) const RULES: &[Rule] = &[
         next: "Set retention limits on topics (zmesh log topics), or enlarge the disk.",
         check: conditions::disk_fills_up,
     },
-    Rule {
+    AlertRule {
         alert: "ZmeshStoreFull",
         expr: "max by (job) (zmesh_store_full) == 1",
         for_seconds: 60,
@@ -116,7 +116,7 @@ pub(in crate::http) const RULES: &[Rule] = &[
         next: "Delete keys, or raise the limit: zmesh kv limits.",
         check: conditions::store_full,
     },
-    Rule {
+    AlertRule {
         alert: "ZmeshStoreFillsUp",
         expr: "max by (job) (zmesh_store_bytes / zmesh_store_limit_bytes) > 0.9",
         for_seconds: 600,
@@ -125,7 +125,7 @@ pub(in crate::http) const RULES: &[Rule] = &[
         next: "Delete keys, give them a TTL, or raise the limit: zmesh kv limits.",
         check: conditions::store_fills_up,
     },
-    Rule {
+    AlertRule {
         alert: "ZmeshEvictions",
         expr: "max by (job) (increase(zmesh_store_evicted_keys_total[15m])) > 0",
         for_seconds: 0,
@@ -134,7 +134,7 @@ pub(in crate::http) const RULES: &[Rule] = &[
         next: "Delete keys, or raise the limit: zmesh kv limits.",
         check: conditions::evictions,
     },
-    Rule {
+    AlertRule {
         alert: "ZmeshManyLeases",
         expr: "max by (job) (zmesh_store_leases) > 50000",
         for_seconds: 300,
@@ -143,7 +143,7 @@ pub(in crate::http) const RULES: &[Rule] = &[
         next: "Find the client that does not revoke its leases: zmesh kv lease list.",
         check: conditions::many_leases,
     },
-    Rule {
+    AlertRule {
         alert: "ZmeshClockSkew",
         expr: "abs(zmesh_clock_skew_seconds) > 0.5",
         for_seconds: 120,
@@ -152,7 +152,7 @@ pub(in crate::http) const RULES: &[Rule] = &[
         next: "Check time synchronization on that machine: timedatectl.",
         check: conditions::clock_skew,
     },
-    Rule {
+    AlertRule {
         alert: "ZmeshSlowDisk",
         expr: "histogram_quantile(0.99, sum by (job, instance, le) \
                (rate(zmesh_disk_sync_duration_seconds_bucket[5m]))) > 0.25",
@@ -164,7 +164,7 @@ pub(in crate::http) const RULES: &[Rule] = &[
                disk.",
         check: conditions::slow_disk,
     },
-    Rule {
+    AlertRule {
         alert: "ZmeshDamaged",
         expr: "zmesh_replica_damaged == 1 or zmesh_replica_diverged == 1",
         for_seconds: 0,
@@ -173,7 +173,7 @@ pub(in crate::http) const RULES: &[Rule] = &[
         next: "Compare the members with zmesh check, and replace the faulty one.",
         check: conditions::damaged,
     },
-    Rule {
+    AlertRule {
         alert: "ZmeshBackupOverdue",
         expr: "min by (job) (zmesh_backup_age_seconds) > 1.5 * min by (job) \
                (zmesh_backup_interval_seconds)",
@@ -183,7 +183,7 @@ pub(in crate::http) const RULES: &[Rule] = &[
         next: "Find the cause with zmesh status --all, then take one: zmesh backup now.",
         check: conditions::backup_overdue,
     },
-    Rule {
+    AlertRule {
         alert: "ZmeshLosses",
         expr: "sum by (job, instance, cause) (rate(zmesh_drops_total[5m])) > 1",
         for_seconds: 600,
@@ -192,7 +192,7 @@ pub(in crate::http) const RULES: &[Rule] = &[
         next: "The node's web console explains the cause.",
         check: conditions::losses,
     },
-    Rule {
+    AlertRule {
         alert: "ZmeshGroupBehind",
         expr: "zmesh_group_lag_records > 10000 and deriv(zmesh_group_lag_records[15m]) >= 0",
         for_seconds: 900,
@@ -201,7 +201,7 @@ pub(in crate::http) const RULES: &[Rule] = &[
         next: "Add consumers, or find out why they are slow: zmesh log groups.",
         check: conditions::group_behind,
     },
-    Rule {
+    AlertRule {
         alert: "ZmeshDeadLetters",
         expr: "delta(zmesh_group_dead_records[15m]) > 0",
         for_seconds: 0,

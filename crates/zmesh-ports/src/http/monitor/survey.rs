@@ -6,7 +6,7 @@ use tokio::task::JoinSet;
 
 use super::roster::{Answer, Sighting};
 use crate::host::Host;
-use crate::http::consumers::{Consumers, Source};
+use crate::http::consumers::{Consumers, GroupSource};
 use crate::log::{self, Log};
 use crate::node::{Node, RequestError};
 use crate::replica::Client;
@@ -72,13 +72,13 @@ impl Surveyor {
     /// Returns the topics and consumer groups of the whole log.
     pub(super) async fn topics(&self) -> Consumers {
         let local = self.host.as_ref().map(Host::log).unwrap_or_default();
-        let mut sources: Vec<_> = local.iter().cloned().map(Source::Local).collect();
+        let mut sources: Vec<_> = local.iter().cloned().map(GroupSource::Local).collect();
         if sources.is_empty() {
             let count = Log::new(&self.node).with_timeout(PEER_TIMEOUT).group_count().await;
             let clients = (0..count.unwrap_or(0)).map(|group| {
                 Client::new(&self.node, log::service(group)).with_timeout(PEER_TIMEOUT)
             });
-            sources.extend(clients.map(Source::Remote));
+            sources.extend(clients.map(GroupSource::Remote));
         }
         Consumers::of(&sources).await
     }

@@ -133,7 +133,7 @@ fn a_dead_member_stays_listed_until_it_is_removed_and_a_service_for_an_hour() {
     };
     let mut member = healthy(0).status;
     member["replica"]["voters"] = json!(["a", "b"]);
-    let mut roster = Roster::default();
+    let mut roster = NodeRoster::default();
     let mut listed = |step, sightings| {
         roster.update(at(step), sightings);
         Vec::from_iter(roster.nodes().map(|it| it.node.as_str())).join(" ")

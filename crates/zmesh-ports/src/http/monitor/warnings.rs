@@ -9,13 +9,13 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use super::conditions::{Facts, Finding, Labels};
+use super::conditions::{AlertLabels, Facts, Finding};
 use super::rules::RULES;
 use crate::time::Time;
 
 /// The warnings by the position of their rule and their labels, each with its start.
 #[derive(Debug, Default)]
-pub(in crate::http) struct Warnings(BTreeMap<(usize, Labels), (Time, Finding)>);
+pub(in crate::http) struct Warnings(BTreeMap<(usize, AlertLabels), (Time, Finding)>);
 
 impl Warnings {
     /// Evaluates every rule.

@@ -11,10 +11,10 @@ use super::super::inboxes::{is_inbox, is_owner};
 use super::super::permit::Permit;
 use super::super::table::InterestId;
 use super::super::{calls, frame};
-use super::{Closed, NO_SLOT, Session};
+use super::{CloseReason, NO_SLOT, Session};
 use crate::access::Verb;
 use crate::port::caller::Rejection;
-use crate::port::credentials::Proof;
+use crate::port::credentials::Credential;
 use crate::port::problem::Problem;
 use crate::port::subject::{escape, escape_pattern};
 
@@ -22,16 +22,23 @@ const UNAUTHORIZED: &str = "Authorization Violation";
 
 /// Whom a client's message may reach.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Recipients {
+pub(super) enum AllowedTargets {
     OneServer,
     Subscribers,
 }
 
 impl Session<'_> {
     /// Authenticates with a token, or with a token as the password of its identity.
-    pub(super) fn authenticate(&mut self, user: Option<&str>, secret: &str) -> Result<(), Closed> {
-        let proof =
-            if secret.is_empty() { Proof::Nothing } else { Proof::Token(secret.as_bytes()) };
+    pub(super) fn authenticate(
+        &mut self,
+        user: Option<&str>,
+        secret: &str,
+    ) -> Result<(), CloseReason> {
+        let proof = if secret.is_empty() {
+            Credential::Nothing
+        } else {
+            Credential::Token(secret.as_bytes())
+        };
         let credentials = self.caller.identify(proof).and_then(|credentials| {
             // A second `CONNECT` must not pass subscriptions on to another identity.
             let is_other =
@@ -43,9 +50,9 @@ impl Session<'_> {
             }
         });
         let credentials = credentials.map_err(|rejection| match rejection {
-            Rejection::Full(_) => Closed::with(NO_SLOT),
-            Rejection::Invalid => Closed::with(UNAUTHORIZED),
-            Rejection::Pending(problem) => Closed::with(problem),
+            Rejection::Full(_) => CloseReason::with(NO_SLOT),
+            Rejection::Invalid => CloseReason::with(UNAUTHORIZED),
+            Rejection::Pending(problem) => CloseReason::with(problem),
         })?;
         self.node = self.port.router.node.on_behalf_of(credentials.identity().clone());
         self.credentials = Some(credentials);
@@ -53,10 +60,10 @@ impl Session<'_> {
     }
 
     /// Applies the current policy: ends the subscriptions that it denies, and adjusts the offers.
-    pub(super) fn refresh_rights(&mut self) -> Result<(), Closed> {
+    pub(super) fn refresh_rights(&mut self) -> Result<(), CloseReason> {
         let Some(credentials) = &self.credentials else { return Ok(()) };
         if !credentials.is_valid() {
-            return Err(Closed::with("User Authentication Revoked"));
+            return Err(CloseReason::with("User Authentication Revoked"));
         }
         self.rights = credentials.rights();
         let (router, client, rights) = (&self.port.router, self.client, &self.rights);
@@ -106,14 +113,14 @@ impl Session<'_> {
 
     /// Checks a message with a valid subject, and charges the client's rate quota.
     #[inline]
-    pub(super) fn admit(&self, message: &Message<'_>) -> Result<Recipients, Problem> {
+    pub(super) fn admit(&self, message: &Message<'_>) -> Result<AllowedTargets, Problem> {
         match self.rights.identity() {
-            None => Ok(Recipients::Subscribers),
+            None => Ok(AllowedTargets::Subscribers),
             Some(_) => self.admit_under_policy(message),
         }
     }
 
-    fn admit_under_policy(&self, message: &Message<'_>) -> Result<Recipients, Problem> {
+    fn admit_under_policy(&self, message: &Message<'_>) -> Result<AllowedTargets, Problem> {
         let Message { subject, reply, .. } = *message;
         let may_answer = self.port.router.with(|hub| {
             let permit = hub.outboxes.get(self.client).and_then(|it| it.permit.as_mut());
@@ -129,17 +136,17 @@ impl Session<'_> {
             self.require(Verb::Publish, &name_of(reply))?;
         }
         if may_answer {
-            return Ok(Recipients::Subscribers);
+            return Ok(AllowedTargets::Subscribers);
         }
         let name = name_of(subject);
         if !reply.is_empty() && !is_inbox(subject) {
             self.require(Verb::Call, &name)?;
             if !self.rights.allows(Verb::Publish, &name) {
-                return Ok(Recipients::OneServer);
+                return Ok(AllowedTargets::OneServer);
             }
         }
         self.port.access.admit(&self.rights, Verb::Publish, &name)?;
-        Ok(Recipients::Subscribers)
+        Ok(AllowedTargets::Subscribers)
     }
 
     fn require(&self, verb: Verb, name: &[u8]) -> Result<(), Problem> {

@@ -12,7 +12,7 @@ use crate::memory::{Budget, Priority};
 use crate::node::Node;
 use crate::port::WRITE_TIMEOUT;
 use crate::port::caller::Gate;
-use crate::port::credentials::{Issuer, Proof};
+use crate::port::credentials::{Credential, Issuer};
 use crate::port::traffic::Traffic;
 use crate::port::write_timeout::WriteTimeout;
 use crate::time::Clock;
@@ -74,7 +74,7 @@ async fn a_large_request_is_reserved_before_it_is_read_and_released_afterwards()
     let mut socket = Socket::new(&mut stream, &caller);
     assert_eq!(code(socket.fill(MIB).await), ErrorCode::PayloadTooLarge, "it is unauthenticated");
 
-    caller.authenticate(Proof::Nothing).unwrap();
+    caller.authenticate(Credential::Nothing).unwrap();
     let others = caller.budget().try_reserve(2 * MIB, Priority::Request).unwrap();
     assert_eq!(code(socket.fill(MIB).await), ErrorCode::Busy);
     client.write_all(b"x").await.unwrap();
@@ -94,7 +94,7 @@ async fn a_large_request_is_reserved_before_it_is_read_and_released_afterwards()
 #[tokio::test(start_paused = true)]
 async fn replies_arrive_in_order_and_one_that_does_not_fit_leaves_no_trace() {
     let (caller, mut stream, mut client) = connect();
-    caller.authenticate(Proof::Nothing).unwrap();
+    caller.authenticate(Credential::Nothing).unwrap();
     let (mut socket, mut expected) = (Socket::new(&mut stream, &caller), BytesMut::new());
     for (byte, size) in (0..).zip([10, 4_000, MIB, 100, 30_000, 30_000, 5 * MIB, 70_000, 0]) {
         let value = Bytes::from(vec![byte; size]);
@@ -118,7 +118,7 @@ async fn replies_arrive_in_order_and_one_that_does_not_fit_leaves_no_trace() {
 #[tokio::test(start_paused = true)]
 async fn a_disconnect_is_seen_behind_buffered_requests() {
     let (caller, mut stream, mut client) = connect();
-    caller.authenticate(Proof::Nothing).unwrap();
+    caller.authenticate(Credential::Nothing).unwrap();
     let mut socket = Socket::new(&mut stream, &caller);
     tokio::spawn(async move { client.write_all(&vec![0; 100_000]).await });
     socket.closed().await;
@@ -128,7 +128,7 @@ async fn a_disconnect_is_seen_behind_buffered_requests() {
 #[tokio::test(start_paused = true)]
 async fn a_slow_request_holds_only_the_memory_of_what_has_arrived() {
     let (caller, mut stream, mut client) = connect();
-    caller.authenticate(Proof::Nothing).unwrap();
+    caller.authenticate(Credential::Nothing).unwrap();
     let mut socket = Socket::new(&mut stream, &caller);
     client.write_all(&[1; 10_000]).await.unwrap();
     socket.fill(MIB).await.unwrap();
@@ -144,7 +144,7 @@ async fn a_slow_request_holds_only_the_memory_of_what_has_arrived() {
 /// Sends `bytes` before it reads a reply. Returns how many the port got in order, and the end.
 async fn pipeline(bytes: usize) -> (usize, Result<(), Ended>) {
     let (caller, mut stream, mut client) = connect();
-    caller.authenticate(Proof::Nothing).unwrap();
+    caller.authenticate(Credential::Nothing).unwrap();
     let sent = Bytes::from_iter((0..251).cycle().take(bytes));
     let mut socket = Socket::new(&mut stream, &caller);
     socket.put(|out| out.copy(&[0; 20_000])).unwrap();

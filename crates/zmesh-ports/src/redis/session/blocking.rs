@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 use super::super::request::Request;
-use super::super::socket::Closed;
+use super::super::socket::MustClose;
 use super::super::transaction::memory_of;
 use super::super::{requeue, waiters};
 use super::{Session, only_reply};
@@ -29,7 +29,7 @@ impl Session<'_> {
         &mut self,
         request: &Request,
         blocked: &Blocked,
-    ) -> Result<Option<Answer>, Closed> {
+    ) -> Result<Option<Answer>, MustClose> {
         self.socket.flush().await?;
         let (port, mut batch) =
             (Arc::clone(&self.port), self.batch_of(vec![blocked.words.clone()]));
@@ -49,7 +49,7 @@ impl Session<'_> {
             tokio::select! {
                 biased;
                 closed = self.socket.closed() => return Err(closed),
-                _ = self.stop.changed() => return Err(Closed(None)),
+                _ = self.stop.changed() => return Err(MustClose(None)),
                 () = &mut expired, if blocked.millis > 0 => return Ok(None),
                 error = &mut unblocked => return Ok(error.ok().flatten().map(Err)),
                 () = &mut turn, if ahead.is_some() => {
@@ -96,7 +96,7 @@ impl Session<'_> {
 
     /// Runs the blocked command as a write. If the client disconnects before a pop has completed,
     /// the elements are put back.
-    async fn take(&mut self, name: &str, batch: &mut Batch) -> Result<Answer<Outcome>, Closed> {
+    async fn take(&mut self, name: &str, batch: &mut Batch) -> Result<Answer<Outcome>, MustClose> {
         self.check_open().await?;
         if !requeue::is_pop(name) {
             return Ok(self.store(batch, true, None).await);
@@ -115,7 +115,7 @@ impl Session<'_> {
     }
 
     /// Fails if the client has disconnected.
-    async fn check_open(&mut self) -> Result<(), Closed> {
+    async fn check_open(&mut self) -> Result<(), MustClose> {
         tokio::select! {
             biased;
             closed = self.socket.closed() => Err(closed),

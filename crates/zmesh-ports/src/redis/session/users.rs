@@ -12,7 +12,7 @@ use crate::access::Verb;
 use crate::kv::redis::args::Args;
 use crate::kv::redis::reply::{Answer, Error, require};
 use crate::port::caller::Rejection;
-use crate::port::credentials::{Credentials, Proof};
+use crate::port::credentials::{Credential, Credentials};
 use crate::port::subject::escape;
 
 const WRONG_PASSWORD: Error =
@@ -25,7 +25,7 @@ impl Session<'_> {
     /// for one.
     pub(super) fn enter(&mut self, is_active: bool) -> Answer<()> {
         if is_active && self.state.credentials.is_none() && !self.caller.needs_token() {
-            self.sign_in(self.caller.identify(Proof::Nothing).map_err(error)?)?;
+            self.sign_in(self.caller.identify(Credential::Nothing).map_err(error)?)?;
         }
         Ok(())
     }
@@ -65,7 +65,7 @@ impl Session<'_> {
             [user, password] => (&user[..], password),
             _ => return Err(Error::SYNTAX),
         };
-        let credentials = self.caller.identify(Proof::Token(password)).map_err(error)?;
+        let credentials = self.caller.identify(Credential::Token(password)).map_err(error)?;
         let is_named = credentials.user().is_some_and(|name| name.as_bytes() == user);
         require(is_named || user == DEFAULT_USER.as_bytes(), WRONG_PASSWORD)?;
         let is_same = self.port.node.behalf() == Some(credentials.identity());

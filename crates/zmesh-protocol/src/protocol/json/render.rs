@@ -42,10 +42,10 @@ pub(super) fn render<S: Serializer>(
     let refusal = RefCell::new(None);
     let rendered = match format {
         Format::MessagePack if payload::check(bytes).is_ok() => {
-            let place = Place { refusal: &refusal, is_in_key: false, checks_keys: true };
+            let place = RenderPlace { refusal: &refusal, is_in_key: false, checks_keys: true };
             place.next(&mut rmp_serde::Deserializer::from_read_ref(bytes)).serialize(to)
         }
-        Format::MessagePack => Binary { bytes, extension: None }.serialize(to),
+        Format::MessagePack => Base64Object { bytes, extension: None }.serialize(to),
         Format::Raw => text_or_binary(bytes, to),
     };
     rendered.map_err(|_| refusal.take())
@@ -54,13 +54,13 @@ pub(super) fn render<S: Serializer>(
 /// Converts JSON text that has passed [`parse`](super::parse()).
 pub(super) fn transcode<S: Serializer>(text: &[u8], to: S) -> Result<S::Ok, S::Error> {
     let refusal = RefCell::new(None);
-    let place = Place { refusal: &refusal, is_in_key: false, checks_keys: false };
+    let place = RenderPlace { refusal: &refusal, is_in_key: false, checks_keys: false };
     place.next(&mut serde_json::Deserializer::from_slice(text)).serialize(to)
 }
 
 /// Where a conversion is.
 #[derive(Clone, Copy)]
-struct Place<'a> {
+struct RenderPlace<'a> {
     /// Holds the refusal while the conversion unwinds, because serde's errors are only text.
     refusal: &'a RefCell<Option<NoJsonForm>>,
     /// Whether the value is a map key, or a part of one.
@@ -69,9 +69,9 @@ struct Place<'a> {
     checks_keys: bool,
 }
 
-impl<'a> Place<'a> {
-    fn next<D>(self, from: D) -> Next<'a, D> {
-        Next { from: Cell::new(Some(from)), place: self }
+impl<'a> RenderPlace<'a> {
+    fn next<D>(self, from: D) -> NextValue<'a, D> {
+        NextValue { from: Cell::new(Some(from)), place: self }
     }
 
     /// Records why the conversion fails, unless a part of the value has already done so.
@@ -91,12 +91,12 @@ impl<'a> Place<'a> {
 }
 
 /// The next value of a deserializer. It is read when it is serialized.
-struct Next<'a, D> {
+struct NextValue<'a, D> {
     from: Cell<Option<D>>,
-    place: Place<'a>,
+    place: RenderPlace<'a>,
 }
 
-impl<'de, D: Deserializer<'de>> Serialize for Next<'_, D> {
+impl<'de, D: Deserializer<'de>> Serialize for NextValue<'_, D> {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         let from = self.from.take().expect("a serializer writes each element once");
         from.deserialize_any(Render { to, place: self.place }).map_err(ser::Error::custom)
@@ -106,7 +106,7 @@ impl<'de, D: Deserializer<'de>> Serialize for Next<'_, D> {
 /// Writes what it visits.
 struct Render<'a, S> {
     to: S,
-    place: Place<'a>,
+    place: RenderPlace<'a>,
 }
 
 impl<'de, S: Serializer> Visitor<'de> for Render<'_, S> {
@@ -152,7 +152,7 @@ impl<'de, S: Serializer> Visitor<'de> for Render<'_, S> {
     /// `rmp_serde` presents an extension as a newtype around its type and data.
     fn visit_newtype_struct<D: Deserializer<'de>>(self, from: D) -> Result<S::Ok, D::Error> {
         let (kind, bytes) = <(i8, &[u8])>::deserialize(from)?;
-        Binary { bytes, extension: Some(kind) }.serialize(self.to).map_err(de::Error::custom)
+        Base64Object { bytes, extension: Some(kind) }.serialize(self.to).map_err(de::Error::custom)
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut from: A) -> Result<S::Ok, A::Error> {
@@ -160,7 +160,7 @@ impl<'de, S: Serializer> Visitor<'de> for Render<'_, S> {
         let mut to = to.serialize_seq(from.size_hint()).map_err(de::Error::custom)?;
         let mut index = 0_usize;
         while from
-            .next_element_seed(Element(&mut to, place))
+            .next_element_seed(ElementSeed(&mut to, place))
             .inspect_err(|_| place.locate(&index.to_string()))?
             .is_some()
         {
@@ -179,16 +179,16 @@ impl<'de, S: Serializer> Visitor<'de> for Render<'_, S> {
                 return Err(place.refuse(format!("two map keys are both {key:?} in JSON")));
             }
             to.serialize_key(&*key).map_err(de::Error::custom)?;
-            from.next_value_seed(Field(&mut to, place)).inspect_err(|_| place.locate(&key))?;
+            from.next_value_seed(FieldSeed(&mut to, place)).inspect_err(|_| place.locate(&key))?;
         }
         to.end().map_err(de::Error::custom)
     }
 }
 
 /// Writes the next element of an array.
-struct Element<'a, S>(&'a mut S, Place<'a>);
+struct ElementSeed<'a, S>(&'a mut S, RenderPlace<'a>);
 
-impl<'de, S: SerializeSeq> DeserializeSeed<'de> for Element<'_, S> {
+impl<'de, S: SerializeSeq> DeserializeSeed<'de> for ElementSeed<'_, S> {
     type Value = ();
 
     fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<(), D::Error> {
@@ -197,9 +197,9 @@ impl<'de, S: SerializeSeq> DeserializeSeed<'de> for Element<'_, S> {
 }
 
 /// Writes the next value of a map.
-struct Field<'a, S>(&'a mut S, Place<'a>);
+struct FieldSeed<'a, S>(&'a mut S, RenderPlace<'a>);
 
-impl<'de, S: SerializeMap> DeserializeSeed<'de> for Field<'_, S> {
+impl<'de, S: SerializeMap> DeserializeSeed<'de> for FieldSeed<'_, S> {
     type Value = ();
 
     fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<(), D::Error> {
@@ -208,7 +208,7 @@ impl<'de, S: SerializeMap> DeserializeSeed<'de> for Field<'_, S> {
 }
 
 /// Reads the next key of a map: a string as it is, and anything else as its JSON text.
-struct Key<'a>(Place<'a>);
+struct Key<'a>(RenderPlace<'a>);
 
 type KeyWriter = serde_json::Serializer<KeyText>;
 
@@ -218,7 +218,8 @@ impl Key<'_> {
         write: impl FnOnce(Render<'_, &mut KeyWriter>) -> Result<(), E>,
     ) -> Result<Cow<'de, str>, E> {
         let mut to = serde_json::Serializer::new(KeyText(Vec::new()));
-        let written = write(Render { to: &mut to, place: Place { is_in_key: true, ..self.0 } });
+        let written =
+            write(Render { to: &mut to, place: RenderPlace { is_in_key: true, ..self.0 } });
         written.map_err(|_| {
             self.0.refuse::<E>(format!("a map key is more than {KEY_TEXT_BYTES_MAX} bytes of JSON"))
         })?;
@@ -324,13 +325,13 @@ fn fingerprint(key: &str) -> [u64; 2] {
 fn text_or_binary<S: Serializer>(bytes: &[u8], to: S) -> Result<S::Ok, S::Error> {
     match str::from_utf8(bytes) {
         Ok(text) => to.serialize_str(text),
-        Err(_) => Binary { bytes, extension: None }.serialize(to),
+        Err(_) => Base64Object { bytes, extension: None }.serialize(to),
     }
 }
 
 /// Bytes as an object with the field `base64`.
 #[derive(serde::Serialize)]
-struct Binary<'a> {
+struct Base64Object<'a> {
     #[serde(rename = "base64", serialize_with = "in_base64")]
     bytes: &'a [u8],
     #[serde(rename = "ext", skip_serializing_if = "Option::is_none")]

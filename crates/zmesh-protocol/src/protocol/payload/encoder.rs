@@ -85,13 +85,26 @@ impl Encoder {
     }
 
     /// Opens a container. An unknown or wrong length is corrected when it is closed.
-    fn open(&mut self, header: Header, length: Option<usize>) -> Result<Open<'_>, PayloadError> {
+    fn open(
+        &mut self,
+        header: Header,
+        length: Option<usize>,
+    ) -> Result<OpenContainer<'_>, PayloadError> {
         self.descend()?;
         let start = self.out.as_slice().len();
         let declared = length.unwrap_or(0);
         header.write(&mut self.out, declared)?;
         let body = self.out.as_slice().len();
-        Ok(Open { to: self, header, start, body, declared, levels: 1, elements: 0, bytes: 0 })
+        Ok(OpenContainer {
+            to: self,
+            header,
+            start,
+            body,
+            declared,
+            levels: 1,
+            elements: 0,
+            bytes: 0,
+        })
     }
 
     /// Opens a variant with fields. It is encoded as a map with one entry, keyed by the variant's
@@ -101,11 +114,11 @@ impl Encoder {
         name: &str,
         header: Header,
         length: usize,
-    ) -> Result<Open<'_>, PayloadError> {
+    ) -> Result<OpenContainer<'_>, PayloadError> {
         self.descend()?;
         self.variant_name(name)?;
         let fields = self.open(header, Some(length))?;
-        Ok(Open { levels: 2, ..fields })
+        Ok(OpenContainer { levels: 2, ..fields })
     }
 
     fn variant_name(&mut self, name: &str) -> Result<(), PayloadError> {
@@ -116,7 +129,7 @@ impl Encoder {
 }
 
 /// A container that is being written.
-pub(super) struct Open<'a> {
+pub(super) struct OpenContainer<'a> {
     to: &'a mut Encoder,
     header: Header,
     start: usize,
@@ -128,7 +141,7 @@ pub(super) struct Open<'a> {
     bytes: usize,
 }
 
-impl Open<'_> {
+impl OpenContainer<'_> {
     fn element<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), PayloadError> {
         value.serialize(&mut *self.to)?;
         self.elements += 1;
@@ -199,13 +212,13 @@ fn written<T>(result: Result<T, ValueWriteError<Infallible>>) -> Result<(), Payl
 impl<'a> Serializer for &'a mut Encoder {
     type Ok = ();
     type Error = PayloadError;
-    type SerializeMap = Open<'a>;
-    type SerializeSeq = Open<'a>;
-    type SerializeStruct = Open<'a>;
-    type SerializeStructVariant = Open<'a>;
-    type SerializeTuple = Open<'a>;
-    type SerializeTupleStruct = Open<'a>;
-    type SerializeTupleVariant = Open<'a>;
+    type SerializeMap = OpenContainer<'a>;
+    type SerializeSeq = OpenContainer<'a>;
+    type SerializeStruct = OpenContainer<'a>;
+    type SerializeStructVariant = OpenContainer<'a>;
+    type SerializeTuple = OpenContainer<'a>;
+    type SerializeTupleStruct = OpenContainer<'a>;
+    type SerializeTupleVariant = OpenContainer<'a>;
 
     /// Serde buffers flattened fields, and deserializes buffered values as human-readable.
     fn is_human_readable(&self) -> bool {
@@ -337,11 +350,11 @@ impl<'a> Serializer for &'a mut Encoder {
         Ok(())
     }
 
-    fn serialize_seq(self, length: Option<usize>) -> Result<Open<'a>, PayloadError> {
+    fn serialize_seq(self, length: Option<usize>) -> Result<OpenContainer<'a>, PayloadError> {
         self.open(Header::Array, length)
     }
 
-    fn serialize_tuple(self, length: usize) -> Result<Open<'a>, PayloadError> {
+    fn serialize_tuple(self, length: usize) -> Result<OpenContainer<'a>, PayloadError> {
         self.open(Header::Array, Some(length))
     }
 
@@ -349,7 +362,7 @@ impl<'a> Serializer for &'a mut Encoder {
         self,
         _: &'static str,
         length: usize,
-    ) -> Result<Open<'a>, PayloadError> {
+    ) -> Result<OpenContainer<'a>, PayloadError> {
         self.open(Header::Array, Some(length))
     }
 
@@ -359,15 +372,19 @@ impl<'a> Serializer for &'a mut Encoder {
         _: u32,
         variant: &'static str,
         length: usize,
-    ) -> Result<Open<'a>, PayloadError> {
+    ) -> Result<OpenContainer<'a>, PayloadError> {
         self.variant(variant, Header::Array, length)
     }
 
-    fn serialize_map(self, length: Option<usize>) -> Result<Open<'a>, PayloadError> {
+    fn serialize_map(self, length: Option<usize>) -> Result<OpenContainer<'a>, PayloadError> {
         self.open(Header::Map, length)
     }
 
-    fn serialize_struct(self, _: &'static str, length: usize) -> Result<Open<'a>, PayloadError> {
+    fn serialize_struct(
+        self,
+        _: &'static str,
+        length: usize,
+    ) -> Result<OpenContainer<'a>, PayloadError> {
         self.open(Header::Map, Some(length))
     }
 
@@ -377,12 +394,12 @@ impl<'a> Serializer for &'a mut Encoder {
         _: u32,
         variant: &'static str,
         length: usize,
-    ) -> Result<Open<'a>, PayloadError> {
+    ) -> Result<OpenContainer<'a>, PayloadError> {
         self.variant(variant, Header::Map, length)
     }
 }
 
-impl ser::SerializeMap for Open<'_> {
+impl ser::SerializeMap for OpenContainer<'_> {
     type Ok = ();
     type Error = PayloadError;
 
@@ -424,7 +441,7 @@ const FLATTENING: &str = "private/ser.rs";
 /// fields.
 macro_rules! containers {
     ($($name:ident: $element:ident,)* ; $($named:ident,)*) => {
-        $(impl ser::$name for Open<'_> {
+        $(impl ser::$name for OpenContainer<'_> {
             type Ok = ();
             type Error = PayloadError;
 
@@ -436,7 +453,7 @@ macro_rules! containers {
                 self.close()
             }
         })*
-        $(impl ser::$named for Open<'_> {
+        $(impl ser::$named for OpenContainer<'_> {
             type Ok = ();
             type Error = PayloadError;
 

@@ -20,7 +20,7 @@ const PREFIX_BYTES_MAX: usize = 48;
 
 /// Entries in the order of their keys. The owner splits them when there are [`FULL`].
 #[derive(Clone)]
-pub(super) struct Entries<K, T> {
+pub(super) struct SortedEntries<K, T> {
     list: Vec<(K, T)>,
     prefix: [u8; PREFIX_BYTES_MAX],
     prefix_len: usize,
@@ -28,7 +28,7 @@ pub(super) struct Entries<K, T> {
     heads: [u32; FULL],
 }
 
-impl<K: SortKey, T> Entries<K, T> {
+impl<K: SortKey, T> SortedEntries<K, T> {
     pub(super) fn new(list: Vec<(K, T)>) -> Self {
         let mut entries = Self { list, ..Self::default() };
         entries.reindex();
@@ -156,14 +156,14 @@ fn padded(bytes: &[u8]) -> u32 {
     })
 }
 
-impl<K, T> Default for Entries<K, T> {
+impl<K, T> Default for SortedEntries<K, T> {
     fn default() -> Self {
         let (prefix, heads) = ([0; PREFIX_BYTES_MAX], [u32::MAX; FULL]);
         Self { list: Vec::new(), prefix, prefix_len: 0, heads }
     }
 }
 
-impl<K, T> Deref for Entries<K, T> {
+impl<K, T> Deref for SortedEntries<K, T> {
     type Target = [(K, T)];
 
     fn deref(&self) -> &[(K, T)] {

@@ -15,7 +15,7 @@ impl SortKey for Vec<u8> {
 /// Asserts the invariants of a subtree and returns its depth.
 fn depth<K: SortKey>(tree: &Tree<K, u64>) -> usize {
     assert!(tree.node.len() < FULL);
-    let Node::Branch(children) = &*tree.node else {
+    let TreeNode::Branch(children) = &*tree.node else {
         assert_eq!(tree.len, tree.node.len());
         return 1;
     };

@@ -21,7 +21,7 @@ fn segment(payload_bytes: [usize; 3]) -> (Vec<u8>, [usize; 4]) {
     let mut ends = [0; 4];
     for (position, size) in payload_bytes.into_iter().enumerate() {
         let synced = if position == 0 { 0 } else { u32::try_from(ends[1]).unwrap() };
-        Record::entry(&entry(position as u64 + 1, size), synced).encode(SEED, &mut bytes);
+        WalRecord::entry(&entry(position as u64 + 1, size), synced).encode(SEED, &mut bytes);
         ends[position + 1] = bytes.len();
     }
     bytes.resize(bytes.len() + 600, 0);
@@ -45,7 +45,7 @@ fn format_is_as_documented() {
     let entry =
         Entry { term: 3, index: 5, kind: EntryKind::Membership, data: Bytes::from_static(b"abc") };
     let mut bytes = Vec::new();
-    Record::entry(&entry, 64).encode(SEED, &mut bytes);
+    WalRecord::entry(&entry, 64).encode(SEED, &mut bytes);
     assert_eq!(bytes.len(), 40);
     assert_eq!(bytes[..4], [35, 0, 0, 0]);
     assert_eq!(bytes[8..10], [2, 1]);
@@ -55,7 +55,7 @@ fn format_is_as_documented() {
     let crc = crc32c::crc32c_append(crc32c::crc32c_append(SEED, &bytes[..4]), &bytes[8..35]);
     assert_eq!(bytes[4..8], crc.to_le_bytes());
     let (parsed, padded_bytes) = parse(&bytes, SEED).unwrap();
-    assert_eq!((parsed, padded_bytes), (Record::entry(&entry, 64), 40));
+    assert_eq!((parsed, padded_bytes), (WalRecord::entry(&entry, 64), 40));
 }
 
 /// A record copied from another segment is invalid.
@@ -76,7 +76,7 @@ fn every_flipped_bit_is_classified_as_corrupt() {
         assert_eq!(found, [1], "bit {bit}");
         let Step::Damaged { offset, .. } = stop else { panic!("bit {bit} ended the log") };
         assert_eq!(offset, ends[1]);
-        assert_eq!(classify(&damaged, SEED, offset), Cause::Corrupt, "bit {bit}");
+        assert_eq!(classify(&damaged, SEED, offset), DamageCause::Corrupt, "bit {bit}");
     }
 }
 
@@ -92,7 +92,7 @@ fn every_prefix_of_the_last_write_is_torn_or_ends() {
         match stop {
             Step::End { offset } => assert!(ends.contains(&offset), "end {end}"),
             Step::Damaged { offset, .. } => {
-                assert_eq!(classify(&torn, SEED, offset), Cause::Torn, "end {end}");
+                assert_eq!(classify(&torn, SEED, offset), DamageCause::Torn, "end {end}");
             }
             Step::Record { .. } => unreachable!("`walk` never stops at a valid record"),
         }
@@ -112,9 +112,9 @@ fn lost_sector_below_a_later_sync_is_corrupt() {
     let (mut bytes, ends) = segment([2_000, 10, 10]);
     bytes[512..1_024].fill(0);
     assert!(matches!(walk(&bytes).1, Step::Damaged { offset: 0, .. }));
-    assert_eq!(classify(&bytes, SEED, 0), Cause::Corrupt);
+    assert_eq!(classify(&bytes, SEED, 0), DamageCause::Corrupt);
     bytes[ends[1]..].fill(0);
-    assert_eq!(classify(&bytes, SEED, 0), Cause::Torn);
+    assert_eq!(classify(&bytes, SEED, 0), DamageCause::Torn);
 }
 
 proptest! {
@@ -127,7 +127,7 @@ proptest! {
     ) {
         if with_record {
             let mut record = Vec::new();
-            Record::entry(&entry(1, 40), 0).encode(SEED, &mut record);
+            WalRecord::entry(&entry(1, 40), 0).encode(SEED, &mut record);
             bytes.splice(0..0, record);
         }
         let mut walk = Walk::new(&bytes, SEED, start);
@@ -164,7 +164,7 @@ proptest! {
         let (found, stop) = walk(&bytes);
         prop_assert!(!found.is_empty(), "the synced record is gone");
         if let Step::Damaged { offset, .. } = stop {
-            prop_assert_eq!(classify(&bytes, SEED, offset), Cause::Torn);
+            prop_assert_eq!(classify(&bytes, SEED, offset), DamageCause::Torn);
         }
         if let Step::End { .. } = stop {
             prop_assert!(found.len() == 3 || bytes != whole);

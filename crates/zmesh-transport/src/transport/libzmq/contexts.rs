@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
-use super::readiness::Watched;
+use super::readiness::WatchedSocket;
 
 /// Maximum connections per context. This leaves headroom below the socket limit, because closed
 /// sockets still count until libzmq reaps them.
@@ -25,13 +25,13 @@ const EVENTS: i32 = (::zmq::SocketEvent::ACCEPTED as i32)
 /// A growing set of contexts.
 #[derive(Default)]
 pub(super) struct Contexts {
-    slots: Vec<Slot>,
+    slots: Vec<ContextSlot>,
     monitors: u64,
     /// The thread that terminates the contexts.
     ending: Option<JoinHandle<()>>,
 }
 
-struct Slot {
+struct ContextSlot {
     context: ::zmq::Context,
     /// Whether other connections may use this context.
     shared: bool,
@@ -40,14 +40,15 @@ struct Slot {
 
 /// Reserves capacity in a context until dropped.
 #[derive(Debug)]
-pub(super) struct Lease(#[expect(dead_code, reason = "counted by its clones")] Arc<()>);
+pub(super) struct ContextLease(#[expect(dead_code, reason = "counted by its clones")] Arc<()>);
 
 impl Contexts {
     /// A context with capacity for one more connection.
-    pub(super) fn lease(&mut self) -> (::zmq::Context, Lease) {
-        let free = |slot: &Slot| slot.shared && Arc::strong_count(&slot.in_use) <= CONNECTIONS_MAX;
+    pub(super) fn lease(&mut self) -> (::zmq::Context, ContextLease) {
+        let free =
+            |slot: &ContextSlot| slot.shared && Arc::strong_count(&slot.in_use) <= CONNECTIONS_MAX;
         match self.slots.iter().find(|slot| free(slot)) {
-            Some(slot) => (slot.context.clone(), Lease(Arc::clone(&slot.in_use))),
+            Some(slot) => (slot.context.clone(), ContextLease(Arc::clone(&slot.in_use))),
             None => self.add(true),
         }
     }
@@ -55,14 +56,14 @@ impl Contexts {
     /// A dedicated context for a listener that authenticates peers. The listener's ZAP
     /// (authentication) socket has a fixed name, so a context can hold only one, and closing the
     /// socket does not free the name immediately.
-    pub(super) fn own(&mut self) -> (::zmq::Context, Lease) {
+    pub(super) fn own(&mut self) -> (::zmq::Context, ContextLease) {
         self.add(false)
     }
 
-    fn add(&mut self, shared: bool) -> (::zmq::Context, Lease) {
+    fn add(&mut self, shared: bool) -> (::zmq::Context, ContextLease) {
         let (context, in_use) = (::zmq::Context::new(), Arc::new(()));
-        let leased = (context.clone(), Lease(Arc::clone(&in_use)));
-        self.slots.push(Slot { context, shared, in_use });
+        let leased = (context.clone(), ContextLease(Arc::clone(&in_use)));
+        self.slots.push(ContextSlot { context, shared, in_use });
         leased
     }
 
@@ -137,7 +138,7 @@ pub(super) enum MonitorEvent {
 
 /// The next event of a monitor, if there is one.
 pub(super) fn monitor_event(
-    monitor: &mut Watched,
+    monitor: &mut WatchedSocket,
     frame: &mut ::zmq::Message,
 ) -> Option<MonitorEvent> {
     use ::zmq::SocketEvent as Raw;

@@ -24,18 +24,18 @@ static NAMES: LazyLock<Mutex<Names>> = LazyLock::new(Mutex::default);
 
 #[derive(Default)]
 struct Names {
-    by_name: HashMap<String, Name>,
+    by_name: HashMap<String, InprocName>,
     bindings: u64,
 }
 
 #[derive(Default)]
-struct Name {
+struct InprocName {
     /// The id of the current binding; 0 if unbound.
     binding: Arc<AtomicU64>,
     watchers: Vec<Weak<KeyWaker<Key>>>,
 }
 
-impl Name {
+impl InprocName {
     fn set(&mut self, binding: u64) {
         self.binding.store(binding, Ordering::Release);
         self.watchers.retain(|watcher| watcher.upgrade().map(Wake::wake).is_some());
@@ -74,7 +74,7 @@ pub(super) fn unbind(name: &str, socket: &::zmq::Socket) {
 
 /// Tracks, for one link, whether an inproc name is bound.
 #[derive(Debug)]
-pub(super) struct Watch {
+pub(super) struct BindWatch {
     name: String,
     binding: Arc<AtomicU64>,
     /// The binding that the link is connected to.
@@ -82,7 +82,7 @@ pub(super) struct Watch {
     waker: Weak<KeyWaker<Key>>,
 }
 
-impl Drop for Watch {
+impl Drop for BindWatch {
     fn drop(&mut self) {
         let mut names = NAMES.lock();
         let Some(entry) = names.by_name.get_mut(&self.name) else { return };
@@ -93,7 +93,7 @@ impl Drop for Watch {
     }
 }
 
-impl Watch {
+impl BindWatch {
     /// Watches `name`; `waker` is woken when it is bound or unbound.
     pub(super) fn new(name: &str, waker: &Arc<KeyWaker<Key>>) -> Self {
         let mut names = NAMES.lock();

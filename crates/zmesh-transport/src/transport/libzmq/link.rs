@@ -28,12 +28,12 @@ use tokio::task::JoinHandle;
 use tokio::time::Sleep;
 use zmesh_base::backoff::ExponentialBackoff;
 
-use super::contexts::{Contexts, Lease, MonitorEvent, monitor_event, stop_monitor};
+use super::contexts::{ContextLease, Contexts, MonitorEvent, monitor_event, stop_monitor};
 use super::inproc;
-use super::options::{Mechanism, RECONNECT_MAX_MS, RECONNECT_MS, Role, configure};
+use super::options::{Mechanism, RECONNECT_MAX_MS, RECONNECT_MS, SocketPurpose, configure};
 use super::probe::responds;
-use super::readiness::{Key, Watched, retry_on_intr};
-use super::receive::{Received, Receiver};
+use super::readiness::{Key, WatchedSocket, retry_on_intr};
+use super::receive::{ReceiveResult, SocketReader};
 use super::{Step, now};
 use crate::keys::{KeyPair, PublicKey};
 use crate::transport::wakers::KeyWaker;
@@ -51,12 +51,12 @@ const STABLE: Duration = Duration::from_secs(5);
 const WRITABLE_CHECK_MESSAGES: u32 = 64;
 
 /// A dialed link.
-pub(super) struct Link {
+pub(super) struct ZmqLink {
     id: LinkId,
     routing_id: RoutingId,
     connections: u16,
     waker: Waker,
-    target: Target,
+    target: LinkTarget,
     /// The local key pair and the listener's expected public key.
     keys: Option<(KeyPair, PublicKey)>,
     phase: Phase,
@@ -96,10 +96,10 @@ enum Phase {
     Draining,
 }
 
-enum Target {
+enum LinkTarget {
     /// An endpoint that needs no resolving.
     Fixed(String),
-    Inproc(inproc::Watch),
+    Inproc(inproc::BindWatch),
     Named {
         host: String,
         port: u16,
@@ -109,14 +109,14 @@ enum Target {
 }
 
 struct Connection {
-    dealer: Watched,
-    monitor: Option<Watched>,
+    dealer: WatchedSocket,
+    monitor: Option<WatchedSocket>,
     monitor_seen: Instant,
     ready_since: Option<Instant>,
-    _lease: Option<Lease>,
+    _lease: Option<ContextLease>,
 }
 
-impl Link {
+impl ZmqLink {
     /// Creates a link without connecting it.
     pub(super) fn new(
         id: LinkId,
@@ -126,12 +126,12 @@ impl Link {
         waker: Arc<KeyWaker<Key>>,
     ) -> Self {
         let target = match address {
-            Address::Inproc { name } => Target::Inproc(inproc::Watch::new(name, &waker)),
-            Address::Ipc { .. } => Target::Fixed(address.to_string()),
+            Address::Inproc { name } => LinkTarget::Inproc(inproc::BindWatch::new(name, &waker)),
+            Address::Ipc { .. } => LinkTarget::Fixed(address.to_string()),
             Address::Tcp { host, .. } if host.parse::<IpAddr>().is_ok() => {
-                Target::Fixed(address.clone().with_key(None).to_string())
+                LinkTarget::Fixed(address.clone().with_key(None).to_string())
             }
-            Address::Tcp { host, port, .. } => Target::Named {
+            Address::Tcp { host, port, .. } => LinkTarget::Named {
                 host: host.clone(),
                 port: *port,
                 candidates: VecDeque::new(),
@@ -174,8 +174,8 @@ impl Link {
         options: &Options,
     ) -> Result<(), String> {
         match &self.target {
-            Target::Fixed(endpoint) => self.connect(Some(endpoint.clone()), contexts, options),
-            Target::Inproc(_) | Target::Named { .. } => Ok(()),
+            LinkTarget::Fixed(endpoint) => self.connect(Some(endpoint.clone()), contexts, options),
+            LinkTarget::Inproc(_) | LinkTarget::Named { .. } => Ok(()),
         }
     }
 
@@ -184,7 +184,7 @@ impl Link {
         &mut self,
         contexts: &mut Contexts,
         options: &Options,
-        receiver: &mut Receiver,
+        receiver: &mut SocketReader,
     ) -> Step {
         if std::mem::take(&mut self.woken) {
             self.arm();
@@ -201,7 +201,7 @@ impl Link {
     pub(super) fn send(
         &mut self,
         message: &Bytes,
-        receiver: &mut Receiver,
+        receiver: &mut SocketReader,
     ) -> Result<(), SendError> {
         let now = now();
         if self.is_stale(now) {
@@ -226,7 +226,7 @@ impl Link {
     }
 
     /// The socket, if it is connected.
-    pub(super) fn dealer(&mut self) -> Option<&mut Watched> {
+    pub(super) fn dealer(&mut self) -> Option<&mut WatchedSocket> {
         let connection = self.connection.as_mut().filter(|_| self.phase == Phase::Ready)?;
         Some(&mut connection.dealer)
     }
@@ -244,17 +244,17 @@ impl Link {
     fn is_stale(&self, now: Instant) -> bool {
         match (&self.target, &self.connection) {
             (_, None) => false,
-            (Target::Inproc(watch), Some(_)) => !watch.is_connected(),
-            (Target::Fixed(_) | Target::Named { .. }, Some(connection)) => {
+            (LinkTarget::Inproc(watch), Some(_)) => !watch.is_connected(),
+            (LinkTarget::Fixed(_) | LinkTarget::Named { .. }, Some(connection)) => {
                 now.duration_since(connection.monitor_seen) > MONITOR_FRESH
             }
         }
     }
 
     /// Reads the monitor, and starts draining if the connection is lost.
-    fn check_for_loss(&mut self, receiver: &mut Receiver) {
+    fn check_for_loss(&mut self, receiver: &mut SocketReader) {
         let Some(connection) = &mut self.connection else { return };
-        let mut lost = matches!(&self.target, Target::Inproc(watch) if !watch.is_connected());
+        let mut lost = matches!(&self.target, LinkTarget::Inproc(watch) if !watch.is_connected());
         if let Some(monitor) = &mut connection.monitor {
             monitor.dirty = true;
             connection.monitor_seen = now();
@@ -285,15 +285,15 @@ impl Link {
             self.timer = None;
         }
         let endpoint = match &mut self.target {
-            Target::Fixed(endpoint) => Some(endpoint.clone()),
-            Target::Inproc(watch) => {
+            LinkTarget::Fixed(endpoint) => Some(endpoint.clone()),
+            LinkTarget::Inproc(watch) => {
                 if watch.is_bound() {
                     None
                 } else {
                     return Step::Idle;
                 }
             }
-            Target::Named { host, port, candidates, resolving } => {
+            LinkTarget::Named { host, port, candidates, resolving } => {
                 match next_candidate(host, *port, candidates, resolving, &mut cx) {
                     Poll::Pending => return Step::Idle,
                     Poll::Ready(Ok(address)) => Some(format!("tcp://{address}")),
@@ -326,24 +326,24 @@ impl Link {
             number => self.routing_id.for_connection(number),
         };
         let (context, lease) = match &self.target {
-            Target::Inproc(_) => (inproc::context().clone(), None),
-            Target::Fixed(_) | Target::Named { .. } => {
+            LinkTarget::Inproc(_) => (inproc::context().clone(), None),
+            LinkTarget::Fixed(_) | LinkTarget::Named { .. } => {
                 let (context, lease) = contexts.lease();
                 (context, Some(lease))
             }
         };
         let text = |error: ::zmq::Error| error.to_string();
-        let watch = |socket| Watched::new(socket).map_err(|error| error.to_string());
+        let watch = |socket| WatchedSocket::new(socket).map_err(|error| error.to_string());
         let dealer = context.socket(::zmq::DEALER).map_err(text)?;
         let mechanism = match &self.keys {
             Some((pair, server)) => Mechanism::CurveDialer(pair, *server),
             None => Mechanism::Null,
         };
-        configure(&dealer, Role::Dialer(routing_id), mechanism, options).map_err(text)?;
+        configure(&dealer, SocketPurpose::Dialer(routing_id), mechanism, options).map_err(text)?;
         dealer.set_reconnect_ivl_max(self.reconnect_max_ms).map_err(text)?;
         let monitor = match &self.target {
-            Target::Inproc(_) => None,
-            Target::Fixed(_) | Target::Named { .. } => {
+            LinkTarget::Inproc(_) => None,
+            LinkTarget::Fixed(_) | LinkTarget::Named { .. } => {
                 Some(watch(contexts.monitor(&context, &dealer).map_err(text)?)?)
             }
         };
@@ -357,8 +357,8 @@ impl Link {
         };
         let dealer = connection.dealer.socket();
         let connected = match &mut self.target {
-            Target::Inproc(watch) => watch.connect(dealer).map_err(text)?,
-            Target::Fixed(_) | Target::Named { .. } => {
+            LinkTarget::Inproc(watch) => watch.connect(dealer).map_err(text)?,
+            LinkTarget::Fixed(_) | LinkTarget::Named { .. } => {
                 self.endpoint = endpoint.unwrap_or_default();
                 dealer.connect(&self.endpoint).map_err(text)?;
                 true
@@ -376,7 +376,7 @@ impl Link {
         Ok(())
     }
 
-    fn service_connecting(&mut self, handshaken: bool, receiver: &mut Receiver) -> Step {
+    fn service_connecting(&mut self, handshaken: bool, receiver: &mut SocketReader) -> Step {
         let Some(connection) = &mut self.connection else { return self.fail() };
         // The event may arrive before the I/O thread has attached the connection to the socket.
         if handshaken && connection.dealer.is_writable() {
@@ -400,8 +400,8 @@ impl Link {
                     Some("nothing is listening, or the host does not respond".to_owned());
                 match self.target {
                     // The name may have another address, or may resolve differently now.
-                    Target::Named { .. } => self.fail(),
-                    Target::Fixed(_) | Target::Inproc(_) => Step::Again,
+                    LinkTarget::Named { .. } => self.fail(),
+                    LinkTarget::Fixed(_) | LinkTarget::Inproc(_) => Step::Again,
                 }
             }
             Some(MonitorEvent::Disconnected(_)) => self.handshake_closed(),
@@ -415,11 +415,11 @@ impl Link {
         }
     }
 
-    fn service_ready(&mut self, receiver: &mut Receiver) -> Step {
+    fn service_ready(&mut self, receiver: &mut SocketReader) -> Step {
         let monitor_dirty = |connection: &Connection| {
             connection.monitor.as_ref().is_some_and(|monitor| monitor.dirty)
         };
-        let lost_name = matches!(&self.target, Target::Inproc(watch) if !watch.is_connected());
+        let lost_name = matches!(&self.target, LinkTarget::Inproc(watch) if !watch.is_connected());
         if lost_name || self.connection.as_ref().is_some_and(monitor_dirty) {
             self.check_for_loss(receiver);
             if self.phase != Phase::Ready {
@@ -435,25 +435,27 @@ impl Link {
             }
         }
         match receiver.dealer_message(&mut connection.dealer) {
-            Received::Dropped => Step::Again,
-            Received::Message(message) => self.message(message),
+            ReceiveResult::Dropped => Step::Again,
+            ReceiveResult::Message(message) => self.message(message),
             // Check writability last: the receive call may have consumed the edge that signals it.
-            Received::Nothing if self.full && connection.dealer.is_writable() => self.writable(),
-            Received::Nothing if connection.dealer.dirty => Step::Again,
-            Received::Nothing => Step::Idle,
+            ReceiveResult::Nothing if self.full && connection.dealer.is_writable() => {
+                self.writable()
+            }
+            ReceiveResult::Nothing if connection.dealer.dirty => Step::Again,
+            ReceiveResult::Nothing => Step::Idle,
         }
     }
 
-    fn service_draining(&mut self, receiver: &mut Receiver) -> Step {
+    fn service_draining(&mut self, receiver: &mut SocketReader) -> Step {
         let received = match &mut self.connection {
             Some(connection) => receiver.dealer_message(&mut connection.dealer),
-            None => Received::Nothing,
+            None => ReceiveResult::Nothing,
         };
         match received {
-            Received::Dropped => Step::Again,
-            Received::Message(message) => self.message(message),
-            Received::Nothing => {
-                if let Target::Named { candidates, .. } = &mut self.target {
+            ReceiveResult::Dropped => Step::Again,
+            ReceiveResult::Message(message) => self.message(message),
+            ReceiveResult::Nothing => {
+                if let LinkTarget::Named { candidates, .. } = &mut self.target {
                     // The name may resolve to another host by now.
                     candidates.clear();
                 }
@@ -516,7 +518,7 @@ impl Link {
 
     /// Whether the host name resolved to an address that has not been tried yet.
     fn has_untried_address(&self) -> bool {
-        matches!(&self.target, Target::Named { candidates, .. } if !candidates.is_empty())
+        matches!(&self.target, LinkTarget::Named { candidates, .. } if !candidates.is_empty())
     }
 
     /// Counts a failure, and returns the delay before the next attempt.
@@ -537,9 +539,9 @@ impl Drop for Connection {
     }
 }
 
-impl Drop for Link {
+impl Drop for ZmqLink {
     fn drop(&mut self) {
-        if let Target::Named { resolving: Some(task), .. } = &self.target {
+        if let LinkTarget::Named { resolving: Some(task), .. } = &self.target {
             task.abort();
         }
         if let Some(probe) = &self.probe {

@@ -5,11 +5,11 @@ use std::task::Waker;
 
 use bytes::Bytes;
 
-use super::contexts::{Contexts, Lease, MonitorEvent, monitor_event, stop_monitor};
+use super::contexts::{ContextLease, Contexts, MonitorEvent, monitor_event, stop_monitor};
 use super::handshakes::{Failure, Handshakes};
-use super::options::{Mechanism, Role, configure};
-use super::readiness::{Watched, retry_on_intr};
-use super::receive::{Received, Receiver};
+use super::options::{Mechanism, SocketPurpose, configure};
+use super::readiness::{WatchedSocket, retry_on_intr};
+use super::receive::{ReceiveResult, SocketReader};
 use super::zap::Zap;
 use super::{Step, inproc};
 use crate::keys::{AllowList, KeyPair};
@@ -18,8 +18,8 @@ use crate::transport::{Address, Event, Options, Route, RoutingId, SendError, lis
 /// A bound ROUTER.
 pub(super) struct Listener {
     address: Address,
-    router: Watched,
-    monitor: Option<Watched>,
+    router: WatchedSocket,
+    monitor: Option<WatchedSocket>,
     handshakes: Handshakes,
     /// Decides which peers may connect; closed after the ROUTER.
     zap: Option<Zap>,
@@ -28,7 +28,7 @@ pub(super) struct Listener {
     pub(super) scheduled: bool,
     /// Whether the waker must be registered again.
     pub(super) woken: bool,
-    _lease: Option<Lease>,
+    _lease: Option<ContextLease>,
 }
 
 impl Listener {
@@ -50,10 +50,10 @@ impl Listener {
         };
         let router = context.socket(::zmq::ROUTER).map_err(text)?;
         let mechanism = keys.as_ref().map_or(Mechanism::Null, |(p, _)| Mechanism::CurveListener(p));
-        configure(&router, Role::Listener, mechanism, options).map_err(text)?;
+        configure(&router, SocketPurpose::Listener, mechanism, options).map_err(text)?;
         let own_key = keys.as_ref().map(|(pair, _)| pair.public());
         let zap = keys.map(|(_, allowed)| Zap::bind(&context, allowed)).transpose()?;
-        let watch = |socket| Watched::new(socket).map_err(|error| error.to_string());
+        let watch = |socket| WatchedSocket::new(socket).map_err(|error| error.to_string());
         let monitor = match address {
             Address::Inproc { .. } => None,
             Address::Ipc { .. } | Address::Tcp { .. } => {
@@ -105,12 +105,12 @@ impl Listener {
         &self.address
     }
 
-    pub(super) fn router(&mut self) -> &mut Watched {
+    pub(super) fn router(&mut self) -> &mut WatchedSocket {
         &mut self.router
     }
 
     /// Performs one step of pending work.
-    pub(super) fn service(&mut self, receiver: &mut Receiver) -> Step {
+    pub(super) fn service(&mut self, receiver: &mut SocketReader) -> Step {
         if std::mem::take(&mut self.woken) {
             self.router.arm(&self.waker);
             if let Some(monitor) = &mut self.monitor {
@@ -141,12 +141,12 @@ impl Listener {
             }
         }
         match receiver.router_message(&mut self.router, self.zap.is_some()) {
-            Received::Dropped => Step::Again,
-            Received::Message((peer, sender, message)) => {
+            ReceiveResult::Dropped => Step::Again,
+            ReceiveResult::Message((peer, sender, message)) => {
                 Step::Event(Event::Message { route: Route::Downstream(peer), sender, message })
             }
-            Received::Nothing if self.monitor.as_ref().is_some_and(|m| m.dirty) => Step::Again,
-            Received::Nothing => Step::Idle,
+            ReceiveResult::Nothing if self.monitor.as_ref().is_some_and(|m| m.dirty) => Step::Again,
+            ReceiveResult::Nothing => Step::Idle,
         }
     }
 

@@ -36,7 +36,7 @@ const KEEPALIVE: (i32, i32, i32) = (10, 5, 3);
 
 /// What a socket is for.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Role {
+pub(super) enum SocketPurpose {
     /// A DEALER with this routing id.
     Dialer(RoutingId),
     /// A ROUTER.
@@ -57,7 +57,7 @@ pub(super) enum Mechanism<'a> {
 /// Sets the options of `socket`; they take effect at the next bind or connect.
 pub(super) fn configure(
     socket: &::zmq::Socket,
-    role: Role,
+    role: SocketPurpose,
     mechanism: Mechanism<'_>,
     options: &Options,
 ) -> ::zmq::Result<()> {
@@ -86,12 +86,12 @@ pub(super) fn configure(
     socket.set_ipv6(true)?;
     socket.set_backlog(BACKLOG)?;
     match role {
-        Role::Dialer(routing_id) => {
+        SocketPurpose::Dialer(routing_id) => {
             // Queue only for connected peers, so that nothing is delivered late.
             socket.set_immediate(true)?;
             socket.set_identity(&routing_id.0)
         }
-        Role::Listener => {
+        SocketPurpose::Listener => {
             // An unknown or full route is an error and not a silent loss.
             socket.set_router_mandatory(true)?;
             socket.set_router_handover(false)
@@ -130,11 +130,11 @@ mod tests {
         let context = ::zmq::Context::new();
         let routing_id = RoutingId::new(Incarnation(9), 3);
         let dealer = context.socket(::zmq::DEALER).unwrap();
-        configure(&dealer, Role::Dialer(routing_id), Mechanism::Null, &options).unwrap();
+        configure(&dealer, SocketPurpose::Dialer(routing_id), Mechanism::Null, &options).unwrap();
         assert!(dealer.is_immediate().unwrap());
         assert_eq!(dealer.get_identity().unwrap(), routing_id.0);
         let router = context.socket(::zmq::ROUTER).unwrap();
-        configure(&router, Role::Listener, Mechanism::Null, &options).unwrap();
+        configure(&router, SocketPurpose::Listener, Mechanism::Null, &options).unwrap();
         for socket in [&dealer, &router] {
             let read = [
                 (socket.get_linger(), 0),
@@ -166,7 +166,7 @@ mod tests {
     fn queue_limit_of_zero_does_not_mean_none() {
         let socket = ::zmq::Context::new().socket(::zmq::ROUTER).unwrap();
         let options = Options { queue_messages_max: 0, ..Options::default() };
-        configure(&socket, Role::Listener, Mechanism::Null, &options).unwrap();
+        configure(&socket, SocketPurpose::Listener, Mechanism::Null, &options).unwrap();
         assert_eq!(socket.get_sndhwm().unwrap(), 1);
     }
 
@@ -176,14 +176,14 @@ mod tests {
         let server = KeyPair::from_secret(&[8; 32]).unwrap().public();
         let context = ::zmq::Context::new();
         let dealer = context.socket(::zmq::DEALER).unwrap();
-        let role = Role::Dialer(RoutingId::new(Incarnation(9), 3));
+        let role = SocketPurpose::Dialer(RoutingId::new(Incarnation(9), 3));
         configure(&dealer, role, Mechanism::CurveDialer(&pair, server), &Options::default())
             .unwrap();
         assert_eq!(dealer.get_curve_serverkey().unwrap(), server.as_bytes());
         assert_eq!(dealer.get_mechanism().unwrap(), ::zmq::Mechanism::ZMQ_CURVE);
         let router = context.socket(::zmq::ROUTER).unwrap();
         let mechanism = Mechanism::CurveListener(&pair);
-        configure(&router, Role::Listener, mechanism, &Options::default()).unwrap();
+        configure(&router, SocketPurpose::Listener, mechanism, &Options::default()).unwrap();
         assert!(router.is_curve_server().unwrap());
         assert_eq!(router.get_zap_domain().unwrap().unwrap(), ZAP_DOMAIN);
     }

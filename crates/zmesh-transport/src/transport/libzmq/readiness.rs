@@ -1,7 +1,7 @@
 //! Shell: Tracks whether a socket may be ready and must be checked again.
 //!
 //! A socket's descriptor is edge-triggered, and any call on the socket may consume the edge. So the
-//! order matters: first call [`Watched::arm`] to clear readiness and register the waker, then
+//! order matters: first call [`WatchedSocket::arm`] to clear readiness and register the waker, then
 //! receive until the socket is empty. An edge between the two steps causes a spurious wake-up,
 //! never a lost one.
 
@@ -29,20 +29,20 @@ pub(in crate::transport) enum Key {
 /// A socket whose descriptor the runtime watches.
 ///
 /// Invariant: while `dirty` is unset, the last check found nothing, and the waker given to
-/// [`Watched::arm`] is woken when that may have changed. The exception is a call on the socket
-/// itself: the caller has to set `dirty` then.
+/// [`WatchedSocket::arm`] is woken when that may have changed. The exception is a call on the
+/// socket itself: the caller has to set `dirty` then.
 #[derive(Debug)]
-pub(super) struct Watched {
+pub(super) struct WatchedSocket {
     // The descriptor must be deregistered before the socket closes it; `AsyncFd` drops in that
     // order.
-    socket: AsyncFd<Socket>,
+    socket: AsyncFd<DebugSocket>,
     /// Whether there may be something to receive.
     pub(super) dirty: bool,
     /// Whether the next frame belongs to a message that is being dropped.
     pub(super) skipping: bool,
 }
 
-impl Watched {
+impl WatchedSocket {
     /// Watches `socket`. It starts dirty, because no edge reports data that is already queued.
     ///
     /// # Panics
@@ -50,7 +50,7 @@ impl Watched {
     /// Outside a tokio runtime with I/O.
     pub(super) fn new(socket: ::zmq::Socket) -> std::io::Result<Self> {
         #[expect(deprecated, reason = "its successor is unsafe; `Socket` owns its descriptor")]
-        let socket = AsyncFd::with_interest(Socket(socket), Interest::READABLE)?;
+        let socket = AsyncFd::with_interest(DebugSocket(socket), Interest::READABLE)?;
         Ok(Self { socket, dirty: true, skipping: false })
     }
 
@@ -117,15 +117,15 @@ pub(super) fn retry_on_intr<T>(mut call: impl FnMut() -> ::zmq::Result<T>) -> ::
 }
 
 /// A socket wrapper that implements `Debug`.
-struct Socket(::zmq::Socket);
+struct DebugSocket(::zmq::Socket);
 
-impl std::os::fd::AsRawFd for Socket {
+impl std::os::fd::AsRawFd for DebugSocket {
     fn as_raw_fd(&self) -> std::os::fd::RawFd {
         self.0.as_raw_fd()
     }
 }
 
-impl std::fmt::Debug for Socket {
+impl std::fmt::Debug for DebugSocket {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Socket")
     }

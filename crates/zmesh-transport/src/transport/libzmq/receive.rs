@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::readiness::{Watched, retry_on_intr};
+use super::readiness::{WatchedSocket, retry_on_intr};
 use crate::keys::PublicKey;
 use crate::transport::refusal_log::{LogLimit, RefusalLog};
 use crate::transport::{Counters, RoutingId};
@@ -22,7 +22,7 @@ const WARN_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The result of one receive.
 #[derive(Debug)]
-pub(super) enum Received<T> {
+pub(super) enum ReceiveResult<T> {
     /// A frame of a malformed message.
     Dropped,
     /// A message.
@@ -32,7 +32,7 @@ pub(super) enum Received<T> {
 }
 
 /// Receives and counts messages, and logs malformed ones.
-pub(super) struct Receiver {
+pub(super) struct SocketReader {
     /// A reusable buffer for frames that are inspected but not passed on.
     pub(super) frame: ::zmq::Message,
     pub(super) counters: Counters,
@@ -41,7 +41,7 @@ pub(super) struct Receiver {
     drops: LogLimit,
 }
 
-impl Receiver {
+impl SocketReader {
     /// A receiver that drops bodies of more than `body_bytes_max`.
     pub(super) fn new(body_bytes_max: usize) -> Self {
         Self {
@@ -54,29 +54,29 @@ impl Receiver {
     }
 
     /// Receives from a DEALER.
-    pub(super) fn dealer_message(&mut self, dealer: &mut Watched) -> Received<Bytes> {
+    pub(super) fn dealer_message(&mut self, dealer: &mut WatchedSocket) -> ReceiveResult<Bytes> {
         if dealer.skipping {
             return self.skip(dealer);
         }
         let mut body = ::zmq::Message::new();
         if !dealer.receive(&mut body) {
-            return Received::Nothing;
+            return ReceiveResult::Nothing;
         }
         self.check(dealer, body, Some(()))
-            .map_or(Received::Dropped, |(body, ())| Received::Message(body))
+            .map_or(ReceiveResult::Dropped, |(body, ())| ReceiveResult::Message(body))
     }
 
     /// Receives from a ROUTER. If `keys` is set, also returns the sender's key.
     pub(super) fn router_message(
         &mut self,
-        router: &mut Watched,
+        router: &mut WatchedSocket,
         keys: bool,
-    ) -> Received<(RoutingId, Option<PublicKey>, Bytes)> {
+    ) -> ReceiveResult<(RoutingId, Option<PublicKey>, Bytes)> {
         if router.skipping {
             return self.skip(router);
         }
         if !router.receive(&mut self.frame) {
-            return Received::Nothing;
+            return ReceiveResult::Nothing;
         }
         let routing_id = RoutingId::from_wire(&self.frame);
         let mut body = ::zmq::Message::new();
@@ -85,7 +85,7 @@ impl Receiver {
             && retry_on_intr(|| router.socket().recv(&mut body, ::zmq::DONTWAIT)).is_ok();
         if !arrived {
             self.record_drop("no body");
-            return Received::Dropped;
+            return ReceiveResult::Dropped;
         }
         let key = if keys {
             // The user id that the ZAP handler returned for this connection.
@@ -93,14 +93,14 @@ impl Receiver {
         } else {
             None
         };
-        self.check(router, body, routing_id).map_or(Received::Dropped, |(body, routing_id)| {
-            Received::Message((routing_id, key, body))
+        self.check(router, body, routing_id).map_or(ReceiveResult::Dropped, |(body, routing_id)| {
+            ReceiveResult::Message((routing_id, key, body))
         })
     }
 
     fn check<T>(
         &mut self,
-        socket: &mut Watched,
+        socket: &mut WatchedSocket,
         mut body: ::zmq::Message,
         sender: Option<T>,
     ) -> Option<(Bytes, T)> {
@@ -123,12 +123,12 @@ impl Receiver {
     }
 
     /// Drops one frame.
-    fn skip<T>(&mut self, socket: &mut Watched) -> Received<T> {
+    fn skip<T>(&mut self, socket: &mut WatchedSocket) -> ReceiveResult<T> {
         if !socket.receive(&mut self.frame) {
-            return Received::Nothing;
+            return ReceiveResult::Nothing;
         }
         socket.skipping = self.frame.get_more();
-        Received::Dropped
+        ReceiveResult::Dropped
     }
 
     /// Counts a dropped message and logs it, rate-limited.
@@ -144,14 +144,14 @@ fn into_bytes(body: ::zmq::Message) -> Bytes {
     if body.len() < ZERO_COPY_BYTES {
         Bytes::copy_from_slice(&body)
     } else {
-        Bytes::from_owner(Body(body))
+        Bytes::from_owner(OwnedBody(body))
     }
 }
 
 /// Owns a received body for as long as a `Bytes` refers to it.
-struct Body(::zmq::Message);
+struct OwnedBody(::zmq::Message);
 
-impl AsRef<[u8]> for Body {
+impl AsRef<[u8]> for OwnedBody {
     fn as_ref(&self) -> &[u8] {
         &self.0
     }

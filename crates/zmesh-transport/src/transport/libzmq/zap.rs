@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::task::Waker;
 
-use super::readiness::{Watched, retry_on_intr};
+use super::readiness::{WatchedSocket, retry_on_intr};
 use crate::keys::{AllowList, PublicKey};
 use crate::transport::refusal_log::RefusalLog;
 
@@ -18,7 +18,7 @@ const VERSION: &[u8] = b"1.0";
 
 /// Replies to ZAP requests according to the allow-list.
 pub(super) struct Zap {
-    socket: Watched,
+    socket: WatchedSocket,
     allowed: Arc<AllowList>,
     refusals: RefusalLog,
 }
@@ -29,7 +29,7 @@ impl Zap {
         let socket = context.socket(::zmq::REP).map_err(|error| error.to_string())?;
         socket.set_linger(0).map_err(|error| error.to_string())?;
         socket.bind(ENDPOINT).map_err(|error| error.to_string())?;
-        let socket = Watched::new(socket).map_err(|error| error.to_string())?;
+        let socket = WatchedSocket::new(socket).map_err(|error| error.to_string())?;
         Ok(Self { socket, allowed, refusals: RefusalLog::default() })
     }
 

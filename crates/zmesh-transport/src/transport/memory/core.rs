@@ -33,7 +33,7 @@ pub(super) struct Core {
     /// The bandwidth of each direction in bytes per second, if limited.
     pub(super) rate: Option<u32>,
     cuts: BTreeSet<(Station, Station)>,
-    stations: BTreeMap<Station, Node>,
+    stations: BTreeMap<Station, MemoryNode>,
     connections: BTreeMap<u64, Connection>,
     timers: BTreeMap<(Time, u64), Timer>,
     touched: BTreeSet<Station>,
@@ -41,17 +41,17 @@ pub(super) struct Core {
     port_next: u16,
 }
 
-struct Node {
+struct MemoryNode {
     options: Options,
     listener: Option<Address>,
-    links: BTreeMap<LinkId, Link>,
+    links: BTreeMap<LinkId, MemoryLink>,
     downstream: BTreeMap<RoutingId, u64>,
     inbox: VecDeque<Item>,
     reports: Reports,
     counters: Counters,
 }
 
-struct Link {
+struct MemoryLink {
     address: Address,
     routing_id: RoutingId,
     connections: u16,
@@ -66,18 +66,18 @@ struct Item {
     /// The connection that the item arrived on, and whether the item travelled towards the
     /// listener.
     over: Option<(u64, bool)>,
-    payload: Payload,
+    payload: QueuedEvent,
 }
 
 /// An event or report. They share one queue so that reports stay ordered after earlier events.
-enum Payload {
+enum QueuedEvent {
     Event(Event),
     Report(Report),
 }
 
 impl Item {
     fn is_event(&self, of: impl Fn(&Event) -> bool) -> bool {
-        matches!(&self.payload, Payload::Event(event) if of(event))
+        matches!(&self.payload, QueuedEvent::Event(event) if of(event))
     }
 }
 
@@ -86,13 +86,13 @@ struct Connection {
     link: LinkId,
     listener: Station,
     routing_id: RoutingId,
-    up: Direction,
-    down: Direction,
+    up: Pipe,
+    down: Pipe,
 }
 
 /// One direction of a connection.
 #[derive(Default)]
-struct Direction {
+struct Pipe {
     in_transit: VecDeque<Bytes>,
     last_due: Time,
     /// Messages accepted for sending and not yet polled by the receiver.
@@ -130,7 +130,7 @@ impl Core {
     /// Adds a station.
     pub(super) fn join(&mut self, options: Options) -> Station {
         let station = Station(self.number());
-        let node = Node {
+        let node = MemoryNode {
             options,
             listener: None,
             links: BTreeMap::new(),
@@ -214,7 +214,8 @@ impl Core {
             return Err(refused("the link already exists"));
         }
         let address = address.clone();
-        let new = Link { address, routing_id, connections: 0, connection: None, connecting: false };
+        let new =
+            MemoryLink { address, routing_id, connections: 0, connection: None, connecting: false };
         node.links.insert(link, new);
         self.connect(now, station, link);
         Ok(())
@@ -309,8 +310,8 @@ impl Core {
         let node = self.stations.get_mut(&station)?;
         let (over, event) = loop {
             match node.inbox.pop_front()? {
-                Item { over, payload: Payload::Event(event) } => break (over, event),
-                Item { payload: Payload::Report(report), .. } => node.reports.push(report),
+                Item { over, payload: QueuedEvent::Event(event) } => break (over, event),
+                Item { payload: QueuedEvent::Report(report), .. } => node.reports.push(report),
             }
         };
         if let Event::Message { .. } = &event {
@@ -404,7 +405,7 @@ impl Core {
     }
 
     fn report(&mut self, station: Station, over: Option<(u64, bool)>, event: Event) {
-        self.enqueue(station, Item { over, payload: Payload::Event(event) });
+        self.enqueue(station, Item { over, payload: QueuedEvent::Event(event) });
     }
 
     fn enqueue(&mut self, station: Station, item: Item) {
@@ -445,7 +446,7 @@ impl Core {
         let Some(listener) = listener else {
             let reason = "nothing is listening".to_owned();
             let report = Report::DialFailed { link, reason };
-            return self.enqueue(dialer, Item { over: None, payload: Payload::Report(report) });
+            return self.enqueue(dialer, Item { over: None, payload: QueuedEvent::Report(report) });
         };
         let id = self.number();
         let node = self.stations.get_mut(&dialer);
@@ -460,7 +461,7 @@ impl Core {
             node.downstream.insert(routing_id, id);
             node.counters.accepted += 1;
         }
-        let (up, down) = (Direction::default(), Direction::default());
+        let (up, down) = (Pipe::default(), Pipe::default());
         let connection = Connection { dialer, link, listener, routing_id, up, down };
         self.connections.insert(id, connection);
         self.report(dialer, None, Event::Ready { link });
@@ -493,7 +494,7 @@ impl Core {
         if direction.reports {
             if !self.cuts.contains(&(from, to)) {
                 let report = Report::Arriving { route };
-                self.enqueue(to, Item { over: None, payload: Payload::Report(report) });
+                self.enqueue(to, Item { over: None, payload: QueuedEvent::Report(report) });
             }
             self.at(now + REPORT_INTERVAL, Timer::Arriving { connection: id, up });
         }
@@ -539,7 +540,7 @@ impl Core {
             let report = Report::Disconnected { peer };
             self.enqueue(
                 connection.listener,
-                Item { over: None, payload: Payload::Report(report) },
+                Item { over: None, payload: QueuedEvent::Report(report) },
             );
         }
         Some(connection)
@@ -547,7 +548,7 @@ impl Core {
 }
 
 impl Connection {
-    fn direction(&mut self, up: bool) -> &mut Direction {
+    fn direction(&mut self, up: bool) -> &mut Pipe {
         if up { &mut self.up } else { &mut self.down }
     }
 

@@ -17,12 +17,12 @@ use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes, BytesMut};
 
-use super::socket::Stream;
-use super::tls::{self, Offer, Session};
-use super::wire::{Codec, Item, Role};
+use super::socket::PeerStream;
+use super::tls::{self, Session, TlsKeys};
+use super::wire::{Item, LocalEnd, PeerCodec};
 use crate::keys::PublicKey;
 use crate::transport::refusal_log::RefusalLog;
-use crate::transport::zmtp::curve::Curve;
+use crate::transport::zmtp::curve::CurveSession;
 use crate::transport::zmtp::{self, WireError};
 use crate::transport::{Linger, LinkId, Options, RoutingId, SendError};
 
@@ -54,14 +54,14 @@ const SLICES_MAX: usize = 32;
 
 /// The link or listener that a connection belongs to.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Owner {
+pub(super) enum ConnectionOwner {
     Link(LinkId),
     Listener,
 }
 
 /// Why a connection was lost.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Loss {
+pub(super) enum LossReason {
     #[error("the peer closed the connection")]
     Closed,
     #[error(transparent)]
@@ -81,7 +81,7 @@ pub(super) enum Loss {
 /// A ZMTP connection with its buffers and timeouts.
 #[derive(Debug)]
 pub(super) struct Connection {
-    pub(super) owner: Owner,
+    pub(super) owner: ConnectionOwner,
     /// The routing id of an inbound peer, once received.
     pub(super) peer: Option<RoutingId>,
     pub(super) established: bool,
@@ -97,8 +97,8 @@ pub(super) struct Connection {
     pub(super) since: Instant,
     /// The peer's IP address at connection time; `None` for Unix sockets.
     pub(super) ip: Option<IpAddr>,
-    stream: Stream,
-    codec: Codec,
+    stream: PeerStream,
+    codec: PeerCodec,
     tls: Option<Box<Session>>,
     waker: Waker,
     input: BytesMut,
@@ -113,7 +113,7 @@ pub(super) struct Connection {
     encrypted: Option<(Bytes, u64)>,
     queued: u64,
     written: u64,
-    broken: Option<Loss>,
+    broken: Option<LossReason>,
     last_received: Instant,
     /// The value of `last_received` at the last call to `is_arriving`.
     reported: Instant,
@@ -131,17 +131,17 @@ pub(super) struct Connection {
 impl Connection {
     /// Creates a connection and starts its handshake.
     pub(super) fn new(
-        stream: Stream,
-        owner: Owner,
-        role: Role,
-        encryption: Option<(Curve, Option<Offer>)>,
+        stream: PeerStream,
+        owner: ConnectionOwner,
+        role: LocalEnd,
+        encryption: Option<(CurveSession, Option<TlsKeys>)>,
         options: &Options,
         waker: Waker,
         now: Instant,
     ) -> Self {
         let mut tail = BytesMut::new();
-        let mut codec = Codec::new(role, encryption, options.message_bytes_max);
-        let broken = codec.zmtp.put_hello(&mut tail).err().map(Loss::Wire);
+        let mut codec = PeerCodec::new(role, encryption, options.message_bytes_max);
+        let broken = codec.zmtp.put_hello(&mut tail).err().map(LossReason::Wire);
         Self {
             owner,
             peer: None,
@@ -246,15 +246,15 @@ impl Connection {
 
     /// Queues the READY that admits a dialer.
     pub(super) fn answer(&mut self) {
-        self.control(Codec::put_ready);
+        self.control(PeerCodec::put_ready);
     }
 
     /// Accepts or rejects a peer that has proved this key.
-    pub(super) fn authorize(&mut self, key: PublicKey, allowed: bool) -> Result<(), Loss> {
+    pub(super) fn authorize(&mut self, key: PublicKey, allowed: bool) -> Result<(), LossReason> {
         if !allowed {
             self.put_handshake(&zmtp::refusal());
             self.flush();
-            return Err(Loss::Key);
+            return Err(LossReason::Key);
         }
         self.answer();
         self.key = Some(key);
@@ -262,7 +262,7 @@ impl Connection {
     }
 
     /// Continues in TLS if both ends have offered it, and returns whether they have.
-    fn start_tls(&mut self) -> Result<bool, Loss> {
+    fn start_tls(&mut self) -> Result<bool, LossReason> {
         let Some(mut tls) = self.codec.start_tls()? else { return Ok(false) };
         // The end of the CURVE handshake precedes the records, and whatever follows it is a record.
         self.seal();
@@ -296,7 +296,7 @@ impl Connection {
 
     /// Marks the connection as timed out; it is closed the next time it is serviced.
     pub(super) fn end(&mut self) {
-        self.broken = Some(Loss::Silence);
+        self.broken = Some(LossReason::Silence);
     }
 
     /// Marks the handshake as complete.
@@ -320,8 +320,8 @@ impl Connection {
 
     /// Sends an ERROR command to a permanently incompatible peer. A libzmq peer that is merely
     /// disconnected would reconnect forever.
-    pub(super) fn send_error(&mut self, loss: &Loss) {
-        if let Loss::Wire(error) = loss
+    pub(super) fn send_error(&mut self, loss: &LossReason) {
+        if let LossReason::Wire(error) = loss
             && let Some(rejection_reason) = error.rejection_reason()
         {
             self.put_handshake(&zmtp::error(rejection_reason));
@@ -330,10 +330,12 @@ impl Connection {
     }
 
     /// Logs the loss of an inbound connection that may be from a plain ZeroMQ socket.
-    pub(super) fn log_refusal(&self, loss: &Loss, refusals: &mut RefusalLog) {
-        if matches!(loss, Loss::Wire(WireError::RoutingId | WireError::SocketType)) {
+    pub(super) fn log_refusal(&self, loss: &LossReason, refusals: &mut RefusalLog) {
+        if matches!(loss, LossReason::Wire(WireError::RoutingId | WireError::SocketType)) {
             refusals.of_plain_socket(Some(&self.socket_addr()));
-        } else if self.has_received && !self.established && !matches!(loss, Loss::Key | Loss::Taken)
+        } else if self.has_received
+            && !self.established
+            && !matches!(loss, LossReason::Key | LossReason::Taken)
         {
             refusals.of_handshake();
         }
@@ -377,7 +379,7 @@ impl Connection {
 
     fn flush_with(
         &mut self,
-        write: impl Fn(&mut Stream, &Waker, &[IoSlice<'_>]) -> Poll<io::Result<usize>>,
+        write: impl Fn(&mut PeerStream, &Waker, &[IoSlice<'_>]) -> Poll<io::Result<usize>>,
     ) {
         self.seal();
         while self.broken.is_none() {
@@ -443,7 +445,7 @@ impl Connection {
     }
 
     /// The next item from the peer; `None` if there is none yet, with the waker registered.
-    pub(super) fn receive(&mut self, now: Instant) -> Result<Option<Item>, Loss> {
+    pub(super) fn receive(&mut self, now: Instant) -> Result<Option<Item>, LossReason> {
         loop {
             if !self.established && self.tls.as_ref().is_some_and(|tls| tls.is_ready()) {
                 return Ok(Some(Item::Established(None)));
@@ -461,7 +463,7 @@ impl Connection {
                 return Ok(Some(item));
             }
             match self.read() {
-                Poll::Ready(Ok(0)) => return Err(Loss::Closed),
+                Poll::Ready(Ok(0)) => return Err(LossReason::Closed),
                 Poll::Ready(Ok(bytes)) => {
                     self.read_bytes =
                         bytes.saturating_mul(8).clamp(self.read_bytes, READ_BYTES_MAX);
@@ -507,7 +509,10 @@ impl Connection {
         }
     }
 
-    fn control(&mut self, put: impl FnOnce(&mut Codec, &mut BytesMut) -> Result<(), WireError>) {
+    fn control(
+        &mut self,
+        put: impl FnOnce(&mut PeerCodec, &mut BytesMut) -> Result<(), WireError>,
+    ) {
         let before = self.tail.len();
         if let Err(error) = put(&mut self.codec, &mut self.tail) {
             self.broken = Some(error.into());
@@ -517,12 +522,12 @@ impl Connection {
 
     /// Checks timeouts and sends a ping if one is due. Returns whether the connection needs to read
     /// or write before the next check.
-    pub(super) fn tick(&mut self, now: Instant) -> Result<bool, Loss> {
+    pub(super) fn tick(&mut self, now: Instant) -> Result<bool, LossReason> {
         let limit = if self.established { self.idle_timeout } else { HANDSHAKE };
         let from = if self.established { self.last_received } else { self.since };
         // If this process was paused, every peer looks idle. Try one more read before timing out.
         if now.duration_since(from) >= limit && std::mem::replace(&mut self.suspect, true) {
-            return Err(Loss::Silence);
+            return Err(LossReason::Silence);
         }
         if self.last_write.1 != self.written {
             self.last_write = (now, self.written);

@@ -13,11 +13,11 @@ use std::time::Duration;
 
 use zmesh_base::backoff::ExponentialBackoff;
 
-use super::connection::Loss;
-use super::socket::{NO_INPROC, Stream};
+use super::connection::LossReason;
+use super::socket::{NO_INPROC, PeerStream};
 use crate::keys::{KeyPair, PublicKey};
 use crate::transport::zmtp::WireError;
-use crate::transport::zmtp::curve::{Broken, Curve};
+use crate::transport::zmtp::curve::{Broken, CurveSession};
 use crate::transport::{Address, HANDSHAKE_CLOSES_MAX, RoutingId, resolving};
 
 /// The initial reconnect delay.
@@ -35,13 +35,13 @@ type Dialing = Pin<Box<dyn Future<Output = Dialed> + Send>>;
 
 struct Dialed {
     candidates: Candidates,
-    connected: io::Result<Stream>,
+    connected: io::Result<PeerStream>,
     /// Whether the listener sent data first.
     speaks: bool,
 }
 
 /// The dialing and reconnect state of one link.
-pub(super) struct Link {
+pub(super) struct NativeLink {
     /// The id of the current connection, if any.
     pub(super) connection: Option<u64>,
     address: Address,
@@ -64,7 +64,7 @@ pub(super) struct Link {
     waker: Waker,
 }
 
-impl Link {
+impl NativeLink {
     /// Creates a link and starts dialing.
     pub(super) fn new(
         address: &Address,
@@ -114,14 +114,14 @@ impl Link {
     }
 
     /// The CURVE state for the next connection; `None` if the link is unencrypted.
-    pub(super) fn curve(&self) -> Result<Option<Curve>, Broken> {
+    pub(super) fn curve(&self) -> Result<Option<CurveSession>, Broken> {
         let keys = self.keys.as_ref();
-        keys.map(|(ours, theirs)| Curve::client(ours.clone(), *theirs)).transpose()
+        keys.map(|(ours, theirs)| CurveSession::client(ours.clone(), *theirs)).transpose()
     }
 
     /// A connected socket and the routing id to announce on it; `None` if pending, with the waker
     /// registered.
-    pub(super) fn poll(&mut self) -> Option<(Stream, RoutingId)> {
+    pub(super) fn poll(&mut self) -> Option<(PeerStream, RoutingId)> {
         loop {
             let dialing = self.dialing.as_mut()?;
             match dialing.as_mut().poll(&mut Context::from_waker(&self.waker)) {
@@ -181,15 +181,15 @@ impl Link {
 }
 
 /// Connects to the next of the `candidates` for an address, resolving it again if none is left.
-async fn connect(address: &Address, candidates: &mut Candidates) -> io::Result<Stream> {
+async fn connect(address: &Address, candidates: &mut Candidates) -> io::Result<PeerStream> {
     match address {
         Address::Inproc { .. } => Err(io::Error::other(NO_INPROC)),
-        Address::Ipc { path } => Stream::connect_unix(path).await,
+        Address::Ipc { path } => PeerStream::connect_unix(path).await,
         Address::Tcp { host, port, .. } => {
             if candidates.is_empty() {
                 candidates.extend(resolving::resolve(host, *port).await?);
             }
-            Stream::connect_tcp(candidates).await
+            PeerStream::connect_tcp(candidates).await
         }
     }
 }
@@ -206,7 +206,7 @@ fn cause(error: &io::Error) -> String {
 
 /// Why a dialed link has failed permanently, if it has. The wording matches the libzmq transport.
 pub(super) fn permanent_failure(
-    loss: &Loss,
+    loss: &LossReason,
     encrypted: bool,
     handshake_closes: u32,
 ) -> Option<&'static str> {
@@ -216,13 +216,15 @@ pub(super) fn permanent_failure(
         "the peer uses another protocol, or requires a key: HOST:PORT#KEY"
     };
     match loss {
-        Loss::Wire(WireError::Refused) if encrypted => Some("the peer does not allow our key"),
-        Loss::Wire(_) => Some(wrong_peer),
+        LossReason::Wire(WireError::Refused) if encrypted => {
+            Some("the peer does not allow our key")
+        }
+        LossReason::Wire(_) => Some(wrong_peer),
         // A peer that cannot read our first message sends its ZMTP greeting and disconnects. A
         // single disconnect is not conclusive, because the peer may have crashed.
-        Loss::Closed | Loss::Io(_) => {
+        LossReason::Closed | LossReason::Io(_) => {
             (handshake_closes >= HANDSHAKE_CLOSES_MAX).then_some(wrong_peer)
         }
-        Loss::Key | Loss::Silence | Loss::Taken | Loss::Tls(_) => None,
+        LossReason::Key | LossReason::Silence | LossReason::Taken | LossReason::Tls(_) => None,
     }
 }

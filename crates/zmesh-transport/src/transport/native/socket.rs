@@ -34,12 +34,12 @@ const DISCARDS_MAX: usize = 64;
 
 /// A connected socket.
 #[derive(Debug)]
-pub(super) enum Stream {
+pub(super) enum PeerStream {
     Tcp(TcpStream),
     Unix(ipc::Stream),
 }
 
-impl Stream {
+impl PeerStream {
     /// Connects to the first candidate that accepts, leaving the later ones in the queue.
     pub(super) async fn connect_tcp(candidates: &mut VecDeque<SocketAddr>) -> io::Result<Self> {
         let mut result = Err(io::Error::other("the name has no address"));
@@ -188,16 +188,16 @@ impl Acceptor {
     }
 
     /// The next connection.
-    pub(super) fn poll_accept(&self, cx: &mut Context<'_>) -> Poll<io::Result<Stream>> {
+    pub(super) fn poll_accept(&self, cx: &mut Context<'_>) -> Poll<io::Result<PeerStream>> {
         match self {
             Self::Tcp(listeners) => {
                 let mut accepted = listeners.iter().map(|listener| listener.poll_accept(cx));
                 match accepted.find(Poll::is_ready) {
-                    Some(accepted) => accepted.map(|accepted| Stream::tcp(accepted?.0)),
+                    Some(accepted) => accepted.map(|accepted| PeerStream::tcp(accepted?.0)),
                     None => Poll::Pending,
                 }
             }
-            Self::Unix(listener) => listener.poll_accept(cx).map_ok(Stream::Unix),
+            Self::Unix(listener) => listener.poll_accept(cx).map_ok(PeerStream::Unix),
         }
     }
 }

@@ -162,7 +162,7 @@ async fn inproc_is_refused_with_the_reason() {
 fn falls_silent(to: &Address, last_bytes: &[u8]) -> std::net::TcpStream {
     let Address::Tcp { port, .. } = to else { unreachable!() };
     let mut hello = bytes::BytesMut::new();
-    wire::Codec::new(Role::Dialer(name()), None, 100).zmtp.put_hello(&mut hello).unwrap();
+    wire::PeerCodec::new(LocalEnd::Dialer(name()), None, 100).zmtp.put_hello(&mut hello).unwrap();
     let mut stream = std::net::TcpStream::connect(("127.0.0.1", *port)).unwrap();
     stream.write_all(&[&hello, last_bytes].concat()).unwrap();
     stream
@@ -190,11 +190,11 @@ async fn ping_ttl_sets_the_idle_timeout() {
 async fn silent_peers_get_few_pings() {
     let (ours, theirs) = tokio::net::UnixStream::pair().unwrap();
     let (start, options) = (now(), Options::default());
-    let owner = Owner::Link(LINK);
-    let role = Role::Dialer(name());
+    let owner = ConnectionOwner::Link(LINK);
+    let role = LocalEnd::Dialer(name());
     let waker = Waker::noop().clone();
     let mut connection =
-        Connection::new(Stream::Unix(ours), owner, role, None, &options, waker, start);
+        Connection::new(PeerStream::Unix(ours), owner, role, None, &options, waker, start);
     connection.establish(start);
     for tick in 0..20 {
         connection.tick(start + TICK * tick).unwrap();
@@ -234,8 +234,8 @@ async fn unresponsive_address_is_skipped() {
     }
     let good = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let mut candidates = [hangs, good.local_addr().unwrap(), hangs].into();
-    let stream = Stream::connect_tcp(&mut candidates).await.unwrap();
-    let Stream::Tcp(stream) = stream else { unreachable!() };
+    let stream = PeerStream::connect_tcp(&mut candidates).await.unwrap();
+    let PeerStream::Tcp(stream) = stream else { unreachable!() };
     assert_eq!(stream.peer_addr().unwrap(), good.local_addr().unwrap());
     assert_eq!(candidates, [hangs]);
 }

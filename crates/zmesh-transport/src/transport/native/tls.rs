@@ -23,13 +23,13 @@ mod offer;
 mod session;
 
 #[cfg(not(feature = "tls"))]
-pub(super) use absent::{Offer, Session};
+pub(super) use absent::{Session, TlsKeys};
 #[cfg(feature = "tls")]
-pub(super) use {offer::Offer, session::Session};
+pub(super) use {offer::TlsKeys, session::Session};
 
 /// The end of a TLS connection. The dialer is the client.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum End {
+pub(super) enum TlsEnd {
     Client,
     Server,
 }

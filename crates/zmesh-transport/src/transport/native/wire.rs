@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 
-use super::tls::{self, End, Offer, Session};
+use super::tls::{self, Session, TlsEnd, TlsKeys};
 use crate::keys::PublicKey;
 use crate::transport::RoutingId;
-use crate::transport::zmtp::curve::Curve;
+use crate::transport::zmtp::curve::CurveSession;
 use crate::transport::zmtp::{self, Metadata, WireError};
 
 /// The local end of a connection.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Role {
+pub(super) enum LocalEnd {
     /// A DEALER with this routing id.
     Dialer(RoutingId),
     /// A ROUTER.
@@ -35,7 +35,7 @@ pub(super) enum Item {
     /// to echo in the pong.
     Ping(Duration, Bytes),
     /// A dialer with this routing id has proved this key, and is waiting to be
-    /// [admitted](Codec::put_ready).
+    /// [admitted](PeerCodec::put_ready).
     Proved(PublicKey, RoutingId),
     /// Handshake bytes to send to the peer.
     Handshake(Bytes),
@@ -64,31 +64,31 @@ impl WireError {
 
 /// Decodes the bytes from one peer of the mesh.
 #[derive(Debug)]
-pub(super) struct Codec {
-    role: Role,
+pub(super) struct PeerCodec {
+    role: LocalEnd,
     pub(super) zmtp: zmtp::Codec,
     /// Whether a multi-frame message is being skipped.
     skipping: bool,
     /// This end's offer of TLS, until the handshake is complete.
-    offer: Option<Offer>,
+    offer: Option<TlsKeys>,
     /// The key of the peer's offer; empty if it has made none.
     peer_tls_key: Vec<u8>,
 }
 
-impl Codec {
+impl PeerCodec {
     /// Creates the codec for a new connection. TLS is offered only inside CURVE, which
     /// authenticates the offer.
     pub(super) fn new(
-        role: Role,
-        encryption: Option<(Curve, Option<Offer>)>,
+        role: LocalEnd,
+        encryption: Option<(CurveSession, Option<TlsKeys>)>,
         message_bytes_max: usize,
     ) -> Self {
         let (curve, offer) = encryption.map_or((None, None), |(curve, offer)| (Some(curve), offer));
         let client = match role {
-            Role::Dialer(id) => {
-                Some(zmtp::properties_with("DEALER", &id.0, offer.as_ref().map(Offer::key)))
+            LocalEnd::Dialer(id) => {
+                Some(zmtp::properties_with("DEALER", &id.0, offer.as_ref().map(TlsKeys::key)))
             }
-            Role::Listener => None,
+            LocalEnd::Listener => None,
         };
         let zmtp = zmtp::Codec::new(client, curve, message_bytes_max);
         Self { role, zmtp, skipping: false, offer, peer_tls_key: Vec::new() }
@@ -124,9 +124,9 @@ impl Codec {
     /// Writes a listener's READY, which completes the handshake. A dialer has sent its own.
     pub(super) fn put_ready(&mut self, output: &mut BytesMut) -> Result<(), WireError> {
         match self.role {
-            Role::Dialer(_) => Ok(()),
-            Role::Listener => {
-                let tls_key = self.offer.as_ref().map(Offer::key);
+            LocalEnd::Dialer(_) => Ok(()),
+            LocalEnd::Listener => {
+                let tls_key = self.offer.as_ref().map(TlsKeys::key);
                 self.zmtp.admit(&zmtp::properties_with("ROUTER", b"", tls_key), output)
             }
         }
@@ -136,19 +136,19 @@ impl Codec {
     pub(super) fn start_tls(&mut self) -> Result<Option<Session>, tls::Failure> {
         let Some(offer) = self.offer.take() else { return Ok(None) };
         self.zmtp.end_curve();
-        let end = if self.role == Role::Listener { End::Server } else { End::Client };
+        let end = if self.role == LocalEnd::Listener { TlsEnd::Server } else { TlsEnd::Client };
         offer.accept(end, &std::mem::take(&mut self.peer_tls_key)).map(Some)
     }
 
     /// Checks that the peer is the other end of a link.
     fn check(&self, peer: &Metadata) -> Result<Item, WireError> {
         match (self.role, &peer.socket_type[..]) {
-            (Role::Dialer(_), b"ROUTER") => Ok(Item::Established(None)),
-            (Role::Listener, b"DEALER") => {
+            (LocalEnd::Dialer(_), b"ROUTER") => Ok(Item::Established(None)),
+            (LocalEnd::Listener, b"DEALER") => {
                 let name = RoutingId::from_wire(&peer.routing_id).ok_or(WireError::RoutingId)?;
                 Ok(peer.key.map_or(Item::Established(Some(name)), |key| Item::Proved(key, name)))
             }
-            (Role::Dialer(_) | Role::Listener, _) => Err(WireError::SocketType),
+            (LocalEnd::Dialer(_) | LocalEnd::Listener, _) => Err(WireError::SocketType),
         }
     }
 }

@@ -57,15 +57,15 @@ type Result<T> = std::result::Result<T, Broken>;
 
 /// The local end of a connection.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Side {
+enum CurveSide {
     /// The dialer, with the server's expected key.
     Client(PublicKey),
     Server,
 }
 
 /// The CURVE handshake and session state of one end of a connection.
-pub(crate) struct Curve {
-    side: Side,
+pub(crate) struct CurveSession {
+    side: CurveSide,
     ours: KeyPair,
     /// The local transient key for this connection.
     transient: SecretKey,
@@ -78,24 +78,24 @@ pub(crate) struct Curve {
     seen: u64,
 }
 
-impl std::fmt::Debug for Curve {
+impl std::fmt::Debug for CurveSession {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Curve").field("side", &self.side).finish_non_exhaustive()
+        f.debug_struct("CurveSession").field("side", &self.side).finish_non_exhaustive()
     }
 }
 
-impl Curve {
+impl CurveSession {
     /// The dialing end, which expects the listener to own `server`.
     pub(crate) fn client(ours: KeyPair, server: PublicKey) -> Result<Self> {
-        Self::new(Side::Client(server), ours)
+        Self::new(CurveSide::Client(server), ours)
     }
 
     /// The listening end.
     pub(crate) fn server(ours: KeyPair) -> Result<Self> {
-        Self::new(Side::Server, ours)
+        Self::new(CurveSide::Server, ours)
     }
 
-    fn new(side: Side, ours: KeyPair) -> Result<Self> {
+    fn new(side: CurveSide, ours: KeyPair) -> Result<Self> {
         let transient = Zeroizing::new(random::<KEY_BYTES>()?);
         Ok(Self {
             side,
@@ -113,7 +113,7 @@ impl Curve {
 
     /// Writes the HELLO command.
     pub(super) fn hello(&mut self, output: &mut BytesMut) -> Result<()> {
-        let Side::Client(server) = self.side else { return Err(Broken) };
+        let CurveSide::Client(server) = self.side else { return Err(Broken) };
         let number = self.next_number();
         output.put_slice(HELLO);
         output.put_slice(&[1, 0]);
@@ -131,7 +131,7 @@ impl Curve {
         metadata: &[u8],
         output: &mut BytesMut,
     ) -> Result<()> {
-        let Side::Client(server) = self.side else { return Err(Broken) };
+        let CurveSide::Client(server) = self.side else { return Err(Broken) };
         let mut input = welcome.strip_prefix(WELCOME).ok_or(Broken)?;
         let nonce: [u8; LONG_NONCE_BYTES] = take(&mut input)?;
         let from_server = SalsaBox::new(&boxed(&server), &self.transient);
@@ -172,7 +172,9 @@ impl Curve {
 
     /// Handles the HELLO and writes the WELCOME.
     pub(super) fn welcome(&mut self, hello: &[u8], output: &mut BytesMut) -> Result<()> {
-        if hello.len() != HELLO_BYTES || self.side != Side::Server || self.peer_transient.is_some()
+        if hello.len() != HELLO_BYTES
+            || self.side != CurveSide::Server
+            || self.peer_transient.is_some()
         {
             return Err(Broken);
         }
@@ -237,8 +239,8 @@ impl Curve {
     pub(super) fn seal(&mut self, flags: u8, parts: &[&[u8]], output: &mut BytesMut) -> Result<()> {
         let number = self.next_number();
         let prefix = match self.side {
-            Side::Client(_) => b"CurveZMQMESSAGEC",
-            Side::Server => b"CurveZMQMESSAGES",
+            CurveSide::Client(_) => b"CurveZMQMESSAGEC",
+            CurveSide::Server => b"CurveZMQMESSAGES",
         };
         let session = self.session.as_ref().ok_or(Broken)?;
         output.put_slice(MESSAGE);
@@ -258,8 +260,8 @@ impl Curve {
         frame.advance(MESSAGE.len());
         let number = self.check_number(frame.get_u64())?;
         let prefix = match self.side {
-            Side::Client(_) => b"CurveZMQMESSAGES",
-            Side::Server => b"CurveZMQMESSAGEC",
+            CurveSide::Client(_) => b"CurveZMQMESSAGES",
+            CurveSide::Server => b"CurveZMQMESSAGEC",
         };
         let session = self.session.as_ref().ok_or(Broken)?;
         let tag = frame.split_to(TAG_BYTES);
@@ -364,9 +366,9 @@ mod tests {
     }
 
     /// A client and a server that have completed the handshake.
-    fn connected_pair() -> (Curve, Curve) {
-        let mut client = Curve::client(pair(1), pair(2).public()).unwrap();
-        let mut server = Curve::server(pair(2)).unwrap();
+    fn connected_pair() -> (CurveSession, CurveSession) {
+        let mut client = CurveSession::client(pair(1), pair(2).public()).unwrap();
+        let mut server = CurveSession::server(pair(2)).unwrap();
         let [mut hello, mut welcome, mut initiate, mut ready] = [(); 4].map(|()| BytesMut::new());
         client.hello(&mut hello).unwrap();
         server.welcome(&hello, &mut welcome).unwrap();
@@ -385,7 +387,7 @@ mod tests {
             let content = vec![7; size];
             let mut frame = BytesMut::new();
             client.seal(1, &[&content], &mut frame).unwrap();
-            assert_eq!(frame.len(), Curve::sealed_bytes(size));
+            assert_eq!(frame.len(), CurveSession::sealed_bytes(size));
             assert_eq!(server.open(frame).unwrap(), (1, Bytes::from(content.clone())));
             let mut frame = BytesMut::new();
             server.seal(0, &[&content[..size / 2], &content[size / 2..]], &mut frame).unwrap();
@@ -424,26 +426,26 @@ mod tests {
         hello.put_u64(1);
         let known_to_all = SalsaBox::new(&weak.into(), pair(9).secret());
         seal(&known_to_all, &short(b"CurveZMQHELLO---", 1), &[0; 64], &mut hello).unwrap();
-        let mut server = Curve::server(pair(2)).unwrap();
+        let mut server = CurveSession::server(pair(2)).unwrap();
         assert_eq!(server.welcome(&hello, &mut BytesMut::new()), Err(Broken));
     }
 
     /// Corrupting any byte of a handshake makes it fail.
     #[test]
     fn tampered_handshakes_fail() {
-        let mut client = Curve::client(pair(1), pair(2).public()).unwrap();
+        let mut client = CurveSession::client(pair(1), pair(2).public()).unwrap();
         let mut hello = BytesMut::new();
         client.hello(&mut hello).unwrap();
         let padding = 8..8 + PADDING_BYTES;
         for at in (0..hello.len()).filter(|at| !padding.contains(at)) {
             let mut changed = hello.clone();
             changed[at] ^= 1;
-            let mut server = Curve::server(pair(2)).unwrap();
+            let mut server = CurveSession::server(pair(2)).unwrap();
             assert_eq!(server.welcome(&changed, &mut BytesMut::new()), Err(Broken), "byte {at}");
         }
-        let mut wrong_server = Curve::server(pair(3)).unwrap();
+        let mut wrong_server = CurveSession::server(pair(3)).unwrap();
         assert_eq!(wrong_server.welcome(&hello, &mut BytesMut::new()), Err(Broken), "wrong key");
-        let mut server = Curve::server(pair(2)).unwrap();
+        let mut server = CurveSession::server(pair(2)).unwrap();
         let mut welcome = BytesMut::new();
         server.welcome(&hello, &mut welcome).unwrap();
         for at in 0..welcome.len() {

@@ -51,7 +51,7 @@ pub(crate) struct Links {
 }
 
 /// A peer that has left a link.
-pub(crate) struct Departure {
+pub(crate) struct LeftPeer {
     pub(crate) peer: NodeId,
     pub(crate) incarnation: Incarnation,
     /// The messages that were still queued for it.
@@ -107,7 +107,7 @@ impl Links {
         route: Route,
         reason: LeaveReason,
         peers: &mut Peers,
-    ) -> Option<Departure> {
+    ) -> Option<LeftPeer> {
         let link = self.queues.link(route)?;
         let peer = link.peer.take()?;
         let incarnation = peers.left(&peer, route);
@@ -119,7 +119,7 @@ impl Links {
             (_, Route::Downstream(_)) => self.queues.close(route),
             (_, Route::Upstream(_)) => self.queues.reset(route),
         };
-        Some(Departure { peer, incarnation, unsent })
+        Some(LeftPeer { peer, incarnation, unsent })
     }
 
     // ---- receiving -------------------------------------------------------------------------

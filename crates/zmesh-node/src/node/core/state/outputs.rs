@@ -9,7 +9,7 @@ use zmesh_protocol::access::Denied;
 
 use crate::link::send_queue::QueueLimits;
 use crate::node::core::Output;
-use crate::node::core::message::Delivery;
+use crate::node::core::message::Inbound;
 
 /// Denials are dropped while this many effects are waiting.
 const OUTPUTS_FOR_DENIALS_MAX: usize = 4_096;
@@ -39,7 +39,7 @@ impl<T> OutputQueue<T> {
     }
 
     /// Queues a message from the node to itself.
-    pub(crate) fn push_loopback(&mut self, delivery: Delivery) {
+    pub(crate) fn push_loopback(&mut self, delivery: Inbound) {
         if self.queue.is_empty() {
             self.loopback_bytes = 0;
         }

@@ -13,8 +13,8 @@ use super::authority::Authority;
 use crate::id::NodeId;
 use crate::keys::PublicKey;
 use crate::node::peers::Peers;
-use crate::node::permissions::cache::{Allowed, Slot};
-use crate::node::permissions::{Behalf, Origin, OwnRights, Sender};
+use crate::node::permissions::cache::{CacheSlot, CheckCache};
+use crate::node::permissions::{Behalf, MessageOrigin, OwnRights, Sender};
 use crate::transport::Route;
 
 /// The cache is emptied at this size, because peers choose the names in it.
@@ -28,7 +28,7 @@ pub(crate) struct Principals {
     /// The number of changes of the policy and the allow-list.
     epoch: u64,
     cache: RefCell<PrincipalCache>,
-    allowed: Allowed<AllowedRecipient>,
+    allowed: CheckCache<AllowedRecipient>,
 }
 
 /// A neighbour to which a message was allowed.
@@ -72,7 +72,7 @@ impl Principals {
 
     /// Remembers that this node may send `subject` to the neighbour `to`.
     pub(crate) fn remember_allowed(&mut self, to: &str, subject: &str, peers: &Peers) {
-        let slot = Slot::of(to.as_bytes(), subject.as_bytes());
+        let slot = CacheSlot::of(to.as_bytes(), subject.as_bytes());
         let recipient = self.allowed.insert(slot, subject.as_bytes());
         recipient.revision = Some(peers.revision());
         to.clone_into(&mut recipient.name);
@@ -81,7 +81,7 @@ impl Principals {
     /// Whether such a message is [remembered](Self::remember_allowed) as allowed.
     #[inline]
     pub(crate) fn is_allowed(&self, to: &str, subject: &str, peers: &Peers) -> bool {
-        let (slot, revision) = (Slot::of(to.as_bytes(), subject.as_bytes()), peers.revision());
+        let (slot, revision) = (CacheSlot::of(to.as_bytes(), subject.as_bytes()), peers.revision());
         let is_recipient = |it: &AllowedRecipient| it.revision == Some(revision) && it.name == to;
         self.allowed.contains(slot, subject.as_bytes(), is_recipient)
     }
@@ -107,7 +107,8 @@ impl Principals {
         }
         let mut resolve = |behalf| {
             cache.len += 1;
-            let origin = Origin { route, remote: remote.cloned(), behalf, epoch: self.epoch };
+            let origin =
+                MessageOrigin { route, remote: remote.cloned(), behalf, epoch: self.epoch };
             Sender::new(origin, identify(), policy)
         };
         let cached = cache.nodes.entry((route, remote.cloned()));

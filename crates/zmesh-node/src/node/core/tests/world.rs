@@ -10,7 +10,7 @@ const OPEN: Trust = Trust::Open { insecure: true };
 pub(super) struct Sim {
     pub(super) core: Core<u32>,
     pub(super) events: Vec<(Time, Event)>,
-    pub(super) deliveries: Vec<Delivery>,
+    pub(super) deliveries: Vec<Inbound>,
     pub(super) resolved: Vec<(u32, Result<Reply, RequestError>)>,
     pub(super) address: Address,
     pub(super) alive: bool,

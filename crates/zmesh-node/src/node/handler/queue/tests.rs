@@ -12,9 +12,9 @@ fn sender(name: &str) -> NodeId {
     name.parse().unwrap()
 }
 
-fn message(job: char, subject: &str, bytes: usize) -> Waiting<char> {
+fn message(job: char, subject: &str, bytes: usize) -> QueuedMessage<char> {
     let subject = Subject::new(subject).unwrap();
-    Waiting { job, subject, bytes, since: Time::ZERO, is_flow_controlled: false }
+    QueuedMessage { job, subject, bytes, since: Time::ZERO, is_flow_controlled: false }
 }
 
 fn push(queue: &HandlerQueue<char>, job: char, bytes: usize) -> Pushed<char> {
@@ -94,7 +94,7 @@ fn latest_of_each_subject_stays() {
 fn flow_controlled_messages_are_accepted_beyond_the_limit() {
     let queue = queue(1, Keep::Oldest);
     assert!(queue.enter());
-    let paced = || Waiting { is_flow_controlled: true, ..message('a', "x", 10) };
+    let paced = || QueuedMessage { is_flow_controlled: true, ..message('a', "x", 10) };
     for _ in 0..2 + EXTRA_MESSAGES {
         assert_eq!(queue.push(&sender("a"), paced()), Pushed::Kept);
     }

@@ -2,12 +2,12 @@
 
 use bytes::BytesMut;
 
-use super::{End, Failure};
+use super::{Failure, TlsEnd};
 
 #[derive(Debug)]
-pub(crate) enum Offer {}
+pub(crate) enum TlsKeys {}
 
-impl Offer {
+impl TlsKeys {
     pub(crate) fn generate() -> Option<Self> {
         None
     }
@@ -16,7 +16,7 @@ impl Offer {
         match *self {}
     }
 
-    pub(crate) fn accept(self, _: End, _: &[u8]) -> Result<Session, Failure> {
+    pub(crate) fn accept(self, _: TlsEnd, _: &[u8]) -> Result<Session, Failure> {
         match self {}
     }
 }

@@ -21,8 +21,8 @@ use rustls::{
     SignatureScheme,
 };
 
-use super::session::{Session, Side};
-use super::{End, Failure};
+use super::session::{Session, TlsSide};
+use super::{Failure, TlsEnd};
 
 /// An end without AES instructions offers only ChaCha20, which is then the faster cipher.
 pub(super) static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
@@ -39,9 +39,9 @@ pub(super) static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
 
 /// A key pair for one TLS connection.
 #[derive(Debug)]
-pub(crate) struct Offer(Arc<CertifiedKey>);
+pub(crate) struct TlsKeys(Arc<CertifiedKey>);
 
-impl Offer {
+impl TlsKeys {
     /// A new key pair; `None` if the system's random number generator fails.
     pub(crate) fn generate() -> Option<Self> {
         let secret = Ed25519KeyPair::generate_pkcs8(&SystemRandom::new()).ok()?;
@@ -56,19 +56,19 @@ impl Offer {
     }
 
     /// Starts a session with the owner of `peer_key`.
-    pub(crate) fn accept(self, end: End, peer_key: &[u8]) -> Result<Session, Failure> {
+    pub(crate) fn accept(self, end: TlsEnd, peer_key: &[u8]) -> Result<Session, Failure> {
         self.accept_with(Arc::clone(&PROVIDER), end, peer_key)
     }
 
     pub(super) fn accept_with(
         self,
         provider: Arc<CryptoProvider>,
-        end: End,
+        end: TlsEnd,
         peer_key: &[u8],
     ) -> Result<Session, Failure> {
-        let pinned = Arc::new(Pinned(peer_key.to_vec()));
+        let pinned = Arc::new(PinnedKey(peer_key.to_vec()));
         Ok(Session::new(match end {
-            End::Client => {
+            TlsEnd::Client => {
                 let ours = AlwaysResolvesClientRawPublicKeys::new(self.0);
                 let mut config = ClientConfig::builder_with_provider(provider)
                     .with_protocol_versions(&[&TLS13])?
@@ -78,9 +78,9 @@ impl Offer {
                 config.resumption = Resumption::disabled();
                 // An address is neither sent nor verified.
                 let name = ServerName::from(Ipv4Addr::UNSPECIFIED);
-                Side::Client(UnbufferedClientConnection::new(Arc::new(config), name)?)
+                TlsSide::Client(UnbufferedClientConnection::new(Arc::new(config), name)?)
             }
-            End::Server => {
+            TlsEnd::Server => {
                 let ours = AlwaysResolvesServerRawPublicKeys::new(self.0);
                 let mut config = ServerConfig::builder_with_provider(provider)
                     .with_protocol_versions(&[&TLS13])?
@@ -88,7 +88,7 @@ impl Offer {
                     .with_cert_resolver(Arc::new(ours));
                 config.session_storage = Arc::new(NoServerSessionStorage {});
                 config.send_tls13_tickets = 0;
-                Side::Server(UnbufferedServerConnection::new(Arc::new(config))?)
+                TlsSide::Server(UnbufferedServerConnection::new(Arc::new(config))?)
             }
         }))
     }
@@ -102,9 +102,9 @@ impl From<Error> for Failure {
 
 /// Accepts exactly one raw public key.
 #[derive(Debug)]
-struct Pinned(Vec<u8>);
+struct PinnedKey(Vec<u8>);
 
-impl Pinned {
+impl PinnedKey {
     fn check_key(&self, key: &[u8]) -> Result<(), Error> {
         if key == self.0 {
             Ok(())
@@ -155,7 +155,7 @@ macro_rules! verify_signatures {
     };
 }
 
-impl ServerCertVerifier for Pinned {
+impl ServerCertVerifier for PinnedKey {
     fn verify_server_cert(
         &self,
         key: &CertificateDer<'_>,
@@ -170,7 +170,7 @@ impl ServerCertVerifier for Pinned {
     verify_signatures!();
 }
 
-impl ClientCertVerifier for Pinned {
+impl ClientCertVerifier for PinnedKey {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }

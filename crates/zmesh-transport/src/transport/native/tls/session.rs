@@ -12,14 +12,14 @@ use rustls::unbuffered::{ConnectionState, EncodeError, EncryptError, UnbufferedS
 use super::Failure;
 
 /// The rustls connection of either end.
-pub(super) enum Side {
+pub(super) enum TlsSide {
     Client(UnbufferedClientConnection),
     Server(UnbufferedServerConnection),
 }
 
 /// A TLS connection.
 pub(crate) struct Session {
-    side: Side,
+    side: TlsSide,
     incoming: BytesMut,
     outgoing: BytesMut,
     is_ready: bool,
@@ -32,7 +32,7 @@ impl std::fmt::Debug for Session {
 }
 
 /// What a step of rustls has led to.
-enum Progress {
+enum TlsProgress {
     /// There may be another step.
     Stepped,
     /// The handshake needs more bytes from the peer.
@@ -42,7 +42,7 @@ enum Progress {
 }
 
 impl Session {
-    pub(super) fn new(side: Side) -> Self {
+    pub(super) fn new(side: TlsSide) -> Self {
         Self { side, incoming: BytesMut::new(), outgoing: BytesMut::new(), is_ready: false }
     }
 
@@ -72,18 +72,18 @@ impl Session {
         let Self { side, incoming, outgoing, is_ready } = self;
         loop {
             let (used, progress) = match side {
-                Side::Client(tls) => {
+                TlsSide::Client(tls) => {
                     step(tls.process_tls_records(incoming), data, received, outgoing)
                 }
-                Side::Server(tls) => {
+                TlsSide::Server(tls) => {
                     step(tls.process_tls_records(incoming), data, received, outgoing)
                 }
             }?;
             incoming.advance(used);
             match progress {
-                Progress::Stepped => {}
-                Progress::Blocked => return Ok(()),
-                Progress::Done => {
+                TlsProgress::Stepped => {}
+                TlsProgress::Blocked => return Ok(()),
+                TlsProgress::Done => {
                     *is_ready = true;
                     return Ok(());
                 }
@@ -98,7 +98,7 @@ fn step<Data>(
     data: &[u8],
     received: &mut BytesMut,
     outgoing: &mut BytesMut,
-) -> Result<(usize, Progress), Failure> {
+) -> Result<(usize, TlsProgress), Failure> {
     let mut used = status.discard;
     let progress = match status.state? {
         ConnectionState::ReadTraffic(mut traffic) => {
@@ -106,7 +106,7 @@ fn step<Data>(
                 received.extend_from_slice(record.payload);
                 used += record.discard;
             }
-            Progress::Stepped
+            TlsProgress::Stepped
         }
         ConnectionState::WriteTraffic(mut traffic) => {
             // An attempt without enough space tells how much is needed. That can grow once, when
@@ -118,7 +118,7 @@ fn step<Data>(
                 };
                 outgoing.resize(start + needed.required_size, 0);
             }
-            Progress::Done
+            TlsProgress::Done
         }
         ConnectionState::EncodeTlsData(mut message) => {
             if let Err(EncodeError::InsufficientSize(needed)) = message.encode(&mut []) {
@@ -126,13 +126,13 @@ fn step<Data>(
                 outgoing.resize(start + needed.required_size, 0);
                 message.encode(&mut outgoing[start..]).map_err(failure)?;
             }
-            Progress::Stepped
+            TlsProgress::Stepped
         }
         ConnectionState::TransmitTlsData(messages) => {
             messages.done();
-            Progress::Stepped
+            TlsProgress::Stepped
         }
-        ConnectionState::BlockedHandshake => Progress::Blocked,
+        ConnectionState::BlockedHandshake => TlsProgress::Blocked,
         ConnectionState::Closed
         | ConnectionState::PeerClosed
         | ConnectionState::ReadEarlyData(_)

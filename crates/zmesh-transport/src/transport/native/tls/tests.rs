@@ -11,14 +11,14 @@ use super::*;
 
 /// A dialer and a listener. The end `misled`, if any, expects a key that its peer does not have.
 fn sessions(misled: Option<usize>) -> [Session; 2] {
-    let [dialer, listener, other] = [(); 3].map(|()| Offer::generate().unwrap());
+    let [dialer, listener, other] = [(); 3].map(|()| TlsKeys::generate().unwrap());
     let mut expected = [listener.key().to_vec(), dialer.key().to_vec()];
     if let Some(end) = misled {
         expected[end] = other.key().to_vec();
     }
     [
-        dialer.accept(End::Client, &expected[0]).unwrap(),
-        listener.accept(End::Server, &expected[1]).unwrap(),
+        dialer.accept(TlsEnd::Client, &expected[0]).unwrap(),
+        listener.accept(TlsEnd::Server, &expected[1]).unwrap(),
     ]
 }
 
@@ -81,11 +81,11 @@ fn replayed_record_is_refused() {
 fn connect_with(suite: SupportedCipherSuite) -> [Session; 2] {
     let provider =
         Arc::new(CryptoProvider { cipher_suites: vec![suite], ..(**offer::PROVIDER).clone() });
-    let [dialer, listener] = [(); 2].map(|()| Offer::generate().unwrap());
+    let [dialer, listener] = [(); 2].map(|()| TlsKeys::generate().unwrap());
     let dialer_key = dialer.key().to_vec();
     let mut ends = [
-        dialer.accept_with(provider, End::Client, listener.key()).unwrap(),
-        listener.accept(End::Server, &dialer_key).unwrap(),
+        dialer.accept_with(provider, TlsEnd::Client, listener.key()).unwrap(),
+        listener.accept(TlsEnd::Server, &dialer_key).unwrap(),
     ];
     handshake(&mut ends, usize::MAX).unwrap();
     ends

@@ -23,7 +23,7 @@ fn name() -> RoutingId {
 /// The bytes that a dialer sends: its greeting and READY, then these messages.
 fn stream(messages: &[Vec<u8>]) -> BytesMut {
     let mut bytes = BytesMut::new();
-    Codec::new(Role::Dialer(name()), None, MAX).zmtp.put_hello(&mut bytes).unwrap();
+    PeerCodec::new(LocalEnd::Dialer(name()), None, MAX).zmtp.put_hello(&mut bytes).unwrap();
     for message in messages {
         put_frame_head(message.len(), false, &mut bytes);
         bytes.put_slice(message);
@@ -31,12 +31,12 @@ fn stream(messages: &[Vec<u8>]) -> BytesMut {
     bytes
 }
 
-fn all(decoder: &mut Codec, input: &mut BytesMut) -> Result<Vec<Item>, WireError> {
+fn all(decoder: &mut PeerCodec, input: &mut BytesMut) -> Result<Vec<Item>, WireError> {
     std::iter::from_fn(|| decoder.decode(input).transpose()).collect()
 }
 
 fn refused(bytes: &[u8]) -> WireError {
-    all(&mut Codec::new(Role::Listener, None, MAX), &mut bytes.into()).unwrap_err()
+    all(&mut PeerCodec::new(LocalEnd::Listener, None, MAX), &mut bytes.into()).unwrap_err()
 }
 
 /// A dialer's greeting and READY, followed by `bytes`.
@@ -45,19 +45,20 @@ fn after_hello(bytes: &[u8]) -> Vec<u8> {
 }
 
 /// Both ends of a CURVE connection, each with its initial output.
-fn keyed() -> [(Codec, BytesMut); 2] {
+fn keyed() -> [(PeerCodec, BytesMut); 2] {
     let pair = |seed| KeyPair::from_secret(&[seed; 32]).unwrap();
-    let client = Curve::client(pair(1), pair(2).public()).unwrap();
-    let server = Curve::server(pair(2)).unwrap();
-    [(Role::Dialer(name()), client), (Role::Listener, server)].map(|(role, curve)| {
-        let (mut codec, mut output) = (Codec::new(role, Some((curve, None)), MAX), BytesMut::new());
+    let client = CurveSession::client(pair(1), pair(2).public()).unwrap();
+    let server = CurveSession::server(pair(2)).unwrap();
+    [(LocalEnd::Dialer(name()), client), (LocalEnd::Listener, server)].map(|(role, curve)| {
+        let (mut codec, mut output) =
+            (PeerCodec::new(role, Some((curve, None)), MAX), BytesMut::new());
         codec.zmtp.put_hello(&mut output).unwrap();
         (codec, output)
     })
 }
 
 /// Runs the handshake to completion, and returns the items decoded at each end.
-fn shake_hands(ends: &mut [(Codec, BytesMut); 2]) -> [Vec<Item>; 2] {
+fn shake_hands(ends: &mut [(PeerCodec, BytesMut); 2]) -> [Vec<Item>; 2] {
     let mut items = [Vec::new(), Vec::new()];
     while ends.iter().any(|(_, output)| !output.is_empty()) {
         for at in [0, 1] {
@@ -102,7 +103,7 @@ proptest! {
         messages in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..6_000), 0..5),
         cut in 1_usize..700,
     ) {
-        let mut decoder = Codec::new(Role::Listener, None, MAX);
+        let mut decoder = PeerCodec::new(LocalEnd::Listener, None, MAX);
         let (mut input, mut items) = (BytesMut::new(), Vec::new());
         for part in stream(&messages).chunks(cut) {
             input.extend_from_slice(part);
@@ -146,8 +147,8 @@ proptest! {
     #[test]
     fn garbage_is_harmless(bytes in prop::collection::vec(any::<u8>(), 0..300), with_hello: bool) {
         let bytes = if with_hello { after_hello(&bytes) } else { bytes };
-        for role in [Role::Listener, Role::Dialer(name())] {
-            let mut decoder = Codec::new(role, None, MAX);
+        for role in [LocalEnd::Listener, LocalEnd::Dialer(name())] {
+            let mut decoder = PeerCodec::new(role, None, MAX);
             let _ = all(&mut decoder, &mut bytes.as_slice().into());
             prop_assert!(decoder.zmtp.wanted() <= WANTED_MAX);
         }
@@ -159,7 +160,8 @@ proptest! {
         let mut bytes = stream(&[]);
         let at = at % bytes.len();
         bytes[at] = byte;
-        let items = all(&mut Codec::new(Role::Listener, None, MAX), &mut bytes).unwrap_or_default();
+        let mut codec = PeerCodec::new(LocalEnd::Listener, None, MAX);
+        let items = all(&mut codec, &mut bytes).unwrap_or_default();
         prop_assert!(items.iter().all(|item| matches!(item, Item::Established(_))), "{items:?}");
     }
 }
@@ -191,7 +193,7 @@ fn incompatible_peers_are_rejected() {
     assert_eq!(refused(&after_hello(&[COMMAND, 0])), WireError::Command);
     assert_eq!(refused(&[&stream(&[])[..64], &[0, 0][..]].concat()), WireError::Early);
     let mut router = BytesMut::new();
-    let mut listener = Codec::new(Role::Listener, None, MAX);
+    let mut listener = PeerCodec::new(LocalEnd::Listener, None, MAX);
     listener.zmtp.put_hello(&mut router).unwrap();
     listener.put_ready(&mut router).unwrap();
     assert_eq!(refused(&router), WireError::SocketType);
@@ -206,7 +208,8 @@ fn incompatible_peers_are_rejected() {
 fn messages_of_several_frames_are_dropped_whole() {
     let bytes = after_hello(&[MORE, 1, b'a', MORE, 0, 0, 1, b'b', 0, 1, b'c']);
     let items =
-        all(&mut Codec::new(Role::Listener, None, MAX), &mut bytes.as_slice().into()).unwrap();
+        all(&mut PeerCodec::new(LocalEnd::Listener, None, MAX), &mut bytes.as_slice().into())
+            .unwrap();
     let message = Item::Message(Bytes::from_static(b"c"));
     assert_eq!(items[1..], [Item::Other, Item::Other, Item::Malformed, message]);
 }
@@ -220,7 +223,7 @@ fn handshake_may_have_unknown_properties() {
     metadata.put_bytes(b'x', 60_000);
     let mut bytes = BytesMut::from(&stream(&[])[..GREETING_BYTES]);
     put_command(b"READY", &metadata, &mut bytes);
-    let items = all(&mut Codec::new(Role::Listener, None, MAX), &mut bytes).unwrap();
+    let items = all(&mut PeerCodec::new(LocalEnd::Listener, None, MAX), &mut bytes).unwrap();
     assert_eq!(items, [Item::Established(Some(name()))]);
 }
 
@@ -230,7 +233,7 @@ fn pings_carry_their_context() {
     let mut bytes = stream(&[]);
     put_command(b"PING", b"\x00\x1econtext", &mut bytes);
     put_command(b"PING", &[0; 19], &mut bytes);
-    let mut decoder = Codec::new(Role::Listener, None, MAX);
+    let mut decoder = PeerCodec::new(LocalEnd::Listener, None, MAX);
     decoder.decode(&mut bytes).unwrap();
     let ping = decoder.decode(&mut bytes).unwrap();
     let ttl = Duration::from_secs(3);
