@@ -179,6 +179,7 @@ impl Node {
     }
 
     /// Whether a large reply can be queued on `route` now.
+    #[cfg_attr(not(feature = "replica"), allow(dead_code, reason = "only replicas use it"))]
     pub(crate) fn has_capacity_for_reply(&self, route: Route, bytes: usize) -> bool {
         self.handle.shared.read(|core| core.has_capacity_for_reply(route, bytes))
     }
@@ -474,6 +475,7 @@ impl Node {
     }
 
     /// The maximum payload size of a system message, in bytes.
+    #[cfg_attr(not(feature = "replica"), allow(dead_code, reason = "only replicas use it"))]
     pub(crate) fn system_bytes_max(&self) -> usize {
         self.handle.shared.read(|core| core.payload_bytes_max(true))
     }

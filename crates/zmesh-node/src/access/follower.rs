@@ -111,6 +111,7 @@ impl PolicyFollower {
     }
 
     /// Changes what is known about the replicas on this node.
+    #[cfg_attr(not(feature = "replica"), allow(dead_code, reason = "only replicas use it"))]
     pub(super) fn update_member(&self, change: impl FnOnce(&mut Option<LocalReplicas>)) {
         change(&mut self.member.lock());
         self.wake.notify_one();

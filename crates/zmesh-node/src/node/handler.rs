@@ -87,6 +87,7 @@ impl Peer {
     }
 
     /// The link on which the reply is sent.
+    #[cfg_attr(not(feature = "replica"), allow(dead_code, reason = "only replicas use it"))]
     pub(crate) fn route(&self) -> Route {
         self.route
     }

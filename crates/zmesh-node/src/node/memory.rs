@@ -85,6 +85,7 @@ impl Memory {
     }
 
     /// The budget for [shared](Budget::share) responses.
+    #[cfg_attr(not(feature = "replica"), allow(dead_code, reason = "only replicas use it"))]
     pub(crate) fn responses(&self) -> &Budget {
         &self.responses
     }
@@ -100,12 +101,14 @@ impl Memory {
 
     /// Counts a new replica. If the node has a total, returns the counter of the bytes that its
     /// replicas hold for clients, and its limit.
+    #[cfg_attr(not(feature = "replica"), allow(dead_code, reason = "only replicas use it"))]
     pub(crate) fn add_replica(&self) -> Option<(Arc<AtomicUsize>, usize)> {
         self.replicas.fetch_add(1, Ordering::Relaxed);
         Some((Arc::clone(&self.held), self.part? * HELD_PARTS))
     }
 
     /// The bytes of proposals, or of Raft messages, that one replica may queue.
+    #[cfg_attr(not(feature = "replica"), allow(dead_code, reason = "only replicas use it"))]
     pub(crate) fn replication_bytes_max(&self) -> usize {
         let replicas = self.replicas.load(Ordering::Relaxed).max(1);
         let each = self.part.map_or(usize::MAX, |part| part * REPLICATION_PARTS / replicas);

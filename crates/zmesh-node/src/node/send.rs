@@ -292,6 +292,7 @@ impl Node {
     }
 
     /// Sends a tick to a system subject.
+    #[cfg_attr(not(feature = "replica"), allow(dead_code, reason = "only replicas use it"))]
     pub(crate) fn system_tick(
         &self,
         to: impl AsRef<str>,

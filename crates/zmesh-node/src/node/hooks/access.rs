@@ -48,6 +48,7 @@ impl Node {
     }
 
     /// Returns a handle that passes a message on with the rights of its sender.
+    #[cfg_attr(not(feature = "replica"), allow(dead_code, reason = "only replicas use it"))]
     pub(crate) fn on_behalf_of_sender(&self, sender: &Sender) -> Self {
         Self { behalf: sender.identities().cloned(), ..self.itself() }
     }
