@@ -1,8 +1,8 @@
 //! The command line: the command definitions and the runtime that every command runs in.
 //!
-//! Each command has one file, with its arguments and a `run` function. A command prints through
-//! [`Output`](output::Output), fails with a [`Failure`](failure::Failure), and never exits the
-//! process itself.
+//! Each command has one file in [`commands`], with its arguments and a `run` function. It prints
+//! through [`Output`], fails with a [`Failure`], and never exits the process itself. The other
+//! modules support the commands.
 
 use std::ffi::OsString;
 use std::pin::Pin;
@@ -13,65 +13,26 @@ use anstream::ColorChoice;
 use clap::{ArgMatches, CommandFactory, FromArgMatches};
 use zmesh::config::{LogFormat, LogSettings, Period};
 
+use arguments::normalize;
+use commands::copies::{backup, dump, mirror, restore};
+use commands::data::{doc, kv, lock, log};
+use commands::development::{bench, cluster, demo};
+use commands::messaging::{call, publish, request, subscribe, tick};
+use commands::node::{config, init, serve};
+use commands::operations::{member, peers, status};
+use commands::recovery::{check, recover, repair};
+use commands::security::{access, key, token};
+use commands::{completions, version};
 use connect::{Access, Connect};
-use failure::{Exit, Failure};
-use interrupt::interrupted;
-use output::Output;
+use output::failure::{Exit, Failure};
+use output::{Output, logging, terminal};
+use process::interrupt::interrupted;
 
-mod access;
-mod backup;
-mod bench;
-mod call;
-mod check;
-mod client;
-mod cluster;
-mod compare;
-mod completions;
-mod config;
+mod arguments;
+mod commands;
 mod connect;
-mod demo;
-mod doc;
-mod dump;
-mod enrollment;
-mod failure;
-mod headers;
-mod init;
-mod interrupt;
-mod key;
-mod keyring;
-mod kv;
-mod local;
-mod lock;
-mod log;
-mod logging;
-mod member;
-mod mirror;
-mod normalize;
-mod otlp;
 mod output;
-mod peers;
-mod ports;
-mod print;
 mod process;
-mod progress;
-mod publish;
-mod recipients;
-mod recover;
-#[cfg(test)]
-mod reference;
-mod repair;
-mod request;
-mod restore;
-mod secrets;
-mod serve;
-mod signals;
-mod status;
-mod subscribe;
-mod terminal;
-mod tick;
-mod token;
-mod unlinked;
-mod version;
 
 const EXIT_CODES: &str = "\
 Exit codes:
@@ -198,7 +159,7 @@ enum Command {
 
 /// State passed to every command.
 #[derive(Debug)]
-struct Context {
+pub(crate) struct Context {
     out: Output,
     log: LogSettings,
     matches: ArgMatches,

@@ -13,25 +13,29 @@ use zmesh::config::Period;
 use zmesh::join::{Applicant, Token};
 use zmesh::keys::{KeyPair, read_key_pair};
 
-use super::failure::{Exit, Failure};
-use super::secrets::{ADMIN_TOKEN_FILE, DEFAULT_DATA_DIR, TokenArgs};
-use super::{keyring, period_above_zero};
+use crate::cli::output::failure::{Exit, Failure};
+use crate::cli::period_above_zero;
+use secrets::{ADMIN_TOKEN_FILE, DEFAULT_DATA_DIR, TokenArgs};
+
+pub(crate) mod client;
+pub(crate) mod keyring;
+pub(crate) mod secrets;
 
 /// How a client command connects to the mesh.
 #[derive(Clone, Debug)]
-pub(super) struct Connect {
-    pub(super) connect: Vec<Address>,
-    pub(super) cluster: String,
-    pub(super) timeout: Period,
-    pub(super) access: Access,
+pub(crate) struct Connect {
+    pub(crate) connect: Vec<Address>,
+    pub(crate) cluster: String,
+    pub(crate) timeout: Period,
+    pub(crate) access: Access,
 }
 
 /// How a client command authenticates to a mesh on other machines.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Access {
-    pub(super) key_file: Option<PathBuf>,
-    pub(super) insecure: bool,
-    pub(super) token: Option<Token>,
+pub(crate) struct Access {
+    pub(crate) key_file: Option<PathBuf>,
+    pub(crate) insecure: bool,
+    pub(crate) token: Option<Token>,
 }
 
 /// The flags of [`Connect`].
@@ -122,7 +126,7 @@ fn administrator_token() -> Result<Option<Token>, String> {
 
 impl Access {
     /// The command's keys: its own, or else those of its token.
-    pub(super) fn keys(&self) -> Result<Option<KeyPair>, Failure> {
+    pub(crate) fn keys(&self) -> Result<Option<KeyPair>, Failure> {
         match (&self.key_file, &self.token) {
             (Some(file), _) => Ok(Some(read_key_pair(file)?)),
             (None, Some(token)) => token.guest().map(Some).ok_or_else(|| {
@@ -134,14 +138,14 @@ impl Access {
     }
 
     /// The key file and the token, if the command has both and the token can admit the key.
-    pub(super) fn application(&self) -> Option<(&Path, &Token)> {
+    pub(crate) fn application(&self) -> Option<(&Path, &Token)> {
         self.key_file.as_deref().zip(self.token.as_ref().filter(|token| token.is_redeemable()))
     }
 }
 
 impl Connect {
     /// Presents the token for the key in the key file, which is generated if it is missing.
-    pub(super) async fn apply(&self) -> Result<(), Failure> {
+    pub(crate) async fn apply(&self) -> Result<(), Failure> {
         let Some((file, token)) = self.access.application() else { return Ok(()) };
         let keys = keyring::read_or_generate(file)?;
         let applicant = Applicant { token, keys: &keys, peer: None, is_temporary: false };

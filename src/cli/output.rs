@@ -1,7 +1,7 @@
-//! Formatting of standard output.
+//! Formatting of standard output. The modules below write failures, progress, log output and spans.
 //!
 //! Text is printed verbatim and records as a table with aligned columns. With `--json`, everything
-//! is printed as JSON, one object per line. A [terminal](super::terminal) gets control characters
+//! is printed as JSON, one object per line. A [terminal] gets control characters
 //! escaped.
 
 use std::io::Write;
@@ -11,8 +11,13 @@ use anstream::adapter::strip_str;
 use comfy_table::Table;
 use serde::Serialize;
 
-use super::failure::{self, Failure};
-use super::terminal;
+use failure::Failure;
+
+pub(crate) mod failure;
+pub(crate) mod logging;
+pub(crate) mod otlp;
+pub(crate) mod progress;
+pub(crate) mod terminal;
 
 /// Standard output of one command.
 #[derive(Clone, Copy, Debug)]

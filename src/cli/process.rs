@@ -10,28 +10,31 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::{Deserialize, Serialize};
 use zmesh_base::platform::process::started;
-pub(super) use zmesh_base::platform::process::{Listed, all, find, has_variable, is_ignored};
+pub(crate) use zmesh_base::platform::process::{Listed, all, find, has_variable, is_ignored};
+
+pub(crate) mod interrupt;
+pub(crate) mod signals;
 
 /// Interval between polls while waiting for a process that is not our child to exit.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The unique identity of a process.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(super) struct Process {
+pub(crate) struct Process {
     /// The PID, which the system may reuse later.
-    pub(super) pid: u32,
+    pub(crate) pid: u32,
     /// The start time, in a system-specific format.
     started: String,
 }
 
 impl Process {
     /// Returns the process that currently has this PID.
-    pub(super) fn of(pid: u32) -> Option<Self> {
+    pub(crate) fn of(pid: u32) -> Option<Self> {
         Some(Self { pid, started: started(pid)? })
     }
 
     /// Whether this process is still running. Another process that reuses the PID does not count.
-    pub(super) fn is_running(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         started(self.pid).as_ref() == Some(&self.started)
     }
 
@@ -40,7 +43,7 @@ impl Process {
     /// # Errors
     ///
     /// The process belongs to another user.
-    pub(super) fn signal(&self, signal: Signal) -> io::Result<bool> {
+    pub(crate) fn signal(&self, signal: Signal) -> io::Result<bool> {
         let Some(pid) = i32::try_from(self.pid).ok().and_then(Pid::from_raw) else {
             return Ok(false);
         };
@@ -55,7 +58,7 @@ impl Process {
     }
 
     /// Waits for the process to exit, and returns whether it did in time.
-    pub(super) async fn ended(&self, within: Duration) -> bool {
+    pub(crate) async fn ended(&self, within: Duration) -> bool {
         let end = async {
             while self.is_running() {
                 tokio::time::sleep(POLL_INTERVAL).await;

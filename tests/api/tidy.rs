@@ -245,11 +245,11 @@ fn platform_code_is_in_one_module() {
     }
 }
 
-/// Text that bypasses `cli::terminal` could carry other people's escape sequences to a terminal.
+/// Text that bypasses `terminal` could carry other people's escape sequences to a terminal.
 #[test]
 fn commands_write_through_the_terminal_module() {
     // The watchdog's standard output is a pipe to its parent.
-    let exempt = ["src/cli/terminal.rs", "src/cli/lock/watchdog.rs"];
+    let exempt = ["src/cli/output/terminal.rs", "src/cli/commands/data/lock/watchdog.rs"];
     for (file, text) in sources("src").iter().filter(|(file, _)| !exempt.contains(&file.as_str())) {
         let (code, signs) = (code(text), ["io::stdout()", "io::stderr()", "print!", "println!"]);
         assert_eq!(signs.iter().find(|sign| code.contains(*sign)), None, "{file}");

@@ -1,0 +1,6 @@
+//! Argument handling that several commands share, and the reference that is generated from it.
+
+pub(crate) mod headers;
+pub(crate) mod normalize;
+#[cfg(test)]
+mod reference;

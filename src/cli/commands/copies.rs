@@ -1,0 +1,6 @@
+//! Commands that copy a cluster's data: backups, dumps, restores and mirrors.
+
+pub(crate) mod backup;
+pub(crate) mod dump;
+pub(crate) mod mirror;
+pub(crate) mod restore;

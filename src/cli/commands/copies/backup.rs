@@ -1,0 +1,199 @@
+//! `zmesh backup`: lists the scheduled backups in a target, or asks a member to take one. Also
+//! finds the backup for `zmesh restore`, and describes the backups for `zmesh status`.
+
+use std::cmp::Reverse;
+use std::io;
+use std::time::Duration;
+
+use serde::Serialize;
+use uuid::Uuid;
+use zmesh::config::{BackupSettings, Period};
+use zmesh::kv::Kv;
+use zmesh::status::Status;
+use zmesh::{Effect, Wall};
+use zmesh_server::backup::{
+    self, Backup, BackupName, BackupTarget, Location, Phase, RestoreChoice, State,
+};
+
+use super::dump::{QUORUM, QUORUM_TIMEOUT, with_deadline};
+use crate::cli::connect::client::Client;
+use crate::cli::output::Record;
+use crate::cli::output::failure::{Exit, Failure};
+use crate::cli::{Connect, Context, period_above_zero};
+
+/// Subcommands of `zmesh backup`.
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Command {
+    /// List the verified backups in a target, oldest first. Needs no running cluster.
+    List(ListArgs),
+    /// Make a member take a backup, and wait until it is verified.
+    Now(NowArgs),
+}
+
+/// Arguments of `zmesh backup list`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ListArgs {
+    /// A directory, or s3://BUCKET/PREFIX with credentials in the AWS_* variables.
+    // The error of a value parser would repeat a URL with credentials.
+    #[arg(env = "ZMESH_BACKUP_TARGET")]
+    target: String,
+    /// Timeout for each request to S3.
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = period_above_zero)]
+    timeout: Period,
+}
+
+/// Arguments of `zmesh backup now`.
+#[derive(Debug, clap::Args)]
+#[command(mut_arg("timeout", |arg| arg.default_value("1h")))]
+pub(crate) struct NowArgs {
+    #[command(flatten)]
+    connect: Connect,
+}
+
+/// Runs `zmesh backup`.
+pub(crate) async fn run(command: &Command, context: &Context) -> Result<(), Failure> {
+    let backups = match command {
+        Command::List(args) => list(&open(&args.target, args.timeout.0)?)?,
+        Command::Now(args) => {
+            let client = Client::connect(&args.connect).await?;
+            let taken = now(&client).await;
+            client.close().await;
+            vec![taken?]
+        }
+    };
+    context.out.table_or_json(&backups.iter().map(Row::of).collect::<Vec<_>>())
+}
+
+async fn now(client: &Client) -> Result<Backup, Failure> {
+    client.settle().await;
+    let members = Kv::new(&client.node).client().replicas();
+    let members = members.into_iter().filter_map(|member| {
+        let state = State::of(&client.node.peer(member.as_str())?.labels)?;
+        Some((state.error.is_some(), member))
+    });
+    let Some((_, member)) = members.min() else {
+        return Err(Failure::new(Exit::Refused, "no reachable member has a backup target")
+            .next("start the members with --backup-target, or run `zmesh dump FILE`"));
+    };
+    let request = backup::request(&client.node, &member, client.time_left());
+    let reply = with_deadline(client, request).await;
+    let reply = reply.map_err(|failure| failure.adding(&format!("{member} continues")))??;
+    serde_json::from_slice(&reply).map_err(|error| Failure::from_error(Exit::Unknown, &error))
+}
+
+/// Checks a target's address and credentials, without contacting it.
+pub(crate) fn open(target: &str, timeout: Duration) -> Result<BackupTarget, Failure> {
+    let invalid = |why: String| Failure::new(Exit::Usage, format!("backup target: {why}"));
+    let location = target.parse::<Location>().map_err(|why| invalid(why.to_owned()))?;
+    BackupTarget::open(location, timeout).map_err(|error| invalid(error.to_string()))
+}
+
+fn list(target: &BackupTarget) -> Result<Vec<Backup>, Failure> {
+    let failed = |error: io::Error| {
+        Failure::new(Exit::Refused, format!("cannot read {}: {error}", target.location()))
+    };
+    target.backups().map_err(failed)
+}
+
+/// Returns the backup to restore from `target`: the named one, or else the newest.
+pub(crate) async fn find(
+    target: &str,
+    name: Option<BackupName>,
+    is_merge: bool,
+    connect: &Connect,
+) -> Result<(BackupTarget, Backup), Failure> {
+    let target = open(target, connect.timeout.0.min(BackupSettings::default().timeout().0))?;
+    let (location, mut backups) = (target.location().to_string(), list(&target)?);
+    backups.retain(|backup| name.is_none_or(|name| name == backup.name));
+    let mut choice = backup::choose(&backups, None);
+    // Only an empty cluster accepts a restore without --merge, so its own backups are not meant.
+    if matches!(choice, RestoreChoice::Ambiguous(_)) && !is_merge {
+        choice = backup::choose(&backups, cluster_id(connect).await?);
+    }
+    match choice {
+        RestoreChoice::Ambiguous(newest) => {
+            let each = newest.iter().map(|Backup { name, keys, records, .. }| {
+                format!("{name} ({keys} keys, {records} records)")
+            });
+            let each = each.collect::<Vec<_>>().join(", ");
+            let message = format!("{location} has backups of several clusters; the newest: {each}");
+            Err(Failure::new(Exit::Usage, message).next("choose one with --backup NAME"))
+        }
+        RestoreChoice::Newest(backup) => Ok((target, backup.clone())),
+        RestoreChoice::Nothing => {
+            let named = name.map(|name| format!(" {name}")).unwrap_or_default();
+            Err(Failure::new(Exit::Refused, format!("{location} has no verified backup{named}"))
+                .next(format!("zmesh backup list {location}")))
+        }
+    }
+}
+
+async fn cluster_id(connect: &Connect) -> Result<Option<Uuid>, Failure> {
+    let client = Client::connect(connect).await?;
+    let kv = Kv::new(&client.node).with_timeout(client.time_left().min(QUORUM_TIMEOUT));
+    let cluster = kv.state().await.map(|_| kv.client().cluster());
+    client.close().await;
+    cluster.map_err(|error| Failure::from_code(error.code(), Effect::None, &error).next(QUORUM))
+}
+
+/// Returns the age of the newest backup, and the members that fail to take one.
+pub(crate) fn remarks<'a>(statuses: impl Iterator<Item = &'a Status>) -> Vec<String> {
+    let states = statuses.filter_map(|status| Some((status, State::of(&status.labels)?)));
+    let mut states: Vec<_> = states.collect();
+    // The members of other sites have their own backups.
+    let voters = |status: &Status| status.running().map(|running| running.voters.clone());
+    states.sort_by_key(|(status, _)| voters(status));
+    let (mut remarks, now_ms) = (Vec::new(), Wall::system().unix_ms());
+    for cluster in states.chunk_by(|(one, _), (other, _)| voters(one) == voters(other)) {
+        let known = cluster.iter().filter(|(_, state)| state.phase != Phase::Starting);
+        if let Some((status, state)) = known.min_by_key(|(_, state)| Reverse(state.newest_ms)) {
+            let is_only = cluster.len() == states.len();
+            let of = if is_only { String::new() } else { format!(" of {}", status.node) };
+            remarks.push(format!("backups{of}: {}", summary(state, now_ms)));
+        }
+    }
+    for (Status { node, .. }, state) in &states {
+        remarks
+            .extend((state.phase == Phase::Running).then(|| format!("{node} is taking a backup")));
+        remarks.extend(state.error.iter().map(|error| format!("{node} fails to back up: {error}")));
+    }
+    remarks
+}
+
+fn summary(state: &State, now_ms: u64) -> String {
+    let interval = Period(Duration::from_millis(state.interval_ms));
+    let Some(age) = state.age(now_ms) else {
+        return format!("there is no verified backup; one is due every {interval}");
+    };
+    let overdue = if state.is_overdue(now_ms) { ", which is overdue" } else { "" };
+    let age = Period(Duration::from_secs(age.as_secs()));
+    format!("the newest is {age} old{overdue}; one is due every {interval}")
+}
+
+/// One backup in the table.
+#[derive(Debug, Serialize)]
+struct Row<'a> {
+    #[serde(flatten)]
+    backup: &'a Backup,
+    /// The id of the cluster.
+    cluster: Uuid,
+    started: String,
+}
+
+impl<'a> Row<'a> {
+    fn of(backup: &'a Backup) -> Self {
+        let started = humantime::format_rfc3339_millis(backup.name.started()).to_string();
+        Self { backup, cluster: backup.name.cluster, started }
+    }
+}
+
+impl Record for Row<'_> {
+    const COLUMNS: &'static [&'static str] =
+        &["name", "member", "revision", "keys", "topics", "records", "bytes"];
+
+    fn cells(&self) -> Vec<String> {
+        let Backup { name, member, revision, bytes, keys, topics, records, .. } = self.backup;
+        let counts = [revision, keys, topics, records, bytes].map(ToString::to_string);
+        [name.to_string(), member.clone()].into_iter().chain(counts).collect()
+    }
+}

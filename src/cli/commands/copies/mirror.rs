@@ -1,0 +1,346 @@
+//! `zmesh mirror`: continuously copies a topic or a key prefix from one cluster to another.
+//!
+//! The command connects to two clusters: the source with `--from`, and the target with `--connect`.
+//! It runs until interrupted. A second instance stands by until the first exits.
+
+use std::path::PathBuf;
+
+use serde_json::json;
+use zmesh::mirror::{self, Mirror, MirrorError, Promotion, Report, State, Status, What};
+use zmesh::{Address, Effect, ErrorCode, Node};
+
+use crate::cli::connect::client::{self, Client};
+use crate::cli::output::failure::{Exit, Failure};
+use crate::cli::{Access, Connect, Context, interrupted};
+
+/// Arguments of `zmesh mirror`.
+#[derive(Debug, clap::Args)]
+#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    command: Option<Command>,
+    /// Address of a node in the source cluster; may be repeated.
+    #[arg(long, value_name = "ADDRESS", value_delimiter = ',')]
+    #[arg(required_unless_present = "from_token_file")]
+    from: Vec<Address>,
+    /// File with a join token of the source cluster, instead of --from and --from-cluster.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["from", "from_cluster"])]
+    from_token_file: Option<PathBuf>,
+    /// Name of the source mesh [default: the value of --cluster].
+    #[arg(long, value_name = "NAME")]
+    from_cluster: Option<String>,
+    #[command(flatten)]
+    what: Named,
+    /// At startup, set the target's topic or keys aside if they were not copied from this source,
+    /// and override an earlier promotion.
+    #[arg(long)]
+    replace: bool,
+    #[command(flatten)]
+    connect: Connect,
+}
+
+/// Subcommands of `zmesh mirror`.
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    /// List a cluster's mirrors with their state and lag.
+    Status(StatusArgs),
+    /// Stop a mirror for good, and make its topic or keys writable.
+    Promote(NamedArgs),
+    /// Stop a mirror for good, and bring back what --replace set aside.
+    Undo(UndoArgs),
+    /// Like promote, but fail if the mirror was promoted before.
+    End(NamedArgs),
+}
+
+#[derive(Debug, clap::Args)]
+struct StatusArgs {
+    #[command(flatten)]
+    connect: Connect,
+}
+
+#[derive(Debug, clap::Args)]
+struct NamedArgs {
+    #[command(flatten)]
+    what: Named,
+    #[command(flatten)]
+    connect: Connect,
+}
+
+#[derive(Debug, clap::Args)]
+struct UndoArgs {
+    #[command(flatten)]
+    what: Named,
+    /// Undo even after a promotion, although clients may depend on the present data.
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    connect: Connect,
+}
+
+/// The topic or key prefix to mirror.
+#[derive(Clone, Debug, clap::Args)]
+#[group(required = true, multiple = false)]
+struct Named {
+    /// The topic; it has the same name in both clusters.
+    #[arg(long, value_name = "NAME")]
+    topic: Option<String>,
+    /// All keys with this prefix; an empty prefix selects all keys.
+    #[arg(long, value_name = "PREFIX")]
+    prefix: Option<String>,
+}
+
+impl Named {
+    fn what(&self) -> What {
+        match (&self.topic, &self.prefix) {
+            (Some(topic), _) => What::Topic(topic.clone()),
+            (None, prefix) => What::Keys(prefix.clone().unwrap_or_default()),
+        }
+    }
+}
+
+/// Runs `zmesh mirror`.
+pub(crate) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
+    match &args.command {
+        None => copy(args).await,
+        Some(Command::End(args)) => promote(args, false, context).await,
+        Some(Command::Promote(args)) => promote(args, true, context).await,
+        Some(Command::Undo(args)) => undo(args, context).await,
+        Some(Command::Status(args)) => status(args, context).await,
+    }
+}
+
+/// Starts the node that reads from the source, to which the target's token means nothing.
+fn start_source(args: &Args) -> Result<Node, Failure> {
+    let Some(file) = &args.from_token_file else {
+        let cluster = args.from_cluster.as_ref().unwrap_or(&args.connect.cluster);
+        let access = Access { token: None, ..args.connect.access.clone() };
+        return client::start(cluster, &args.from, &access);
+    };
+    let token = zmesh::env::read_join_token(file).map_err(|it| Failure::new(Exit::Usage, it))?;
+    let addresses: Vec<_> = token.members().iter().map(|it| it.address.clone()).collect();
+    let access = Access { token: Some(token.clone()), ..Access::default() };
+    client::start(token.cluster(), &addresses, &access)
+}
+
+async fn copy(args: &Args) -> Result<(), Failure> {
+    let Connect { connect, cluster, access, .. } = &args.connect;
+    let source = start_source(args)?;
+    let target = client::start(cluster, connect, access)?;
+    let mirror = Mirror::new(&source, &target, args.what.what());
+    let mirror = if args.replace { mirror.replace() } else { mirror };
+    let ended = tokio::select! {
+        error = mirror.run() => Err(error.into()),
+        () = interrupted() => Ok(()),
+    };
+    source.stop().await;
+    target.stop().await;
+    ended
+}
+
+async fn promote(args: &NamedArgs, may_repeat: bool, context: &Context) -> Result<(), Failure> {
+    let what = args.what.what();
+    let client = Client::connect(&args.connect).await?;
+    let promoted = mirror::promote(&client.node, &what).await;
+    client.close().await;
+    let Some(promotion) = promoted.map_err(unfinished)?.filter(|it| may_repeat || it.is_new) else {
+        return Err(Failure::new(Exit::Refused, format!("there is no mirror of {what}"))
+            .next("see `zmesh mirror status`"));
+    };
+    if !context.out.is_json() {
+        return context.out.text(&describe(&what, &promotion).join("\n"));
+    }
+    let Promotion {
+        position,
+        not_copied,
+        is_incomplete,
+        next_offset,
+        expiring_keys,
+        redelivered,
+        waiting_records,
+        unmatched,
+        may_repeat_jobs,
+        ..
+    } = promotion;
+    context.out.json(&json!({
+        "ended": what.to_string(), "kind": kind(&what), "name": what.name(), "position": position,
+        "not_copied": not_copied.end - not_copied.start, "next_offset": next_offset,
+        "expiring_keys": expiring_keys, "incomplete": is_incomplete, "redelivered": redelivered,
+        "waiting_records": waiting_records, "unmatched": unmatched,
+        "may_repeat_jobs": may_repeat_jobs,
+    }))
+}
+
+/// The lines that report a promotion.
+fn describe(what: &What, promotion: &Promotion) -> Vec<String> {
+    let Promotion { position, not_copied, next_offset, expiring_keys, .. } = promotion;
+    let (first, last) = (not_copied.start, not_copied.end.saturating_sub(1));
+    let mut lines = vec![format!("{what}: others can write there now")];
+    lines.push(match (what, position) {
+        (What::Keys(_), None) => "the first copy was not complete: keys may be missing".to_owned(),
+        (What::Topic(_), None) => "it is not known how much was copied".to_owned(),
+        (What::Topic(_), _) if promotion.is_incomplete && not_copied.is_empty() => {
+            "not copied: the latest changes to the scheduled records".to_owned()
+        }
+        (What::Topic(_), _) if promotion.is_incomplete => format!(
+            "not copied: offsets {first} to {last}, and the latest changes to the scheduled records"
+        ),
+        _ if promotion.is_incomplete => "the copy was not complete: keys may be missing or \
+            outdated (the mirror was interrupted, or its release copies no collections and expiry \
+            times)"
+            .to_owned(),
+        _ if not_copied.is_empty() => "everything up to the last contact was copied".to_owned(),
+        (What::Keys(_), _) => format!("not copied: the source's revisions {first} to {last}"),
+        (What::Topic(_), _) => format!("not copied: offsets {first} to {last}"),
+    });
+    lines.extend(next_offset.map(|next| {
+        if next < not_copied.end {
+            format!("next offset: {next}; offsets are reused, as a member cannot skip them")
+        } else {
+            format!("next offset: {next}")
+        }
+    }));
+    lines.extend(promotion.redelivered.iter().map(|(group, count)| {
+        format!(
+            "consumer group {group} receives up to {count} acknowledged or dropped records again"
+        )
+    }));
+    if let count @ 1.. = promotion.waiting_records {
+        lines.push(format!("not copied: {count} records that waited in the source's outbox"));
+    }
+    lines.extend(promotion.unmatched.iter().map(|(topic, revisions)| {
+        let (first, last) = (revisions.start, revisions.end - 1);
+        format!(
+            "topic {topic} may lack the records of the source's revisions {first} to {last}, whose \
+             keys were copied"
+        )
+    }));
+    if promotion.may_repeat_jobs {
+        lines.push("not all processed jobs are known: the latest may be applied again".to_owned());
+    }
+    if *expiring_keys > 0 {
+        lines.push(format!("keys that had a lease and now expire after its TTL: {expiring_keys}"));
+    }
+    lines
+}
+
+async fn undo(args: &UndoArgs, context: &Context) -> Result<(), Failure> {
+    let what = args.what.what();
+    let client = Client::connect(&args.connect).await?;
+    let undone = if args.force {
+        mirror::force_undo(&client.node, &what).await
+    } else {
+        mirror::undo(&client.node, &what).await
+    };
+    client.close().await;
+    let undone = undone.map_err(unfinished)?;
+    if context.out.is_json() {
+        return context.out.json(&json!({
+            "kind": kind(&what), "name": what.name(), "restored": undone.restored,
+            "from": undone.from, "copy": undone.copy,
+        }));
+    }
+    let from = undone.from.map_or_else(|| format!("{} keys", undone.restored), topic);
+    context.out.text(&format!("{what}: brought back {from}; others can write there now"))?;
+    let copy = undone.copy.map(|copy| format!("the mirror's copy is kept as {}", topic(copy)));
+    copy.map_or(Ok(()), |copy| context.out.text(&copy))
+}
+
+async fn status(args: &StatusArgs, context: &Context) -> Result<(), Failure> {
+    let client = Client::connect(&args.connect).await?;
+    let found = mirror::reports(&client.node).await;
+    client.close().await;
+    let found = found.map_err(|error| Failure::from_code(error.code(), Effect::None, &error))?;
+    if found.is_empty() && !context.out.is_json() {
+        return context.out.text("no mirrors");
+    }
+    for Report { state, status: Status { what, position, lag, silent }, is_incomplete, .. } in found
+    {
+        let silent = silent.as_secs();
+        if context.out.is_json() {
+            context.out.json(&json!({
+                "kind": kind(&what), "name": what.name(), "state": state.name(),
+                "position": position, "lag": lag, "silent_seconds": silent,
+                "incomplete": is_incomplete,
+            }))?;
+        } else if is_incomplete {
+            context.out.text(&format!("{what}  {state}  the copy may be incomplete"))?;
+        } else if state == State::Promoted {
+            context.out.text(&format!("{what}  {state}  {lag} not copied"))?;
+        } else {
+            let lag =
+                if state == State::NoContact { "unknown".to_owned() } else { lag.to_string() };
+            let at = position.unwrap_or_else(|| "the first copy is not complete".to_owned());
+            context
+                .out
+                .text(&format!("{what}  {state}  lag {lag}  heard {silent} s ago  at {at}"))?;
+        }
+    }
+    Ok(())
+}
+
+fn kind(what: &What) -> &'static str {
+    match what {
+        What::Keys(_) => "keys",
+        What::Topic(_) => "topic",
+    }
+}
+
+fn topic(name: String) -> String {
+    What::Topic(name).to_string()
+}
+
+/// The failure of a command with several steps, of which some may have been taken.
+fn unfinished(error: MirrorError) -> Failure {
+    if matches!(error, MirrorError::Kv(_) | MirrorError::Log(_)) {
+        Failure::from(error).next("the mirror may have stopped; run this command again")
+    } else {
+        error.into()
+    }
+}
+
+impl From<MirrorError> for Failure {
+    fn from(error: MirrorError) -> Self {
+        if let MirrorError::Kv(cause) = &error {
+            return Self::from_code(cause.code(), cause.effect(), cause);
+        }
+        if let MirrorError::Log(cause) = &error {
+            return Self::from_code(cause.code(), cause.effect(), cause);
+        }
+        if let MirrorError::SourceMissing(_) = error {
+            return Self::from_code(ErrorCode::TopicUnknown, Effect::None, &error).next(
+                "check --from and --topic, or create the topic there; the target is unchanged",
+            );
+        }
+        let failure = Self::from_error(Exit::Refused, &error);
+        if let MirrorError::CannotSetAside(_) = error {
+            failure.next("upgrade all members, or save the data with `zmesh dump` and delete it")
+        } else if let MirrorError::Ended(_) = error {
+            failure.next(
+                "leave it stopped; --replace begins again, and sets aside what was written since",
+            )
+        } else if let MirrorError::InUse(_) = error {
+            failure.next("if `zmesh mirror status` shows it as promoted, leave this mirror stopped; --replace sets the target's data aside")
+        } else if let MirrorError::NothingSetAside(_) = error {
+            failure.next("to stop a mirror and keep its copy, run `zmesh mirror promote`")
+        } else if let MirrorError::OtherSource { .. } = error {
+            failure.next(
+                "if this source is correct, pass --replace to set the copy aside and begin again",
+            )
+        } else if let MirrorError::Promoted { .. } = error {
+            failure.next("nothing was changed; to undo anyway, run `zmesh dump`, then pass --force")
+        } else if let MirrorError::Unconfirmed(_) = error {
+            failure.next("first run `zmesh mirror undo` to bring it back, or `zmesh mirror promote` to give it up")
+        } else if let MirrorError::SameCluster(_) = error {
+            failure.next("name the source with --from and the target with --connect")
+        } else if let MirrorError::SourceEmpty(_) = error {
+            failure.next("check --from, --topic and --prefix; nothing was changed")
+        } else if let MirrorError::Reversed(_) = error {
+            failure.next("check --from and --connect; to fail back, first run `zmesh mirror promote` on the source")
+        } else if let MirrorError::Overlaps(_) = error {
+            failure
+                .next("choose another prefix, or first run `zmesh mirror promote` for that mirror")
+        } else {
+            failure
+        }
+    }
+}

@@ -1,0 +1,6 @@
+//! Commands that read and write keys, documents, locks and topics.
+
+pub(crate) mod doc;
+pub(crate) mod kv;
+pub(crate) mod lock;
+pub(crate) mod log;

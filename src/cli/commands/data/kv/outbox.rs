@@ -1,0 +1,99 @@
+//! `zmesh kv outbox`: inspects and discards the records that wait in the store for their topics.
+
+use serde::Serialize;
+use serde_json::json;
+use zmesh::config::Size;
+use zmesh::kv::{Backlog, PendingRecord};
+
+use super::review::{Review, preview};
+use super::{Store, print};
+use crate::cli::output::Record;
+use crate::cli::output::failure::Failure;
+use crate::cli::{Connect, Context};
+
+/// Arguments of `zmesh kv outbox`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Print the oldest records that wait for this topic, instead of a row per topic.
+    topic: Option<String>,
+    /// Discard the topic's waiting records up to and including this revision.
+    #[arg(long, value_name = "REVISION", requires = "topic")]
+    discard_through: Option<u64>,
+    #[command(flatten)]
+    review: Review,
+    #[command(flatten)]
+    connect: Connect,
+}
+
+impl Record for Backlog {
+    const COLUMNS: &'static [&'static str] = &["topic", "records", "acks", "size", "state"];
+
+    fn cells(&self) -> Vec<String> {
+        let state = match &self.blocked {
+            Some(reason) => format!("blocked: {reason}"),
+            None if self.is_copying => "copying keys".to_owned(),
+            None => "relaying".to_owned(),
+        };
+        let [records, acks] = [self.records, self.acks].map(|count| count.to_string());
+        vec![self.topic.clone(), records, acks, Size(self.bytes).to_string(), state]
+    }
+}
+
+#[derive(Serialize)]
+#[serde(transparent)]
+struct Row {
+    json: serde_json::Value,
+    #[serde(skip)]
+    pending: PendingRecord,
+}
+
+impl Record for Row {
+    const COLUMNS: &'static [&'static str] = &["revision", "key", "value"];
+
+    fn cells(&self) -> Vec<String> {
+        let PendingRecord { revision, record, .. } = &self.pending;
+        let key = record.key.as_deref().map_or_else(|| "-".to_owned(), print::text);
+        vec![revision.to_string(), key, print::text(&record.value)]
+    }
+}
+
+/// Runs `zmesh kv outbox`.
+pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
+    let mut store = Store::connect(&args.connect).await?;
+    let done = match (&args.topic, args.discard_through) {
+        (Some(topic), Some(revision)) => {
+            discard(&mut store, (topic, revision), &args.review, context).await
+        }
+        (Some(topic), None) => {
+            store.read(store.kv().pending_records(topic)).await.and_then(|all| {
+                let row = |pending: PendingRecord| Row { json: pending.to_json(), pending };
+                context.out.table_or_json(&Vec::from_iter(all.into_iter().map(row)))
+            })
+        }
+        (None, _) => {
+            store.read(store.kv().outbox()).await.and_then(|all| context.out.table_or_json(&all))
+        }
+    };
+    store.close().await;
+    done
+}
+
+async fn discard(
+    store: &mut Store,
+    (topic, revision): (&str, u64),
+    review: &Review,
+    context: &Context,
+) -> Result<(), Failure> {
+    let loss = format!("discards the records that wait for {topic}, through revision {revision}");
+    if review.dry_run {
+        return preview(&loss, json!({ "topic": topic, "through": revision }), context);
+    }
+    store.confirm(review, &loss)?;
+    let kv = store.kv();
+    let discarded = store.write(&kv, kv.discard_pending(topic, revision)).await?;
+    if context.out.is_json() {
+        context.out.json(&json!({ "topic": topic, "discarded": discarded }))
+    } else {
+        context.out.text(&format!("OK, {discarded} records discarded"))
+    }
+}

@@ -1,0 +1,177 @@
+//! Prints entries and the store's size as text or JSON.
+
+use std::time::Duration;
+
+use serde::Serialize;
+use serde_json::{Value, json};
+use zmesh::config::{Period, Size};
+use zmesh::kv::{Attributes, Entry, Eviction, Kind, State, Usage};
+use zmesh::protocol::json::encoded;
+
+use crate::cli::Context;
+use crate::cli::output::Record;
+use crate::cli::output::failure::Failure;
+
+/// One key in a list.
+#[derive(Serialize)]
+#[serde(transparent)]
+pub(super) struct Row {
+    json: Value,
+    #[serde(skip)]
+    cells: [String; 7],
+}
+
+/// A [`Row`] with all columns. Only a terminal gets it, because scripts count the columns.
+#[derive(Serialize)]
+#[serde(transparent)]
+struct WideRow(Row);
+
+impl Row {
+    pub(super) fn new(found: &Entry, attributes: &Attributes, is_key_only: bool) -> Self {
+        let mut json = entry(found, attributes);
+        let mut value = text(&found.value);
+        if is_key_only {
+            // The value was not fetched. Omit the field, so that it is not mistaken for an empty
+            // value.
+            json.as_object_mut().map(|fields| (fields.remove("value"), fields.remove("encoding")));
+            value = String::new();
+        }
+        let lease = found.lease.map_or_else(|| "-".to_owned(), |lease| lease.to_string());
+        let (revision, version) = (found.revision.to_string(), found.version.to_string());
+        let kind = attributes.kind.to_string();
+        let ttl = attributes.ttl.map_or_else(|| "-".to_owned(), seconds);
+        Self { json, cells: [text(&found.key), kind, ttl, revision, version, lease, value] }
+    }
+}
+
+impl Record for Row {
+    const COLUMNS: &'static [&'static str] = &["key", "revision", "version", "lease", "value"];
+
+    fn cells(&self) -> Vec<String> {
+        [&self.cells[..1], &self.cells[3..]].concat()
+    }
+}
+
+impl Record for WideRow {
+    const COLUMNS: &'static [&'static str] =
+        &["key", "type", "ttl", "revision", "version", "lease", "value"];
+
+    fn cells(&self) -> Vec<String> {
+        self.0.cells.to_vec()
+    }
+}
+
+/// Prints a list of keys.
+pub(super) fn rows(rows: Vec<Row>, context: &Context) -> Result<(), Failure> {
+    if context.out.is_terminal() {
+        context.out.table_or_json(&rows.into_iter().map(WideRow).collect::<Vec<_>>())
+    } else {
+        context.out.table_or_json(&rows)
+    }
+}
+
+/// Adds a key to a JSON object in the form that commands accept, with `key_encoding` if it is not
+/// UTF-8.
+pub(super) fn keyed(key: &[u8], mut line: Value) -> Value {
+    let (key, encoding) = encoded(key);
+    if encoding == "base64" {
+        line["key_encoding"] = encoding.into();
+    }
+    line["key"] = key.into();
+    line
+}
+
+/// Returns a key with its value and metadata as JSON. A collection has `type` and `length` instead
+/// of a value.
+pub(super) fn entry(entry: &Entry, attributes: &Attributes) -> Value {
+    let mut line = if attributes.kind == Kind::String {
+        let (value, encoding) = encoded(&entry.value);
+        json!({ "value": value, "encoding": encoding })
+    } else {
+        json!({ "type": attributes.kind.name(), "length": attributes.length })
+    };
+    line["revision"] = json!(entry.revision);
+    line["created"] = json!(entry.created);
+    line["version"] = json!(entry.version);
+    line = keyed(&entry.key, line);
+    if let Some(lease) = entry.lease {
+        line["lease"] = json!(lease);
+    }
+    if let Some(ttl) = attributes.ttl {
+        line["ttl_ms"] = json!(millis(ttl));
+        line["expires_at"] = json!(attributes.expires_at);
+    }
+    line
+}
+
+/// Prints the store's size, limits and eviction policy.
+pub(super) fn usage(usage: &Usage, context: &Context) -> Result<(), Failure> {
+    // A leader of an earlier release reports only the state. The other fields are unknown, not 0.
+    let mut unreported = Usage::default();
+    unreported.state = usage.state;
+    let Usage { state: size, expiring, leases, evicted, reserve_bytes, .. } = usage;
+    match (context.out.is_json(), *usage == unreported) {
+        (true, true) => context.out.json(size),
+        (true, false) => context.out.json(usage),
+        (false, true) => context.out.text(&state(size)),
+        (false, false) => context.out.text(&format!(
+            "{}\nfull     {}\nreserve  {} for locks, leased keys and queue consumers\n\
+             expiring {expiring}\nleases   {leases}\neviction {}, {evicted} keys evicted{}",
+            state(size),
+            if usage.is_full { "yes" } else { "no" },
+            Size(*reserve_bytes),
+            if usage.eviction == Eviction::Off { "off" } else { "expiring" },
+            lowered(usage),
+        )),
+    }
+}
+
+/// A further line if the members' memory lowers the limits.
+fn lowered(usage: &Usage) -> String {
+    let limits = usage.configured();
+    if limits == usage.state.limits {
+        return String::new();
+    }
+    format!(
+        "\nmemory   a member has too little for the limits of {} and {}: see --memory-max",
+        Size(limits.bytes_max),
+        Size(limits.history_bytes_max),
+    )
+}
+
+fn state(state: &State) -> String {
+    let limits = &state.limits;
+    format!(
+        "revision {}\nkeys     {}\nbytes    {} of {}\n\
+         history  {} changes of {}, {} bytes of {}, readable from revision {}",
+        state.revision,
+        state.keys,
+        state.bytes,
+        Size(limits.bytes_max),
+        state.history_changes,
+        limits.history_changes_max,
+        state.history_bytes,
+        Size(limits.history_bytes_max),
+        state.first,
+    )
+}
+
+/// Converts a TTL for JSON.
+pub(super) fn millis(ttl: Duration) -> u64 {
+    u64::try_from(ttl.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
+}
+
+/// Renders a TTL, rounded up to seconds.
+pub(super) fn seconds(ttl: Duration) -> String {
+    Period(Duration::from_secs(millis(ttl).div_ceil(1_000))).to_string()
+}
+
+/// Renders arbitrary bytes on one line, escaping control characters.
+pub(super) fn text(bytes: &[u8]) -> String {
+    let text = String::from_utf8_lossy(bytes);
+    if text.chars().any(char::is_control) {
+        text.escape_debug().to_string()
+    } else {
+        text.into_owned()
+    }
+}

@@ -1,0 +1,200 @@
+//! `zmesh log configure`, `delete` and `trim`: the commands that discard records.
+//!
+//! Discarded records cannot be recovered. Each command therefore reads the topic first, and
+//! describes the loss: instead of the change with `--dry-run`, and otherwise on a terminal.
+
+use std::io::Write;
+use std::time::Duration;
+
+use serde_json::json;
+use zmesh::ErrorCode;
+use zmesh::config::{Period, Size};
+use zmesh::log::{Error, Topic, TopicOptions, TopicView};
+
+use super::{Session, topics};
+use crate::cli::output::failure::{Exit, Failure};
+use crate::cli::output::terminal;
+use crate::cli::{Connect, Context};
+
+/// Arguments of `zmesh log configure`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ConfigureArgs {
+    /// Print what the new options would discard, and change nothing.
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    options: topics::CreateArgs,
+}
+
+/// Arguments of `zmesh log delete`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct DeleteArgs {
+    /// Topic name; the command succeeds if the topic does not exist.
+    topic: String,
+    /// Print what would be discarded, and change nothing.
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    connect: Connect,
+}
+
+/// Arguments of `zmesh log trim`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct TrimArgs {
+    /// Topic name.
+    topic: String,
+    /// First offset to keep, or `end` to keep no record. An offset past the end is refused.
+    #[arg(long, value_name = "OFFSET", value_parser = offset_or_end)]
+    before: u64,
+    /// Print what would be discarded, and change nothing.
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    connect: Connect,
+}
+
+/// The offset that stands for the end of a topic.
+const END: u64 = u64::MAX;
+
+fn offset_or_end(text: &str) -> Result<u64, std::num::ParseIntError> {
+    if text == "end" { Ok(END) } else { text.parse() }
+}
+
+/// Replaces the options of a topic.
+pub(super) async fn configure(args: &ConfigureArgs, context: &Context) -> Result<(), Failure> {
+    let (name, options) = (&args.options.topic, topics::options(&args.options)?);
+    let session = Session::open(&args.options.connect).await?;
+    let topic = session.log.topic(name.clone());
+    let (session, view) = session.check(topic.view()).await?;
+    let loss = Loss { topic: name, parts: by_options(&view, &options) };
+    if args.dry_run {
+        return loss.preview(session, context).await;
+    }
+    let view = session.change(topic.configure(options)).await?;
+    loss.report(context);
+    if context.out.is_json() {
+        context.out.json(&topics::Row::new(name.clone(), view))
+    } else {
+        context.out.text("OK")
+    }
+}
+
+/// Deletes a topic.
+pub(super) async fn delete(args: &DeleteArgs, context: &Context) -> Result<(), Failure> {
+    let session = Session::open(&args.connect).await?;
+    let topic = session.log.topic(args.topic.clone());
+    let (session, found) = session.check(find(&topic)).await?;
+    let parts = found.map(|(view, scheduled)| whole(&view, scheduled)).unwrap_or_default();
+    let loss = Loss { topic: &args.topic, parts };
+    if args.dry_run {
+        return loss.preview(session, context).await;
+    }
+    session.change(topic.delete()).await?;
+    loss.report(context);
+    if context.out.is_json() {
+        context.out.json(&json!({ "topic": args.topic, "deleted": true }))
+    } else {
+        context.out.text("OK")
+    }
+}
+
+/// Removes old records.
+pub(super) async fn trim(args: &TrimArgs, context: &Context) -> Result<(), Failure> {
+    let session = Session::open(&args.connect).await?;
+    let topic = session.log.topic(args.topic.clone());
+    let (session, view) = session.check(topic.view()).await?;
+    let before = if args.before == END { view.next } else { args.before };
+    // Such an offset is a typo or belongs to another topic, and would discard every record.
+    if before > view.next {
+        session.client.close().await;
+        let (topic, next) = (&args.topic, view.next);
+        let message = format!("offset {before} is past the end of {topic}, which is {next}");
+        return Err(Failure::new(Exit::Refused, message)
+            .adding("nothing was changed")
+            .next("check the topic, the offset and the cluster: zmesh log topics"));
+    }
+    let loss = Loss { topic: &args.topic, parts: records(&view, before).into_iter().collect() };
+    if args.dry_run {
+        return loss.preview(session, context).await;
+    }
+    let first = session.change(topic.trim(before)).await?;
+    loss.report(context);
+    if context.out.is_json() {
+        context.out.json(&json!({ "topic": args.topic, "first": first }))
+    } else {
+        context.out.text(&format!("OK first offset {first}"))
+    }
+}
+
+/// Returns the topic and its number of scheduled records, if it exists.
+async fn find(topic: &Topic) -> Result<Option<(TopicView, u64)>, Error> {
+    match tokio::try_join!(topic.view(), topic.scheduled_count()) {
+        Err(error) if error.code() == ErrorCode::TopicUnknown => Ok(None),
+        found => found.map(Some),
+    }
+}
+
+/// What a change discards from a topic.
+struct Loss<'a> {
+    topic: &'a str,
+    parts: Vec<String>,
+}
+
+impl Loss<'_> {
+    /// Ends a dry run.
+    async fn preview(&self, session: Session, context: &Context) -> Result<(), Failure> {
+        session.client.close().await;
+        let Self { topic, parts } = self;
+        if context.out.is_json() {
+            return context.out.json(&json!({ "topic": topic, "would_discard": parts }));
+        }
+        let parts = if parts.is_empty() { "nothing".to_owned() } else { parts.join("; ") };
+        context.out.text(&format!("{topic}: would discard {parts}"))
+    }
+
+    /// Describes the loss on a terminal. Scripts rely on standard error being empty after success.
+    fn report(&self, context: &Context) {
+        let mut stderr = terminal::stderr();
+        if stderr.is_terminal() && !context.out.is_json() && !self.parts.is_empty() {
+            // The change has been applied, whether or not this can be written.
+            drop(writeln!(stderr, "{}: discarding {}", self.topic, self.parts.join("; ")));
+        }
+    }
+}
+
+/// Describes the records below `before`, if there are any.
+fn records(view: &TopicView, before: u64) -> Option<String> {
+    let first = view.first;
+    (before > first).then(|| format!("the records at offsets {first} to {}", before - 1))
+}
+
+/// Describes everything in a topic.
+fn whole(view: &TopicView, scheduled: u64) -> Vec<String> {
+    let rest = "its options, cursors and consumer groups".to_owned();
+    let scheduled = (scheduled > 0).then(|| format!("{scheduled} scheduled records"));
+    records(view, view.next).into_iter().chain(scheduled).chain([rest]).collect()
+}
+
+/// Describes the existing records that `new` retains less well than the topic's current options.
+fn by_options(view: &TopicView, new: &TopicOptions) -> Vec<String> {
+    if view.first == view.next {
+        return Vec::new();
+    }
+    let old = &view.options;
+    let is_shorter = |new: Duration, old: Option<Duration>| old.is_none_or(|old| new < old);
+    let count = new.records.and_then(|kept| records(view, view.next.saturating_sub(kept)));
+    let bytes = new.bytes.filter(|bytes| *bytes < view.bytes).map(|bytes| {
+        format!("the oldest records, down to about {} of {}", Size(bytes), Size(view.bytes))
+    });
+    let age = new.age.filter(|age| is_shorter(*age, old.age));
+    let age = age.map(|age| format!("records older than {}", Period(age)));
+    let superseded = new
+        .compaction
+        .filter(|new| is_shorter(new.after, old.compaction.map(|old| old.after)))
+        .map(|new| format!("superseded records older than {}", Period(new.after)));
+    let tombstones = new
+        .compaction
+        .filter(|new| is_shorter(new.tombstones_for, old.compaction.map(|old| old.tombstones_for)))
+        .map(|new| format!("tombstones older than {}", Period(new.tombstones_for)));
+    [count, bytes, age, superseded, tombstones].into_iter().flatten().collect()
+}

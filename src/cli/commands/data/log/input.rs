@@ -1,0 +1,375 @@
+//! Reads records from standard input: lines, delimited data, or JSON as written by
+//! `zmesh log read --json`.
+//!
+//! Each line is one record, verbatim, unless the first line shows that the input is a Windows text
+//! file. In that case the byte order mark and carriage returns are removed and the text is
+//! converted to UTF-8.
+
+use std::io::{self, BufRead};
+use std::str::FromStr;
+
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use zmesh::Headers;
+use zmesh::log::{KEY_BYTES_MAX, RECORD_BYTES_MAX, Record, WithHeaders};
+use zmesh::protocol::json::Coding;
+use zmesh::text::Encoding;
+
+use crate::cli::output::failure::{Exit, Failure};
+
+/// Maximum JSON characters per record byte, as in `\u0000`.
+const JSON_BYTES_PER_BYTE: usize = 6;
+/// Allowance for the JSON around a record, in bytes.
+const JSON_OVERHEAD_BYTES: usize = 64 * 1024;
+
+/// How standard input is split into records.
+#[derive(Clone, Debug, Default, clap::Args)]
+#[command(next_help_heading = "Standard input")]
+pub(super) struct Format {
+    /// Record separator to use instead of a newline; accepts `\0` (for `find -print0`), `\t`, `\n`,
+    /// `\r` and `\xFF`. All other bytes are preserved.
+    #[arg(long, value_name = "TEXT", conflicts_with = "json_lines")]
+    delimiter: Option<Delimiter>,
+    /// Separator between the key and the value of each record.
+    #[arg(long, value_name = "TEXT", conflicts_with_all = ["json_lines", "key"])]
+    key_delimiter: Option<Delimiter>,
+    /// Read one JSON object per line, as printed by `zmesh log read --json`: `value`, optionally
+    /// `key` and `headers`, and `encoding` or `key_encoding` for base64. Records get new offsets
+    /// and timestamps.
+    #[arg(long, conflicts_with = "key")]
+    json_lines: bool,
+    /// Preserve all bytes of each line. By default, a Windows text file (detected from its first
+    /// line) has its byte order mark and carriage returns removed, and UTF-16 is converted to
+    /// UTF-8.
+    #[arg(long, conflicts_with = "json_lines")]
+    raw: bool,
+}
+
+impl Format {
+    /// Whether any of these options is set, which implies reading from standard input.
+    pub(super) fn is_given(&self) -> bool {
+        self.delimiter.is_some() || self.key_delimiter.is_some() || self.json_lines || self.raw
+    }
+}
+
+/// A byte sequence that separates records, or keys from values.
+#[derive(Clone, Debug, Eq, PartialEq)]
+struct Delimiter(Vec<u8>);
+
+impl FromStr for Delimiter {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (mut bytes, mut rest) = (Vec::new(), text);
+        while let Some((before, after)) = rest.split_once('\\') {
+            bytes.extend_from_slice(before.as_bytes());
+            let unknown =
+                || format!("`\\{after}` is not one of \\0, \\t, \\n, \\r, \\\\ and \\xFF");
+            let (byte, length) = match after.as_bytes() {
+                [b'0', ..] => (0, 1),
+                [b't', ..] => (b'\t', 1),
+                [b'n', ..] => (b'\n', 1),
+                [b'r', ..] => (b'\r', 1),
+                [b'\\', ..] => (b'\\', 1),
+                [b'x', ..] => {
+                    let digits = after.get(1..3).ok_or_else(unknown)?;
+                    (u8::from_str_radix(digits, 16).map_err(|_| unknown())?, 3)
+                }
+                _ => return Err(unknown()),
+            };
+            bytes.push(byte);
+            rest = &after[length..];
+        }
+        bytes.extend_from_slice(rest.as_bytes());
+        if bytes.is_empty() { Err("must not be empty".to_owned()) } else { Ok(Self(bytes)) }
+    }
+}
+
+/// A record and its position in the input.
+#[derive(Clone, Debug)]
+pub(super) struct Found {
+    /// The line number, starting at 1.
+    pub(super) line: u64,
+    pub(super) record: WithHeaders,
+}
+
+/// Reads records sequentially.
+#[derive(Debug)]
+pub(super) struct Reader<R> {
+    input: R,
+    format: Format,
+    /// The key of all records.
+    key: Option<String>,
+    /// The headers for records that have none.
+    headers: Headers,
+    /// The record terminator.
+    end: Vec<u8>,
+    /// Set if the first line shows that the input is UTF-16.
+    encoding: Option<Encoding>,
+    /// Whether to strip a trailing carriage return from each line. `None` means that carriage
+    /// returns are kept and the warning about them has already been logged.
+    returns: Option<bool>,
+    line: u64,
+}
+
+impl<R: BufRead> Reader<R> {
+    pub(super) fn new(input: R, format: Format, key: Option<String>, headers: Headers) -> Self {
+        let end = format.delimiter.clone().map_or_else(|| vec![b'\n'], |Delimiter(end)| end);
+        let (encoding, returns, line) = (None, Some(false), 0);
+        Self { input, format, key, headers, end, encoding, returns, line }
+    }
+
+    /// Returns the next record, or `None` at the end of the input.
+    pub(super) fn read(&mut self) -> Result<Option<Found>, Failure> {
+        loop {
+            self.line += 1;
+            let Some(bytes) = self.piece()? else { return Ok(None) };
+            if self.format.json_lines && bytes.trim_ascii().is_empty() {
+                continue;
+            }
+            let mut record = self.record(bytes)?;
+            if record.headers.is_empty() {
+                record.headers = self.headers.clone();
+            }
+            return Ok(Some(Found { line: self.line, record }));
+        }
+    }
+
+    fn record(&self, bytes: Vec<u8>) -> Result<WithHeaders, Failure> {
+        if self.format.json_lines {
+            return from_json(&bytes).map_err(|reason| self.line_error(&reason));
+        }
+        if let Some(Delimiter(delimiter)) = &self.format.key_delimiter {
+            let at = bytes.windows(delimiter.len()).position(|window| window == delimiter);
+            let Some(at) = at else {
+                return Err(self.line_error("it has no key: the key delimiter is missing"));
+            };
+            let (key, value) = (bytes[..at].to_vec(), bytes[at + delimiter.len()..].to_vec());
+            return Ok(Record::with_key(key, value).into());
+        }
+        Ok(match &self.key {
+            Some(key) => Record::with_key(key.clone(), bytes).into(),
+            None => Record::new(bytes).into(),
+        })
+    }
+
+    /// Reads the bytes up to the next delimiter.
+    fn piece(&mut self) -> Result<Option<Vec<u8>>, Failure> {
+        let mut piece = Vec::new();
+        self.fill(&mut piece)?;
+        let is_text = self.format.delimiter.is_none() && !self.format.raw;
+        let mark = Encoding::by_mark(&piece).filter(|_| is_text && self.line == 1);
+        if let Some((encoding @ (Encoding::Utf16Be | Encoding::Utf16Le), _)) = mark {
+            self.encoding = Some(encoding);
+            self.end = if encoding == Encoding::Utf16Be { vec![0, b'\n'] } else { vec![b'\n', 0] };
+            self.fill(&mut piece)?;
+        }
+        if piece.is_empty() {
+            return Ok(None);
+        }
+        if self.is_whole(&piece) {
+            piece.truncate(piece.len() - self.end.len());
+        } else if is_text && self.line == 1 && !self.format.json_lines && piece.contains(&b'\r') {
+            tracing::warn!(
+                "the whole input is one record, because it has carriage returns but no \
+                 newlines; use --delimiter '\\r' to split it"
+            );
+        }
+        if let Some((_, length)) = mark {
+            piece.drain(..length);
+        }
+        if let Some(encoding) = self.encoding {
+            let text =
+                encoding.decode(&piece).map_err(|error| self.line_error(&error.to_string()))?;
+            piece = text.into_bytes();
+        }
+        if is_text && !self.format.json_lines && piece.ends_with(b"\r") {
+            self.strip_carriage_return(&mut piece);
+        }
+        Ok(Some(piece))
+    }
+
+    /// Strips a trailing carriage return, if the first line had one too.
+    fn strip_carriage_return(&mut self, line: &mut Vec<u8>) {
+        let is_text = || {
+            let text = std::str::from_utf8(line).ok().and_then(|line| line.strip_suffix('\r'));
+            text.is_some_and(|text| !text.contains(|it: char| it.is_control() && it != '\t'))
+        };
+        if self.line == 1 && is_text() {
+            self.returns = Some(true);
+        }
+        match self.returns {
+            Some(true) => drop(line.pop()),
+            Some(false) if is_text() => {
+                tracing::warn!(
+                    line = self.line,
+                    "keeping the carriage return at the end of this and later lines as part of \
+                     the record, because the first line has none"
+                );
+                self.returns = None;
+            }
+            Some(false) | None => {}
+        }
+    }
+
+    /// Reads to the end of a record or of the input.
+    fn fill(&mut self, piece: &mut Vec<u8>) -> Result<(), Failure> {
+        let most = RECORD_BYTES_MAX + KEY_BYTES_MAX + self.end.len();
+        let most = match (self.format.json_lines, self.encoding) {
+            (true, _) => most * JSON_BYTES_PER_BYTE + JSON_OVERHEAD_BYTES,
+            (false, Some(_)) => most * 2,
+            (false, None) => most,
+        };
+        let last = self.end.last().copied().unwrap_or(b'\n');
+        while !self.is_whole(piece) {
+            let remaining = u64::try_from(most.saturating_sub(piece.len())).unwrap_or(u64::MAX);
+            if remaining == 0 {
+                return Err(self.line_error(&format!("it is longer than {RECORD_BYTES_MAX} bytes")));
+            }
+            let read = io::Read::take(&mut self.input, remaining).read_until(last, piece);
+            let read = read.map_err(|error| {
+                Failure::new(Exit::Usage, format!("cannot read standard input: {error}"))
+            })?;
+            if read == 0 {
+                return Ok(());
+            }
+        }
+        Ok(())
+    }
+
+    fn is_whole(&self, piece: &[u8]) -> bool {
+        // UTF-16 code units start at even offsets.
+        let is_even = self.encoding.is_none() || piece.len().is_multiple_of(2);
+        is_even && piece.ends_with(&self.end)
+    }
+
+    fn line_error(&self, reason: &str) -> Failure {
+        Failure::new(Exit::Usage, format!("line {} of standard input: {reason}", self.line))
+    }
+}
+
+/// A record as [`Stored::to_json`](zmesh::log::Stored::to_json) writes it.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Line {
+    value: String,
+    #[serde(default)]
+    encoding: Coding,
+    key: Option<String>,
+    #[serde(default)]
+    key_encoding: Coding,
+    #[serde(default)]
+    headers: Headers,
+    #[serde(default, rename = "offset")]
+    _offset: IgnoredAny,
+    #[serde(default, rename = "timestamp")]
+    _timestamp: IgnoredAny,
+    #[serde(default, rename = "bookmark")]
+    _bookmark: IgnoredAny,
+}
+
+fn from_json(line: &[u8]) -> Result<WithHeaders, String> {
+    let line: Line = serde_json::from_slice(line).map_err(|error| {
+        let text = error.to_string();
+        // The parser sees one line at a time, so its line number is always 1.
+        let reason = text.rsplit_once(" at line ").map_or(text.as_str(), |(reason, _)| reason);
+        format!("column {}: {reason}", error.column())
+    })?;
+    let value = line.encoding.decode(&line.value).map_err(|reason| format!("value: {reason}"))?;
+    let record = match line.key {
+        Some(key) => {
+            let key = line.key_encoding.decode(&key).map_err(|reason| format!("key: {reason}"))?;
+            Record::with_key(key, value)
+        }
+        None => Record::new(value),
+    };
+    Ok(record.with_headers(line.headers))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn all(input: &[u8], format: &Format) -> Result<Vec<Record>, Failure> {
+        let mut reader = Reader::new(input, format.clone(), None, Headers::new());
+        let found = std::iter::from_fn(|| reader.read().transpose());
+        found.map(|found| Ok(found?.record.record)).collect()
+    }
+
+    fn values(input: &[u8]) -> Vec<Vec<u8>> {
+        let records = all(input, &Format::default()).unwrap();
+        records.into_iter().map(|record| record.value.to_vec()).collect()
+    }
+
+    /// A record is a line without its terminator; an empty line is an empty record.
+    #[test]
+    fn lines_are_records_without_terminators() {
+        assert_eq!(values(b"one\n\n\xfftwo"), [&b"one"[..], b"", b"\xfftwo"]);
+        assert_eq!(values(b""), [&b""[..]; 0]);
+        assert_eq!(values(&vec![b'x'; RECORD_BYTES_MAX])[0].len(), RECORD_BYTES_MAX);
+        let too_long = vec![b'x'; RECORD_BYTES_MAX + KEY_BYTES_MAX + 1];
+        assert_eq!(all(&too_long, &Format::default()).unwrap_err().exit(), Exit::Usage);
+    }
+
+    /// Files saved by Notepad and PowerShell yield the same records.
+    #[test]
+    fn windows_text_yields_the_same_records() {
+        let clean = values("gr\u{fc}n\n\ntwo\u{a0a}\u{a00}\nlast".as_bytes());
+        let windows = "gr\u{fc}n\r\n\r\ntwo\u{a0a}\u{a00}\r\nlast";
+        let marked = format!("\u{feff}{windows}");
+        let units = |bytes: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(bytes).collect();
+        let (little, big): (Vec<u8>, Vec<u8>) = (units(u16::to_le_bytes), units(u16::to_be_bytes));
+        for saved in [windows.as_bytes(), marked.as_bytes(), &little, &big] {
+            assert_eq!(values(saved), clean, "{saved:?}");
+        }
+    }
+
+    /// Bytes that only resemble line endings are preserved.
+    #[test]
+    fn other_bytes_are_kept() {
+        assert_eq!(values(b"\x01a\r\nb\r\n"), [b"\x01a\r", &b"b\r"[..]]);
+        assert_eq!(values(b"a\nb\r\n"), [b"a", &b"b\r"[..]]);
+        let raw = Format { raw: true, ..Format::default() };
+        let kept = all(b"\xef\xbb\xbfa\r\n", &raw).unwrap();
+        assert_eq!(kept, [Record::new(&b"\xef\xbb\xbfa\r"[..])]);
+    }
+
+    #[test]
+    fn delimiters_cut_records_and_keys() {
+        let format = |end: &str, key: Option<&str>| Format {
+            delimiter: Some(end.parse().unwrap()),
+            key_delimiter: key.map(|key| key.parse().unwrap()),
+            ..Format::default()
+        };
+        let pairs = all(b"a=1\n\0b==\r\0c=", &format("\\0", Some("="))).unwrap();
+        let pair = |key: &'static str, value: &'static str| Record::with_key(key, value);
+        assert_eq!(pairs, [pair("a", "1\n"), pair("b", "=\r"), pair("c", "")]);
+        let long = all(b"a--b-\n---c", &format("--", None)).unwrap();
+        assert_eq!(long, ["a", "b-\n", "-c"].map(Record::new));
+        let keyless = all(b"a=1\0b", &format("\\x00", Some("="))).unwrap_err();
+        assert!(format!("{keyless:?}").contains("line 2 "), "{keyless:?}");
+        for bad in ["", "\\", "\\q", "\\x0"] {
+            assert!(bad.parse::<Delimiter>().is_err(), "{bad}");
+        }
+    }
+
+    /// JSON errors report their line number.
+    #[test]
+    fn lines_of_json_are_records_or_refused() {
+        let json = Format { json_lines: true, ..Format::default() };
+        let text = "\u{feff}{\"offset\":7,\"value\":\"a\\nb\"}\r\n\r\n\
+            {\"key\":\"/w==\",\"key_encoding\":\"base64\",\"value\":\"gA==\",\"encoding\":\"base64\"}\n";
+        let records = all(text.as_bytes(), &json).unwrap();
+        assert_eq!(records, [Record::new("a\nb"), Record::with_key(&b"\xff"[..], &b"\x80"[..])]);
+        for (bad, reason) in [
+            ("{\"vlaue\":\"a\"}", "unknown field `vlaue`"),
+            ("{\"value\":5}", "expected a string"),
+            ("{\"key\":\"a\"}", "missing field `value`"),
+            ("{\"value\":\"?\",\"encoding\":\"base64\"}", "value: invalid base64"),
+        ] {
+            let error = all(format!("{{\"value\":\"\"}}\n{bad}").as_bytes(), &json).unwrap_err();
+            let error = format!("{error:?}");
+            assert!(error.contains("line 2 ") && error.contains(reason), "{error}");
+        }
+    }
+}

@@ -1,0 +1,241 @@
+//! `zmesh log topics` and `create`.
+
+use std::time::Duration;
+
+use serde::Serialize;
+use zmesh::config::{Period, Size};
+use zmesh::log::{Compaction, TopicOptions, TopicView};
+
+use super::count::{self, Count};
+use super::{Log, Session, out_of_limits};
+use crate::cli::output::Record;
+use crate::cli::output::failure::{Exit, Failure};
+use crate::cli::{Connect, Context};
+
+/// Rows per page.
+const PAGE: u16 = 1_000;
+/// Maximum time spent counting the records of compacted topics.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Arguments of `zmesh log topics`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ListArgs {
+    /// List only topics whose names start with this prefix.
+    #[arg(default_value = "", hide_default_value = true)]
+    prefix: String,
+    #[command(flatten)]
+    connect: Connect,
+}
+
+/// Arguments of `zmesh log create` and `configure`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct CreateArgs {
+    /// Topic name: letters, digits, `.`, `_` and `-`.
+    pub(super) topic: String,
+    /// Retain records for at least this long [default: forever].
+    #[arg(long, value_name = "DURATION")]
+    age: Option<Period>,
+    /// Retain at least this many bytes of the newest records [default: all].
+    #[arg(long, value_name = "SIZE")]
+    bytes: Option<Size>,
+    /// Retain this many of the newest records [default: all].
+    #[arg(long, value_name = "N")]
+    records: Option<u64>,
+    /// Maximum size of one record [default: 1MiB].
+    #[arg(long, value_name = "SIZE")]
+    record_bytes_max: Option<Size>,
+    /// Compact by key: only the latest record of each key is guaranteed to be kept. A record with
+    /// an empty value is a tombstone that deletes its key. Every record must have a key.
+    #[arg(long)]
+    compact: bool,
+    /// Minimum age of a record before it can be compacted [default: 0s].
+    #[arg(long, value_name = "DURATION", requires = "compact")]
+    compact_after: Option<Period>,
+    /// Retain tombstones for at least this long [default: 24h].
+    #[arg(long, value_name = "DURATION", requires = "compact")]
+    tombstones_for: Option<Period>,
+    /// Compact when this percentage of the topic was appended since the last compaction
+    /// [default: 50].
+    #[arg(long, value_name = "PERCENT", requires = "compact")]
+    dirty_percent: Option<u8>,
+    #[command(flatten)]
+    pub(super) connect: Connect,
+}
+
+/// Lists topics by name.
+pub(super) async fn list(args: &ListArgs, context: &Context) -> Result<(), Failure> {
+    let session = Session::open(&args.connect).await?;
+    let log = session.log.clone();
+    let within = session.client.time_left().min(COUNT_TIMEOUT);
+    let rows = session.read(all(&log, &args.prefix, within)).await?;
+    context.out.table_or_json(&rows)
+}
+
+async fn all(log: &Log, prefix: &str, within: Duration) -> Result<Vec<Row>, zmesh::log::Error> {
+    let mut rows = all_rows(log, prefix).await?;
+    let scheduled = log.scheduled_counts().await?;
+    for row in &mut rows {
+        row.scheduled = Some(scheduled.get(&row.topic).copied().unwrap_or(0));
+    }
+    // Count concurrently, so that a large topic does not use up the others' time.
+    let mut counting = tokio::task::JoinSet::new();
+    for (number, row) in
+        rows.iter().enumerate().filter(|(_, row)| row.view.options.compaction.is_some())
+    {
+        let (topic, view) = (log.topic(row.topic.clone()), row.view);
+        counting.spawn(async move {
+            let counts = count::from_each(&topic, &view, &[view.first], within).await;
+            (number, counts.first().copied())
+        });
+    }
+    while let Some(counted) = counting.join_next().await {
+        if let Ok((number, Some(records))) = counted {
+            rows[number].records = records;
+        }
+    }
+    Ok(rows)
+}
+
+async fn all_rows(log: &Log, prefix: &str) -> Result<Vec<Row>, zmesh::log::Error> {
+    let mut rows: Vec<Row> = Vec::new();
+    loop {
+        let after = rows.last().map_or("", |row| &row.topic);
+        let page = log.topics(prefix, after, PAGE).await?;
+        let is_last = page.len() < usize::from(PAGE);
+        rows.extend(page.into_iter().map(|(topic, view)| Row::new(topic, view)));
+        if is_last {
+            return Ok(rows);
+        }
+    }
+}
+
+/// Creates a topic.
+pub(super) async fn create(args: &CreateArgs, context: &Context) -> Result<(), Failure> {
+    let options = options(args)?;
+    let session = Session::open(&args.connect).await?;
+    let topic = session.log.topic(args.topic.clone());
+    let view = session.change(topic.create(options)).await?;
+    if context.out.is_json() {
+        context.out.json(&Row::new(args.topic.clone(), view))
+    } else {
+        context.out.text("OK")
+    }
+}
+
+/// Validates and returns the options that the arguments describe.
+pub(super) fn options(args: &CreateArgs) -> Result<TopicOptions, Failure> {
+    let defaults = TopicOptions::default();
+    let record_bytes_max = match args.record_bytes_max {
+        Some(size) => u32::try_from(size.0).unwrap_or(u32::MAX),
+        None => defaults.record_bytes_max,
+    };
+    let options = TopicOptions {
+        age: args.age.map(|period| period.0),
+        bytes: args.bytes.map(|size| size.0),
+        records: args.records,
+        compaction: args.compact.then(|| compaction(args)),
+        record_bytes_max,
+    };
+    // Validate each option separately, so that the error can name it.
+    let compacted = |compaction| Some(TopicOptions { compaction: Some(compaction), ..defaults });
+    let of_compaction = Compaction::default();
+    let (age, bytes, records) = (options.age, options.bytes, options.records);
+    for (option, limits, candidate) in [
+        ("--age", "1s to 100 years, in whole seconds", Some(TopicOptions { age, ..defaults })),
+        ("--bytes", "1 or more", Some(TopicOptions { bytes, ..defaults })),
+        ("--records", "1 or more", Some(TopicOptions { records, ..defaults })),
+        (
+            "--record-bytes-max",
+            "1 to 8387584 (8MiB less 1KiB)",
+            Some(TopicOptions { record_bytes_max, ..defaults }),
+        ),
+        (
+            "--compact-after",
+            "0s to 100 years, in whole seconds",
+            args.compact_after
+                .and_then(|it| compacted(Compaction { after: it.0, ..of_compaction })),
+        ),
+        (
+            "--tombstones-for",
+            "0s to 100 years, in whole seconds",
+            args.tombstones_for
+                .and_then(|it| compacted(Compaction { tombstones_for: it.0, ..of_compaction })),
+        ),
+        (
+            "--dirty-percent",
+            "1 to 100",
+            args.dirty_percent
+                .and_then(|dirty_percent| compacted(Compaction { dirty_percent, ..of_compaction })),
+        ),
+    ] {
+        if candidate.is_some_and(|options| options.check().is_err()) {
+            return Err(out_of_limits(option, limits));
+        }
+    }
+    options.check().map(|()| options).map_err(|error| Failure::new(Exit::Usage, error.to_string()))
+}
+
+fn compaction(args: &CreateArgs) -> Compaction {
+    let defaults = Compaction::default();
+    Compaction {
+        after: args.compact_after.map_or(defaults.after, |period| period.0),
+        tombstones_for: args.tombstones_for.map_or(defaults.tombstones_for, |period| period.0),
+        dirty_percent: args.dirty_percent.unwrap_or(defaults.dirty_percent),
+    }
+}
+
+/// One topic in the table.
+#[derive(Debug, Serialize)]
+pub(super) struct Row {
+    topic: String,
+    #[serde(flatten)]
+    view: TopicView,
+    /// The number of records; in a compacted topic, fewer than the number of offsets.
+    #[serde(skip)]
+    records: Count,
+    /// The number of pending scheduled records, if it was read.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    scheduled: Option<u64>,
+}
+
+impl Row {
+    pub(super) fn new(topic: String, view: TopicView) -> Self {
+        Self {
+            topic,
+            view,
+            records: Count { records: view.next - view.first, is_limit: false },
+            scheduled: None,
+        }
+    }
+}
+
+impl Record for Row {
+    const COLUMNS: &'static [&'static str] =
+        &["topic", "records", "first", "next", "bytes", "keeps", "cursors", "scheduled"];
+
+    fn cells(&self) -> Vec<String> {
+        let view = &self.view;
+        vec![
+            self.topic.clone(),
+            self.records.to_string(),
+            view.first.to_string(),
+            view.next.to_string(),
+            view.bytes.to_string(),
+            retention(&view.options),
+            view.cursors.to_string(),
+            self.scheduled.unwrap_or(0).to_string(),
+        ]
+    }
+}
+
+/// Summarizes a topic's retention settings.
+fn retention(options: &TopicOptions) -> String {
+    let limits = [
+        options.age.map(|age| Period(age).to_string()),
+        options.bytes.map(|bytes| Size(bytes).to_string()),
+        options.records.map(|records| format!("{records} records")),
+        options.compaction.map(|_| "last of each key".to_owned()),
+    ];
+    let limits: Vec<_> = limits.into_iter().flatten().collect();
+    if limits.is_empty() { "all".to_owned() } else { limits.join(", ") }
+}

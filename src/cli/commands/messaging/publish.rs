@@ -1,0 +1,75 @@
+//! `zmesh publish`: publishes one message to all subscribers of its subject.
+
+use serde_json::json;
+use zmesh::log::Log;
+use zmesh::publish::PublishError;
+
+use super::request::{parse_json, standard_input};
+use crate::cli::arguments::headers::HeaderArgs;
+use crate::cli::connect::client::Client;
+use crate::cli::output::failure::Failure;
+use crate::cli::{Connect, Context};
+
+/// Arguments of `zmesh publish`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Subject, such as orders.eu.created.
+    subject: String,
+    /// Message, sent verbatim [default: empty]; `-` reads it from standard input.
+    #[arg(allow_negative_numbers = true)]
+    value: Option<String>,
+    /// Parse the message as JSON and send it as MessagePack, for subscribers that expect typed
+    /// values.
+    #[arg(long)]
+    message_pack: bool,
+    /// Also append the message to this topic, for later subscribers.
+    #[arg(long, value_name = "TOPIC")]
+    keep: Option<String>,
+    #[command(flatten)]
+    headers: HeaderArgs,
+    #[command(flatten)]
+    connect: Connect,
+}
+
+/// Publishes the message through the first connected node, because this command has no direct link
+/// to subscribers without a listen address, such as other CLI commands.
+pub(crate) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
+    let value = match args.value.as_deref() {
+        Some("-") => standard_input()?,
+        value => value.unwrap_or_default().as_bytes().to_owned(),
+    };
+    let typed = if args.message_pack {
+        Some(parse_json(&value, "the message", "omit --message-pack")?)
+    } else {
+        None
+    };
+    let headers = args.headers.headers()?;
+    let client = Client::connect(&args.connect).await?;
+    let node = client.node.with_headers(headers);
+    let message = match typed {
+        Some(typed) => node.publish(&args.subject, &typed),
+        None => node.publish_raw(&args.subject, value),
+    };
+    let message = match &args.keep {
+        Some(topic) => {
+            let log = Log::new(&client.node).with_timeout(client.time_left());
+            message.keep(&log.topic(topic.clone()))
+        }
+        None => message,
+    };
+    let sent = message.via(&client.peer).await;
+    client.close().await;
+    let sent = sent.map_err(failed)?;
+    if context.out.is_json() {
+        return context.out.json(&json!({ "subscribers": sent }));
+    }
+    let plural = if sent == 1 { "" } else { "s" };
+    context.out.text(&format!("sent to {sent} subscriber{plural}"))
+}
+
+fn failed(error: PublishError) -> Failure {
+    if let PublishError::Via(error) = error {
+        return error.into();
+    }
+    Failure::from_code(error.code(), error.effect(), &error)
+}

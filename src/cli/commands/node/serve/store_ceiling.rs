@@ -1,0 +1,166 @@
+//! Keeps the store within the memory of its smallest member.
+//!
+//! Every member announces what it can hold, and the leader writes the lowest value to the log as
+//! the store's [`Ceiling`]. Nothing is written while the store's limits fit anyway.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+use zmesh::Node;
+use zmesh::config::Size;
+use zmesh::consensus::Role;
+use zmesh::kv::{Kv, Usage};
+use zmesh::replica::{Progress, Replica, Status};
+use zmesh_base::feature::Feature;
+use zmesh_node::kv::command::ceiling::Ceiling;
+use zmesh_node::kv::table::{GetUsage, SetCeiling};
+use zmesh_protocol::codec::Row;
+
+use crate::cli::commands::data::kv::fitting_limits;
+use crate::cli::output::failure::{Exit, Failure};
+
+/// The label with a member's own ceiling: its [numbers](Ceiling::numbers), separated by a space.
+const LABEL: &str = "_kv.memory";
+/// The interval between checks, and the same while the store loads or a new leader takes over.
+const INTERVAL: Duration = Duration::from_secs(1);
+const SHORT_INTERVAL: Duration = Duration::from_millis(10);
+/// The number of checks at the short interval after a change of leader.
+const QUICK_CHECKS: u32 = 50;
+/// How long the cluster has to answer.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Announces how much this member can hold.
+pub(super) fn announce(node: &Node, own: Ceiling) {
+    let [kind, bytes] = Ceiling::numbers(Some(own));
+    node.set_system_label(LABEL, Some(format!("{kind} {bytes}")));
+}
+
+/// Fails if `--memory-max` contradicts a limit that an operator gave to the store.
+pub(super) async fn check(node: &Node, store: Option<(&Replica, Ceiling)>) -> Result<(), Failure> {
+    let Some((store, own)) = store.filter(|(_, own)| own.is_explicit) else { return Ok(()) };
+    while matches!(store.status().await, Progress::Running(status) if !is_loaded(&status)) {
+        sleep(SHORT_INTERVAL).await;
+    }
+    let contradicted = |usage: Usage| Some(usage.configured()).filter(|it| own.contradicts(*it));
+    let Some(local) = local_usage(store).await.and_then(contradicted) else { return Ok(()) };
+    // The limits may have been lowered while this member was down.
+    let current = Kv::local(node, store).with_timeout(TIMEOUT).usage().await;
+    let Some(limits) = current.map_or(Some(local), contradicted) else { return Ok(()) };
+    let message = format!(
+        "the store's limit of {} and its history of {} do not fit into --memory-max, which leaves \
+         {} for both",
+        Size(limits.bytes_max),
+        Size(limits.history_bytes_max),
+        Size(own.bytes),
+    );
+    Err(Failure::new(Exit::Usage, message).next(format!(
+        "raise --memory-max; or start without it, and run: {}",
+        fitting_limits(own, limits)
+    )))
+}
+
+/// Whether a replica has applied all that it can without other members.
+fn is_loaded(status: &Status) -> bool {
+    let is_sole = matches!(&status.members[..], [it] if it.raft_id == status.raft_id);
+    status.applied >= if is_sole && status.has_room { status.last_index } else { status.commit }
+}
+
+/// Adjusts the ceiling whenever this member leads.
+pub(super) async fn maintain(node: &Node, store: Option<(&Replica, Ceiling)>) -> Infallible {
+    let Some((store, own)) = store else { return std::future::pending().await };
+    let (mut leadership, mut has_warned) = (store.leadership(), false);
+    let mut quick_checks = 0_u32;
+    loop {
+        let is_leader = leadership.borrow_and_update().role == Some(Role::Leader);
+        if is_leader && let Some(ceiling) = change(node, store, own).await {
+            if Feature::StoreCeiling.is_enabled_at(store.agreed_level()) {
+                propose(store, ceiling).await;
+            } else if quick_checks == 0 && !std::mem::replace(&mut has_warned, true) {
+                tracing::warn!(
+                    "the store's limits do not fit into the members' memory, and follow it only \
+                     once all members are upgraded: lower them with `zmesh kv limits`"
+                );
+            }
+        }
+        let interval = if quick_checks > 0 { SHORT_INTERVAL } else { INTERVAL };
+        quick_checks = match timeout(interval, leadership.changed()).await {
+            Ok(Ok(())) => QUICK_CHECKS,
+            Ok(Err(_stopped)) => return std::future::pending().await,
+            Err(_elapsed) => quick_checks.saturating_sub(1),
+        };
+    }
+}
+
+/// The ceiling that the store should have, if it has another.
+async fn change(node: &Node, store: &Replica, own: Ceiling) -> Option<Option<Ceiling>> {
+    let Progress::Running(status) = store.status().await else { return None };
+    let usage = local_usage(store).await.filter(|_| status.applied >= status.commit)?;
+    let others = status.members.iter().filter(|member| member.node != *node.id());
+    let others = others.map(|member| match node.peer(member.node.as_str()) {
+        Some(peer) => peer.labels.get(LABEL).and_then(|label| parse(label)),
+        // An absent member may be the one that needs the current ceiling.
+        None => usage.ceiling,
+    });
+    let wanted = wanted(others.flatten().chain([own]), &usage);
+    (wanted != usage.ceiling).then_some(wanted)
+}
+
+/// The ceiling for members that can hold this much.
+fn wanted(members: impl Iterator<Item = Ceiling>, usage: &Usage) -> Option<Ceiling> {
+    let smallest = members.min_by_key(|it| (it.bytes, !it.is_explicit))?;
+    // A store that is larger already may not grow, but keeps its reserve for locks and leases.
+    let held =
+        Ceiling::bytes_for(usage.state.bytes).checked_next_multiple_of(Ceiling::STEP_BYTES)?;
+    let held = held.min(usage.ceiling.map_or(u64::MAX, |it| it.bytes));
+    let ceiling = Ceiling { bytes: smallest.bytes.max(held), ..smallest };
+    let limits = usage.configured();
+    (ceiling.is_explicit || ceiling.fit(limits) != limits).then_some(ceiling)
+}
+
+async fn propose(store: &Replica, ceiling: Option<Ceiling>) {
+    let Ok(command) = (SetCeiling { ceiling }).request() else { return };
+    if let Err(error) = store.propose(command, TIMEOUT).await {
+        tracing::debug!(%error, "failed to set the store's ceiling; retrying");
+    }
+}
+
+fn parse(label: &str) -> Option<Ceiling> {
+    let (kind, bytes) = label.split_once(' ')?;
+    Ceiling::from_numbers([kind.parse().ok()?, bytes.parse().ok()?]).ok()?
+}
+
+/// Reads the local replica directly, so that no message is sent.
+async fn local_usage(store: &Replica) -> Option<Usage> {
+    let applied = store.read_stale(GetUsage {}.request().ok()?).await.ok()?;
+    Usage::decode(&applied.response).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    /// The ceiling for members, a store and a current ceiling of these sizes, all in MiB.
+    fn wanted_mib(members: &[u64], store: u64, current: Option<u64>) -> Option<u64> {
+        let ceiling = |mib| Ceiling { bytes: mib * MIB, is_explicit: false };
+        let mut usage = Usage::default();
+        (usage.state.bytes, usage.ceiling) = (store * MIB, current.map(ceiling));
+        wanted(members.iter().copied().map(ceiling), &usage).map(|it| it.bytes / MIB)
+    }
+
+    #[test]
+    fn ceiling_follows_the_smallest_member_and_is_lifted_when_the_limits_fit() {
+        assert_eq!(wanted_mib(&[900, 80, 200], 0, None), Some(80));
+        assert_eq!(wanted_mib(&[900, 200], 64, Some(80)), Some(200));
+        assert_eq!(wanted_mib(&[9_000], 64, Some(80)), None);
+    }
+
+    #[test]
+    fn store_that_is_too_large_may_only_shrink() {
+        assert_eq!(wanted_mib(&[80], 160, None), Some(200));
+        assert_eq!(wanted_mib(&[80], 165, Some(200)), Some(200));
+        assert_eq!(wanted_mib(&[80], 80, Some(200)), Some(100));
+    }
+}

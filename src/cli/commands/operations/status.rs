@@ -1,0 +1,457 @@
+//! `zmesh status`: shows the status of one node or all nodes.
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use serde::Serialize;
+use zmesh::config::{Period, Size};
+use zmesh::consensus::Role;
+use zmesh::kv::LEASES_MAX;
+use zmesh::publish::Publications;
+use zmesh::replica::{CLOCK_SKEW_MAX, Divergence};
+use zmesh::site::Sites;
+use zmesh::status::{
+    self, FailingTask, Overview, RemoteNode, ReplicaStatus, Running, Status, StoreStatus,
+};
+use zmesh::{NodeId, Unlinked};
+
+use super::unlinked;
+use crate::cli::commands::copies::backup;
+use crate::cli::commands::data::kv::{WHEN_FULL, WHEN_OUT_OF_LEASES};
+use crate::cli::connect::client::{self, Client, Known, Place};
+use crate::cli::connect::keyring::PROBLEM_LABEL;
+use crate::cli::output::failure::Failure;
+use crate::cli::output::{Output, Record};
+use crate::cli::{Connect, Context};
+
+/// How many remote nodes are named in a remark; `zmesh peers` lists all.
+const REMOTE_NAMES_MAX: usize = 10;
+
+/// Arguments of `zmesh status`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Show every node known to the connected node, in all sites.
+    #[arg(long)]
+    all: bool,
+    #[command(flatten)]
+    connect: Connect,
+}
+
+/// Prints role, term, commit, applied, lag per follower, peers and drops.
+pub(crate) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
+    let client = Client::connect(&args.connect).await?;
+    let own = client.node.id().clone();
+    let overviews = fetch(args, &client).await;
+    client.close().await;
+    let rows = overviews?.into_iter().map(|overview| {
+        let Overview {
+            mut status,
+            unlinked,
+            store,
+            clock_skew_ms,
+            sites,
+            remote,
+            publications,
+            policy,
+            failing_tasks,
+            ..
+        } = overview;
+        status.peers.retain(|peer| peer.node != own);
+        let feature_level = status.agreed_level();
+        Row {
+            status,
+            feature_level,
+            unlinked,
+            store,
+            clock_skew_ms,
+            sites,
+            remote,
+            publications,
+            policy,
+            failing_tasks,
+        }
+    });
+    print(&rows.collect::<Vec<_>>(), context.out)
+}
+
+async fn fetch(args: &Args, client: &Client) -> Result<Vec<Overview>, Failure> {
+    let first = status::overview(&client.node, &client.peer, client.time_left()).await?;
+    if !args.all {
+        return Ok(vec![first]);
+    }
+    let others = Known::all(&first).into_iter().filter(|known| known.place != Place::DialOnly);
+    let others: Vec<_> = others.map(|known| known.node).collect();
+    let mut statuses = client::overviews(&client.node, others.clone(), client.time_left()).await;
+    for silent in others.iter().filter(|id| !statuses.contains_key(*id)) {
+        tracing::warn!(node = %silent, "did not respond");
+    }
+    statuses.insert(first.status.node.clone(), first);
+    Ok(statuses.into_values().collect())
+}
+
+/// Prints a table followed by remarks, or the full status as JSON.
+fn print(rows: &[Row], out: Output) -> Result<(), Failure> {
+    out.table_or_json(rows)?;
+    if out.is_json() {
+        return Ok(());
+    }
+    print_groups(rows.iter().map(|row| &row.status), out)?;
+    let missing = |row| {
+        let Row { status, unlinked, .. }: &Row = row;
+        unlinked.iter().map(|unlinked| (&status.node, unlinked))
+    };
+    unlinked::print(rows.iter().flat_map(missing), out)?;
+    let backups = backup::remarks(rows.iter().map(|row| &row.status));
+    backups.iter().try_for_each(|remark| out.text(remark))?;
+    // All members of a site hold the same store, so only the most advanced one reports on it.
+    let mut stores: Vec<_> =
+        rows.iter().filter_map(|row| Some((row.status.running()?, row.store?))).collect();
+    stores.sort_by_key(|(running, _)| (&running.voters, Reverse(running.applied)));
+    stores.dedup_by(|(one, _), (other, _)| one.voters.iter().any(|it| other.voters.contains(it)));
+    let store = stores.iter().flat_map(|(_, store)| capacity_remarks(store));
+    let clocks = rows.iter().filter_map(|row| clock_remark(&row.status.node, row.clock_skew_ms?));
+    let nodes = rows.iter().flat_map(|row| [remarks(&row.status), messaging_remarks(row)].concat());
+    let tasks = rows
+        .iter()
+        .flat_map(|row| row.failing_tasks.iter().map(|task| task_remark(&row.status.node, task)));
+    let mut remarks = store.chain(tasks).chain(clocks).chain(policy_remarks(rows)).chain(nodes);
+    remarks.try_for_each(|remark| out.text(&remark))
+}
+
+/// Returns each node's revision of the access policy, and the nodes that ignore the policy.
+fn policy_remarks(rows: &[Row]) -> Vec<String> {
+    use crate::cli::commands::security::access::status::{outdated, remark};
+    let newest = rows.iter().filter_map(|row| Some(row.policy?.revision)).max().unwrap_or(0);
+    let each = rows.iter().filter_map(|row| remark(&row.status.node, row.policy?, newest));
+    let names = outdated(rows.iter().map(|row| (&row.status, &row.remote[..])));
+    let outdated = names.filter(|_| newest > 0).map(|names| {
+        format!("these nodes run an earlier release, and ignore the access policy: {names}")
+    });
+    each.chain(outdated).collect()
+}
+
+/// Returns a node's links to other sites and its publish/subscribe totals, if it has any.
+fn messaging_remarks(row: &Row) -> Vec<String> {
+    let (node, mut remarks) = (&row.status.node, Vec::new());
+    remarks.extend(row.sites.uplink.iter().map(|uplink| format!("{node} uplink: {uplink}")));
+    let linked = row.status.peers.iter().filter(|peer| peer.is_in_other_site()).map(|it| &it.node);
+    let remote: Vec<_> = linked.chain(row.remote.iter().map(|it| &it.node)).cloned().collect();
+    if !remote.is_empty() {
+        let (first, rest) = remote.split_at(remote.len().min(REMOTE_NAMES_MAX));
+        let more =
+            if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) };
+        remarks.push(format!("{node} reaches in other sites: {}{more}", names(first)));
+    }
+    let Publications { published, dropped, received, missed, gaps, .. } = row.publications;
+    if row.publications != Publications::default() {
+        remarks.push(format!(
+            "{node} pub/sub: published {published}, dropped {dropped}; received {received}, lost \
+             {missed}, possible gaps {gaps}"
+        ));
+    }
+    remarks
+}
+
+/// Returns the limits that the store has reached.
+fn capacity_remarks(store: &StoreStatus) -> Vec<String> {
+    let StoreStatus { bytes, bytes_max, leases, .. } = *store;
+    let full = store
+        .is_full
+        .then(|| format!("the store is full ({bytes} bytes of {}): {WHEN_FULL}", Size(bytes_max)));
+    let out_of_leases = (leases >= LEASES_MAX as u64).then(|| {
+        format!("the store has its limit of {leases} leases, so locks fail: {WHEN_OUT_OF_LEASES}")
+    });
+    let blocked = (store.outbox_blocked_topics > 0).then(|| {
+        let (topics, records) = (store.outbox_blocked_topics, store.outbox_records);
+        format!(
+            "the outbox is blocked (topics: {topics}, records: {records}): see `zmesh kv outbox`"
+        )
+    });
+    full.into_iter().chain(out_of_leases).chain(blocked).collect()
+}
+
+fn task_remark(node: &NodeId, failing: &FailingTask) -> String {
+    let FailingTask { service, task, failures, error, .. } = failing;
+    let error = error.as_deref().unwrap_or("see the node's log output");
+    format!("{node} ({service}): the task \"{task}\" is failing ({failures}x): {error}")
+}
+
+/// Returns a warning if a member's wall clock is too far from the cluster's time.
+fn clock_remark(node: &NodeId, skew_ms: i64) -> Option<String> {
+    let skew = Duration::from_millis(skew_ms.unsigned_abs());
+    let direction = if skew_ms < 0 { "behind" } else { "ahead of" };
+    (skew > CLOCK_SKEW_MAX).then(|| {
+        format!(
+            "{node} has clock skew: it is {} {direction} the cluster's time; check its time \
+             synchronization (NTP)",
+            Period(skew)
+        )
+    })
+}
+
+/// Prints a table of the log's Raft groups on these nodes, if they run any.
+pub(crate) fn print_groups<'a>(
+    statuses: impl Iterator<Item = &'a Status>,
+    out: Output,
+) -> Result<(), Failure> {
+    let groups = statuses.flat_map(|status| {
+        let groups = status.log.iter().zip(0..);
+        groups.map(|(replica, group)| Group { node: &status.node, group, replica })
+    });
+    let groups: Vec<_> = groups.collect();
+    if groups.is_empty() || out.is_json() {
+        return Ok(());
+    }
+    out.text("")?;
+    out.table_or_json(&groups)
+}
+
+/// Returns the conditions that need an operator's attention.
+fn remarks(status: &Status) -> Vec<String> {
+    let node = &status.node;
+    let mut remarks = Vec::new();
+    let store_remarks = status.replica.as_ref().map(replica_remarks).unwrap_or_default();
+    for (group, replica) in status.log.iter().enumerate() {
+        // A remark that also applies to the store is not repeated for each Raft group of the log.
+        let own =
+            replica_remarks(replica).into_iter().filter(|remark| !store_remarks.contains(remark));
+        remarks.extend(own.map(|remark| format!("{node} (log group {group}){remark}")));
+    }
+    let store_remarks = store_remarks.into_iter().map(|remark| format!("{node}{remark}"));
+    remarks.splice(0..0, store_remarks);
+    if let Some(mode @ ("interval" | "never")) = status.build.sync.as_deref() {
+        remarks.push(format!(
+            "{node} does not sync every write (sync {mode}): a power failure can lose writes"
+        ));
+    }
+    let (level, agreed) = (status.feature_level(), status.agreed_level());
+    if status.running().is_some() && agreed < level {
+        remarks.push(format!(
+            "{node} is ready for feature level {level}; the cluster stays at {agreed} until all \
+             members are upgraded"
+        ));
+    }
+    if status.build.read_leases {
+        remarks.push(format!("{node} trusts the members' clocks for reads (read leases)"));
+    }
+    if let Some(problem) = status.labels.get(PROBLEM_LABEL) {
+        remarks.push(format!("{node}: its allow-list {problem}"));
+    }
+    if status.build.insecure && !status.encrypted {
+        remarks.push(format!("{node} listens without encryption (--insecure)"));
+    }
+    remarks.extend(unlinked::dial_only_remark(status));
+    let drops = status.drops.iter().filter(|(_, count)| **count > 0);
+    let drops: Vec<_> = drops.map(|(name, count)| format!("{name} {count}")).collect();
+    if !drops.is_empty() {
+        remarks.push(format!("{node} dropped: {}", drops.join(", ")));
+    }
+    remarks
+}
+
+/// Returns the remarks about a replica, each worded to follow the node name.
+fn replica_remarks(replica: &ReplicaStatus) -> Vec<String> {
+    match replica {
+        ReplicaStatus::Doubtful => {
+            let doubtful = " may have lost writes and stays out until the others have a leader; if \
+                            all went down together, run `zmesh recover` on one data directory";
+            vec![doubtful.to_owned()]
+        }
+        ReplicaStatus::Forming { missing } => vec![format!(" is waiting for {}", names(missing))],
+        ReplicaStatus::Stopped(stopped) => {
+            vec![format!(": the replica has stopped: {}", stopped.reason)]
+        }
+        ReplicaStatus::Running(running) => {
+            let full = " refuses writes: no space is left for the log".to_owned();
+            let full = (!running.has_room).then_some(full);
+            let damaged = running.damage.as_ref();
+            let damaged =
+                damaged.map(|damage| format!(" is running with a damaged file: {damage}"));
+            let remarks = full.into_iter().chain(under_replicated(running)).chain(damaged);
+            remarks.chain(running.divergence.iter().map(|it| differs(it))).collect()
+        }
+    }
+}
+
+fn differs(divergence: &Divergence) -> String {
+    let (index, others) = (divergence.index, divergence.others.join(", "));
+    format!(
+        ": its state after entry {index} differs from that of {others}: see `zmesh check --online`"
+    )
+}
+
+fn under_replicated(running: &Running) -> Option<String> {
+    let seconds = running.under_replicated_ms? / 1_000;
+    let voters = running.voters.iter().filter(|voter| !running.in_sync.contains(voter));
+    let lagging: Vec<_> = voters.cloned().collect();
+    Some(format!(" leads under-replicated for {seconds}s: {} not in sync", names(&lagging)))
+}
+
+fn names(nodes: &[NodeId]) -> String {
+    nodes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+}
+
+/// One node in the table.
+#[derive(Debug, Serialize)]
+struct Row {
+    #[serde(flatten)]
+    status: Status,
+    /// The feature level that the members of the store have agreed on.
+    feature_level: u32,
+    /// Configured addresses that the node has no link to.
+    unlinked: Vec<Unlinked>,
+    /// How full the store is.
+    store: Option<StoreStatus>,
+    /// How far the node's clock is ahead of the cluster's time.
+    clock_skew_ms: Option<i64>,
+    #[serde(flatten)]
+    sites: Sites,
+    /// The nodes of other sites that it reaches through a peer.
+    remote: Vec<RemoteNode>,
+    publications: Publications,
+    /// The access policy that the node applies; `None` if its release has none.
+    policy: Option<status::PolicyStatus>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    failing_tasks: Vec<FailingTask>,
+}
+
+impl Record for Row {
+    const COLUMNS: &'static [&'static str] = &[
+        "node", "role", "term", "leader", "commit", "applied", "in sync", "lag", "peers", "drops",
+        "up",
+    ];
+
+    fn cells(&self) -> Vec<String> {
+        let status = &self.status;
+        let Replica { role, term, leader, commit, applied, in_sync, lag } = Replica::of(status);
+        let peers = status.peers.len().to_string();
+        let drops = status.drops_total().to_string();
+        let up = format!("{:.0}s", status.uptime_seconds);
+        let node = status.node.to_string();
+        vec![node, role, term, leader, commit, applied, in_sync, lag, peers, drops, up]
+    }
+}
+
+/// The table row for one Raft group of the log on one node.
+#[derive(Debug, Serialize)]
+struct Group<'a> {
+    node: &'a NodeId,
+    group: usize,
+    #[serde(flatten)]
+    replica: &'a ReplicaStatus,
+}
+
+impl Record for Group<'_> {
+    const COLUMNS: &'static [&'static str] =
+        &["node", "log group", "role", "term", "commit", "applied", "entries", "in sync", "lag"];
+
+    fn cells(&self) -> Vec<String> {
+        let Replica { role, term, commit, applied, in_sync, lag, .. } =
+            Replica::of_replica(Some(self.replica));
+        let entries = self.replica.running().map(|running| running.entries.to_string());
+        let entries = entries.unwrap_or_else(|| "-".to_owned());
+        let (node, group) = (self.node.to_string(), self.group.to_string());
+        vec![node, group, role, term, commit, applied, entries, in_sync, lag]
+    }
+}
+
+/// The table cells of a replica, with dashes for missing values.
+pub(crate) struct Replica {
+    pub(crate) role: String,
+    pub(crate) term: String,
+    pub(crate) leader: String,
+    pub(crate) commit: String,
+    pub(crate) applied: String,
+    /// In-sync voters out of all voters; only known on the leader.
+    pub(crate) in_sync: String,
+    pub(crate) lag: String,
+}
+
+impl Replica {
+    /// Returns the cells for a node's replica of the store.
+    pub(crate) fn of(status: &Status) -> Self {
+        Self::of_replica(status.replica.as_ref())
+    }
+
+    fn of_replica(replica: Option<&ReplicaStatus>) -> Self {
+        let phase = match replica {
+            Some(ReplicaStatus::Doubtful) => "doubtful",
+            Some(ReplicaStatus::Forming { .. }) => "forming",
+            Some(ReplicaStatus::Running(_)) | None => "-",
+            Some(ReplicaStatus::Stopped(_)) => "stopped",
+        };
+        let running = replica.and_then(ReplicaStatus::running);
+        let Some(running) = running else { return Self::none(phase) };
+        let lag = running.followers.iter().map(|follower| {
+            let silent = if follower.active { "" } else { " (silent)" };
+            format!("{} {}{silent}", follower.node, follower.lag)
+        });
+        let lag = lag.collect::<Vec<_>>().join(", ");
+        Self {
+            role: role(running.role).to_owned(),
+            term: running.term.to_string(),
+            leader: running.leader.as_ref().map_or_else(|| "-".to_owned(), ToString::to_string),
+            commit: running.commit.to_string(),
+            applied: running.applied.to_string(),
+            in_sync: match running.in_sync.len() {
+                0 => "-".to_owned(),
+                in_sync => format!("{in_sync}/{}", running.voters.len()),
+            },
+            lag: if lag.is_empty() { "-".to_owned() } else { lag },
+        }
+    }
+
+    /// Returns the cells for a node without a running replica.
+    pub(crate) fn none(role: &str) -> Self {
+        let dash = || "-".to_owned();
+        Self {
+            role: role.to_owned(),
+            term: dash(),
+            leader: dash(),
+            commit: dash(),
+            applied: dash(),
+            in_sync: dash(),
+            lag: dash(),
+        }
+    }
+}
+
+const fn role(role: Role) -> &'static str {
+    match role {
+        Role::Candidate => "candidate",
+        Role::Follower => "follower",
+        Role::Leader => "leader",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clock_skew_beyond_the_limit_is_a_warning_in_both_directions() {
+        let node: NodeId = "n1".parse().unwrap();
+        assert_eq!((clock_remark(&node, 500), clock_remark(&node, -500)), (None, None));
+        assert!(clock_remark(&node, 501).unwrap().contains("501ms ahead of"));
+        assert!(clock_remark(&node, -60_000).unwrap().contains("1m behind"));
+    }
+
+    #[test]
+    fn failing_task_is_named_with_its_count_and_error() {
+        let task = r#"{"service":"log0","task":"key scans","failures":7,"error":"no space"}"#;
+        assert_eq!(
+            task_remark(&"n1".parse().unwrap(), &serde_json::from_str(task).unwrap()),
+            r#"n1 (log0): the task "key scans" is failing (7x): no space"#
+        );
+    }
+
+    #[test]
+    fn each_limit_of_the_store_has_its_own_advice() {
+        let mut store = StoreStatus::default();
+        assert!(capacity_remarks(&store).is_empty());
+        store.leases = LEASES_MAX as u64;
+        assert!(capacity_remarks(&store).concat().ends_with(WHEN_OUT_OF_LEASES));
+        (store.leases, store.is_full) = (0, true);
+        assert!(capacity_remarks(&store).concat().ends_with(WHEN_FULL));
+    }
+}

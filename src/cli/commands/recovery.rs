@@ -1,0 +1,6 @@
+//! Commands that find and repair damage, and recover from a lost quorum.
+
+pub(crate) mod check;
+mod compare;
+pub(crate) mod recover;
+pub(crate) mod repair;

@@ -1,0 +1,5 @@
+//! Commands that manage keys, join tokens and permissions.
+
+pub(crate) mod access;
+pub(crate) mod key;
+pub(crate) mod token;

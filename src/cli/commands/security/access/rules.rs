@@ -1,0 +1,161 @@
+//! `zmesh access grant`, `withdraw`, `rules`, `quota` and `check`.
+
+use std::num::NonZeroU32;
+
+use serde::Serialize;
+use serde_json::json;
+use zmesh::NodeId;
+use zmesh::access::{Change, Decision, Identity, Policy, Quota, Rule, Scope, Verb, Who};
+use zmesh::config::Size;
+use zmesh::keys::Role;
+
+use super::Session;
+use crate::cli::output::Record;
+use crate::cli::output::failure::{Exit, Failure};
+
+/// Arguments of `zmesh access grant` and `withdraw`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Rules {
+    /// Name of an identity, or a prefix of names followed by `*`.
+    who: Who,
+    /// Comma-separated verbs: call, serve, publish, subscribe, read, write, append, consume, manage.
+    verbs: String,
+    /// Subject patterns, key prefixes, or topics. A topic may end with `*`.
+    #[arg(required = true)]
+    what: Vec<String>,
+}
+
+/// Arguments of `zmesh access rules`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct List {
+    /// List only the rules that apply to this identity.
+    name: Option<NodeId>,
+}
+
+/// Arguments of `zmesh access quota`.
+#[derive(Debug, clap::Args)]
+#[command(group(clap::ArgGroup::new("scope")), group(clap::ArgGroup::new("limit").multiple(true)))]
+pub(crate) struct SetQuota {
+    /// Limit each identity with this name, or with this prefix followed by `*`.
+    #[arg(long, value_name = "WHO", group = "scope", requires = "limit")]
+    identity: Option<Who>,
+    /// Limit the keys with this prefix.
+    #[arg(long, group = "scope", requires = "limit")]
+    prefix: Option<String>,
+    /// Maximum size of the keys, such as 100MiB. For an identity, of all keys that it may write.
+    #[arg(long, value_name = "SIZE", group = "limit", requires = "scope")]
+    bytes: Option<Size>,
+    /// Maximum operations per second on each node.
+    #[arg(long, value_name = "N", group = "limit", requires = "scope")]
+    rate: Option<NonZeroU32>,
+    /// Remove the quota. Without this flag, the given limits replace both earlier ones.
+    #[arg(long, group = "limit", requires = "scope", conflicts_with_all = ["bytes", "rate"])]
+    remove: bool,
+}
+
+/// Arguments of `zmesh access check`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Check {
+    /// Name of an identity. One that the store does not have is taken as a client.
+    who: NodeId,
+    /// What it wants to do.
+    #[arg(value_enum)]
+    verb: Verb,
+    /// The subject, key or topic.
+    what: String,
+}
+
+#[derive(Debug, Serialize)]
+struct Row<'a> {
+    who: &'a Who,
+    verb: Verb,
+    what: &'a str,
+}
+
+impl Record for Row<'_> {
+    const COLUMNS: &'static [&'static str] = &["who", "verb", "what"];
+
+    fn cells(&self) -> Vec<String> {
+        vec![self.who.to_string(), self.verb.to_string(), self.what.to_owned()]
+    }
+}
+
+impl Record for Quota {
+    const COLUMNS: &'static [&'static str] = &["scope", "bytes", "rate"];
+
+    fn cells(&self) -> Vec<String> {
+        let limits =
+            [self.bytes.map(|it| Size(it).to_string()), self.rate.map(|it| it.to_string())];
+        let [bytes, rate] = limits.map(|limit| limit.unwrap_or_else(|| "-".to_owned()));
+        vec![self.scope.to_string(), bytes, rate]
+    }
+}
+
+impl Rules {
+    fn changes(&self, change: fn(Rule) -> Change) -> Result<Vec<Change>, Failure> {
+        let pairs =
+            self.verbs.split(',').flat_map(|verb| self.what.iter().map(move |it| (verb, it)));
+        let rules = pairs.map(|(verb, what)| Rule::new(self.who.clone(), verb.parse()?, what));
+        let changes = rules.map(|rule| rule.map(change)).collect::<Result<Vec<_>, _>>();
+        changes.map_err(|error| Failure::from_error(Exit::Usage, &error))
+    }
+}
+
+pub(super) async fn grant(args: &Rules, session: &Session<'_>) -> Result<(), Failure> {
+    session.change(args.changes(Change::Grant)?).await
+}
+
+pub(super) async fn withdraw(args: &Rules, session: &Session<'_>) -> Result<(), Failure> {
+    session.change(args.changes(Change::Withdraw)?).await
+}
+
+pub(super) async fn list(args: &List, session: &Session<'_>) -> Result<(), Failure> {
+    let policy = session.read().await?;
+    let applies =
+        |rule: &&Rule| args.name.as_ref().is_none_or(|it| rule.who().matches(it.as_str()));
+    let rules = policy.rules.iter().filter(applies);
+    let rows = rules.map(|rule| Row { who: rule.who(), verb: rule.verb(), what: rule.what() });
+    session.context.out.table_or_json(&Vec::from_iter(rows))
+}
+
+pub(super) async fn quota(args: &SetQuota, session: &Session<'_>) -> Result<(), Failure> {
+    let prefix = |text: &String| Scope::Prefix(text.strip_suffix('*').unwrap_or(text).to_owned());
+    let scope = args.identity.clone().map(Scope::Identity);
+    let Some(scope) = scope.or_else(|| args.prefix.as_ref().map(prefix)) else {
+        return session.context.out.table_or_json(&session.read().await?.quotas);
+    };
+    let quota = if args.remove {
+        Quota::new(scope, None, None)
+    } else {
+        Quota::new(scope, args.bytes.map(|bytes| bytes.0), args.rate)
+    };
+    session.change(vec![Change::SetQuota(quota)]).await
+}
+
+pub(super) async fn check(args: &Check, session: &Session<'_>) -> Result<(), Failure> {
+    let policy = Policy::new(session.read().await?, session.now());
+    let stored = policy.identity(args.who.as_str());
+    let identity = stored.clone().unwrap_or_else(|| Identity::new(args.who.clone(), Role::Client));
+    let decision = policy.explain(&identity, args.verb, args.what.as_bytes());
+    let (is_allowed, out) = (!matches!(decision, Decision::Denied(_)), session.context.out);
+    if out.is_json() {
+        let rule = if let Decision::Granted(rule) = &decision { Some(rule) } else { None };
+        out.json(&json!({
+            "allowed": is_allowed,
+            "reason": decision.to_string(),
+            "rule": rule,
+            "role": stored.as_ref().map(Identity::role),
+            "enforced": policy.is_enforced(),
+            "revision": policy.revision(),
+        }))?;
+    } else {
+        out.text(&decision.to_string())?;
+        if stored.is_none() {
+            out.text(&format!(
+                "the store has no identity {}, so it was taken as a client",
+                args.who
+            ))?;
+        }
+    }
+    if is_allowed { Ok(()) } else { Err(Failure::new(Exit::Refused, "")) }
+}

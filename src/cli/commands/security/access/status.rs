@@ -1,0 +1,35 @@
+//! What `zmesh status` says about the access policy.
+
+use std::collections::BTreeSet;
+
+use zmesh::NodeId;
+use zmesh::status::{PolicyStatus, RemoteNode, Status};
+
+use crate::cli::connect::client::is_command;
+
+/// Returns a node's policy as a remark, unless it has none.
+pub(crate) fn remark(node: &NodeId, policy: PolicyStatus, newest: u64) -> Option<String> {
+    let PolicyStatus { revision, enforced, pending, denied, .. } = policy;
+    if pending {
+        return Some(format!("{node} refuses clients until it has received the access policy"));
+    }
+    let enforced = if enforced { "enforced" } else { "not enforced" };
+    let behind = if revision < newest { format!("; others have {newest}") } else { String::new() };
+    (newest > 0)
+        .then(|| format!("{node} policy: revision {revision}, {enforced}, {denied} denied{behind}"))
+}
+
+/// The names of the nodes that ignore the policy, among these and those that they know.
+pub(crate) fn outdated<'a>(
+    nodes: impl Iterator<Item = (&'a Status, &'a [RemoteNode])>,
+) -> Option<String> {
+    let mut names = BTreeSet::new();
+    for (status, remote) in nodes {
+        let linked = status.peers.iter().map(|peer| (&peer.node, &peer.labels));
+        let remote = remote.iter().map(|it| (&it.node, &it.labels));
+        let all = linked.chain(remote).chain([(&status.node, &status.labels)]);
+        let outdated = all.filter(|(_, labels)| !PolicyStatus::is_followed_by(labels));
+        names.extend(outdated.map(|(node, _)| node.as_str()).filter(|name| !is_command(name)));
+    }
+    (!names.is_empty()).then(|| Vec::from_iter(names).join(", "))
+}

@@ -1,0 +1,94 @@
+//! `zmesh access token`: the bearer tokens with which identities use ports.
+
+use serde::Serialize;
+use serde_json::json;
+use zmesh::NodeId;
+use zmesh::access::{Change, TokenHash};
+
+use super::{Expiry, Nothing, Session, With, failed, time};
+use crate::cli::Context;
+use crate::cli::output::Record;
+use crate::cli::output::failure::Failure;
+
+/// Subcommands of `zmesh access token`.
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Command {
+    /// Generate a token for an identity and print it. It cannot be shown again.
+    Issue(With<Issue>),
+    /// List the ids of the tokens.
+    List(With<Nothing>),
+    /// Revoke one token.
+    Revoke(With<Revoke>),
+}
+
+/// Arguments of `zmesh access token issue`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Issue {
+    /// Name of the identity.
+    name: NodeId,
+    #[command(flatten)]
+    expiry: Expiry,
+}
+
+/// Arguments of `zmesh access token revoke`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Revoke {
+    /// Id of the token, as `list` prints it, or the token itself.
+    #[arg(value_name = "ID|TOKEN")]
+    which: String,
+}
+
+#[derive(Debug, Serialize)]
+struct Row {
+    id: String,
+    name: NodeId,
+    until: Option<String>,
+}
+
+impl Record for Row {
+    const COLUMNS: &'static [&'static str] = &["id", "name", "until"];
+
+    fn cells(&self) -> Vec<String> {
+        let until = self.until.clone().unwrap_or_else(|| "-".to_owned());
+        vec![self.id.clone(), self.name.to_string(), until]
+    }
+}
+
+pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Failure> {
+    match command {
+        Command::Issue(with) => with.run(context, issue).await,
+        Command::List(with) => with.run(context, list).await,
+        Command::Revoke(with) => with.run(context, revoke).await,
+    }
+}
+
+async fn issue(args: &Issue, session: &Session<'_>) -> Result<(), Failure> {
+    let issued = session.access().issue_token(args.name.clone(), args.expiry.until(session)).await;
+    let (token, out) = (issued.map_err(|error| failed(&error))?, session.context.out);
+    let id = TokenHash::of(token.as_bytes()).id();
+    if out.is_json() {
+        out.json(&json!({ "id": id, "name": args.name, "token": token }))
+    } else {
+        out.text(&token)
+    }
+}
+
+async fn list(_: &Nothing, session: &Session<'_>) -> Result<(), Failure> {
+    let mut rows = Vec::new();
+    for (name, account) in session.read().await?.identities {
+        for (hash, token) in account.tokens {
+            rows.push(Row { id: hash.id(), name: name.clone(), until: time(token.until) });
+        }
+    }
+    session.context.out.table_or_json(&rows)
+}
+
+async fn revoke(args: &Revoke, session: &Session<'_>) -> Result<(), Failure> {
+    // An id is hexadecimal, and a token is not.
+    let id = if args.which.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        args.which.to_lowercase()
+    } else {
+        TokenHash::of(args.which.as_bytes()).id()
+    };
+    session.change(vec![Change::RevokeToken(id)]).await
+}

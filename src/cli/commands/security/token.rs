@@ -1,0 +1,219 @@
+//! `zmesh token`: creates, lists and revokes join tokens.
+
+use std::time::{Duration, SystemTime};
+
+use serde::Serialize;
+use zmesh::access::{Change, JoinToken};
+use zmesh::join::{self, Terms, Token};
+use zmesh::keys::Role;
+use zmesh::{ErrorCode, NodeId};
+
+use super::access::{failed, unread};
+use crate::cli::connect::client::Client;
+use crate::cli::connect::secrets::Hidden;
+use crate::cli::output::failure::{Exit, Failure};
+use crate::cli::output::{Output, Record};
+use crate::cli::{Connect, Context, period_above_zero};
+
+/// The longest lifetime of a token that expires.
+const TTL_MAX: Duration = Duration::from_secs(36_525 * 24 * 60 * 60);
+
+/// Subcommands of `zmesh token`.
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Command {
+    /// Create a join token and print it; it cannot be shown again.
+    Create(CreateArgs),
+    /// List the join tokens that have not expired.
+    List(ListArgs),
+    /// Revoke a join token; the keys that it has admitted stay valid.
+    Revoke(RevokeArgs),
+}
+
+/// Arguments of `zmesh token create`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct CreateArgs {
+    /// Role of those who join: client, admin, or peer for a member.
+    #[arg(long, value_name = "ROLE", default_value = "client", value_parser = role)]
+    role: Role,
+    /// Identity of those who join, to which rules refer [default: token-ID; for a peer, its --id].
+    #[arg(long, value_name = "NAME")]
+    name: Option<NodeId>,
+    #[command(flatten)]
+    lifetime: Lifetime,
+    /// Admit only one key.
+    #[arg(long)]
+    single_use: bool,
+    /// Let other nodes dial those who join, as a service needs; they cannot replicate.
+    #[arg(long)]
+    discoverable: bool,
+    #[command(flatten)]
+    connect: Connect,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Lifetime {
+    /// Time until the join token expires, or `never`.
+    #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = ttl)]
+    pub(crate) ttl: Ttl,
+}
+
+/// A token's lifetime; `None` if it has no end.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Ttl(pub(crate) Option<Duration>);
+
+/// Arguments of `zmesh token list`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ListArgs {
+    #[command(flatten)]
+    connect: Connect,
+}
+
+/// Arguments of `zmesh token revoke`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct RevokeArgs {
+    /// The token's id, as `zmesh token list` shows it, or the token itself.
+    #[arg(value_name = "ID|TOKEN")]
+    which: Hidden,
+    #[command(flatten)]
+    connect: Connect,
+}
+
+fn role(text: &str) -> Result<Role, &'static str> {
+    let role = <Role as clap::ValueEnum>::from_str(text, true).ok();
+    role.filter(|role| *role != Role::Revoked).ok_or("expected client, admin or peer")
+}
+
+fn ttl(text: &str) -> Result<Ttl, String> {
+    if text.eq_ignore_ascii_case("never") {
+        Ok(Ttl(None))
+    } else {
+        match period_above_zero(text)?.0 {
+            ttl if ttl <= TTL_MAX => Ok(Ttl(Some(ttl))),
+            _ => Err("must be at most 100 years, or `never`".to_owned()),
+        }
+    }
+}
+
+/// Runs `zmesh token`.
+pub(crate) async fn run(command: &Command, context: &Context) -> Result<(), Failure> {
+    let connect = match command {
+        Command::Create(args) => &args.connect,
+        Command::List(args) => &args.connect,
+        Command::Revoke(args) => &args.connect,
+    };
+    let client = Client::connect(connect).await?;
+    let done = match command {
+        Command::Create(args) => create(args, &client, context.out).await,
+        Command::List(_) => list(&client, context.out).await,
+        Command::Revoke(args) => revoke(&args.which.0, &client, context.out).await,
+    };
+    client.close().await;
+    done
+}
+
+async fn create(args: &CreateArgs, client: &Client, out: Output) -> Result<(), Failure> {
+    // The token names the members to which this command is linked.
+    client.settle().await;
+    let mut terms = Terms::new(args.role, args.lifetime.ttl.0);
+    terms.name.clone_from(&args.name);
+    (terms.single_use, terms.discoverable) = (args.single_use, args.discoverable);
+    let issued = join::issue(&client.node, &terms, client.time_left()).await;
+    let (token, record) = issued.map_err(|error| failed(&error))?;
+    print(&token, &record, out)
+}
+
+/// Prints a new token, and nothing else unless the output is JSON.
+pub(crate) fn print(token: &Token, record: &JoinToken, out: Output) -> Result<(), Failure> {
+    #[derive(Serialize)]
+    struct Created {
+        token: String,
+        #[serde(flatten)]
+        row: Row,
+    }
+    if out.is_json() {
+        out.json(&Created { token: token.reveal(), row: Row::of(record) })
+    } else {
+        out.text(&token.reveal())
+    }
+}
+
+async fn list(client: &Client, out: Output) -> Result<(), Failure> {
+    #[expect(clippy::disallowed_methods, reason = "tokens expire at a wall-clock time")]
+    let now = SystemTime::now();
+    let tokens = read(client).await?;
+    let rows = tokens.iter().filter(|token| !token.has_expired(now)).map(Row::of);
+    out.table_or_json(&rows.collect::<Vec<_>>())
+}
+
+async fn revoke(which: &str, client: &Client, out: Output) -> Result<(), Failure> {
+    let key = which.parse::<Token>().ok().map(|token| token.applicant().public());
+    let is_meant = |it: &JoinToken| Some(it.key) == key || it.id().eq_ignore_ascii_case(which);
+    let Some(token) = read(client).await?.into_iter().find(is_meant) else {
+        let message = "the cluster has no such join token; it may have expired";
+        return Err(Failure::coded(Exit::Refused, ErrorCode::NotFound, message)
+            .next("see `zmesh token list`"));
+    };
+    let access = client.node.access().with_timeout(client.time_left());
+    let revision = access.change([Change::RevokeJoinToken(token.key)]).await;
+    let revision = revision.map_err(|error| failed(&error))?;
+    if out.is_json() {
+        out.json(&serde_json::json!({ "id": token.id(), "revision": revision }))
+    } else {
+        out.text(&format!("revoked {}; the keys that it admitted stay valid", token.id()))
+    }
+}
+
+async fn read(client: &Client) -> Result<Vec<JoinToken>, Failure> {
+    let policy = client.node.access().with_timeout(client.time_left()).read().await;
+    Ok(policy.map_err(|error| unread(&error))?.join_tokens)
+}
+
+/// What the cluster knows about a token.
+#[derive(Debug, Serialize)]
+struct Row {
+    id: String,
+    role: Role,
+    /// `None` if a peer chooses its name.
+    name: Option<NodeId>,
+    until: Option<String>,
+    single_use: bool,
+    used: bool,
+    discoverable: bool,
+}
+
+impl Row {
+    fn of(token: &JoinToken) -> Self {
+        Self {
+            id: token.id(),
+            role: token.role,
+            name: if token.role == Role::Peer {
+                token.name.clone()
+            } else {
+                Some(token.program().0)
+            },
+            until: token.until.map(|until| humantime::format_rfc3339_seconds(until).to_string()),
+            single_use: token.single_use,
+            used: token.redeemed_by.is_some(),
+            discoverable: token.discoverable,
+        }
+    }
+}
+
+impl Record for Row {
+    const COLUMNS: &'static [&'static str] = &["id", "role", "name", "until", "uses"];
+
+    fn cells(&self) -> Vec<String> {
+        let uses = match (self.single_use, self.used) {
+            (false, _) => "any",
+            (true, false) => "one",
+            (true, true) => "used",
+        };
+        vec![
+            self.id.clone(),
+            format!("{}{}", self.role, if self.discoverable { ", discoverable" } else { "" }),
+            self.name.as_ref().map_or("-", NodeId::as_str).to_owned(),
+            self.until.clone().unwrap_or_else(|| "never".to_owned()),
+            uses.to_owned(),
+        ]
+    }
+}

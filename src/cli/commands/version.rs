@@ -1,0 +1,48 @@
+//! `zmesh version`: the version and commit of this binary, and the libraries that it links.
+//!
+//! A build without the vendored libzmq may lack CURVE, so support is detected at run time.
+
+use serde::Serialize;
+use zmesh::transport::libzmq;
+
+use crate::cli::Context;
+use crate::cli::output::failure::Failure;
+
+#[derive(Debug, Serialize)]
+pub(crate) struct Version {
+    pub(crate) zmesh: &'static str,
+    pub(crate) libzmq: String,
+    /// Whether libsodium is linked. Its version cannot be queried from safe code.
+    libsodium: &'static str,
+    pub(crate) curve: bool,
+    /// The Git commit, or `None` if it was unknown at build time.
+    commit: Option<&'static str>,
+}
+
+/// Prints the versions.
+pub(crate) fn run(context: &Context) -> Result<(), Failure> {
+    let version = version();
+    if context.out.is_json() {
+        return context.out.json(&version);
+    }
+    context.out.text(&format!(
+        "zmesh     {}\nlibzmq    {}\nlibsodium {}\ncurve     {}\ncommit    {}",
+        version.zmesh,
+        version.libzmq,
+        version.libsodium,
+        if version.curve { "yes" } else { "no" },
+        version.commit.unwrap_or("unknown"),
+    ))
+}
+
+/// Describes this build.
+pub(crate) fn version() -> Version {
+    let (libzmq, curve) = libzmq::version();
+    Version {
+        zmesh: env!("CARGO_PKG_VERSION"),
+        libzmq,
+        libsodium: if curve { "linked" } else { "not linked" },
+        curve,
+        commit: option_env!("ZMESH_COMMIT"),
+    }
+}
