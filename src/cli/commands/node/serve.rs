@@ -40,6 +40,7 @@ use zmesh::status::{self, Build};
 use zmesh::transport::BindError;
 use zmesh::transport::libzmq::check_descriptors;
 use zmesh::{Address, Call, ErrorCode, Node, NodeId, Outcome, StartError, consensus, wal};
+use zmesh_server::serve::store_ceiling;
 
 use super::config::ConfigArgs;
 use super::ports::Ports;
@@ -59,7 +60,6 @@ mod founding;
 mod joining;
 mod memory;
 mod print;
-mod store_ceiling;
 mod threads;
 
 /// The subject of the echo handler.
@@ -174,7 +174,7 @@ pub(crate) async fn run(
     let store = host.as_ref().map(Host::store).zip(ceiling);
     let backups = backups::start(&node, host.as_ref(), backup_target, &config)?;
     let running = async {
-        store_ceiling::check(&node, store).await?;
+        memory::check_store(&node, store).await?;
         if !joining.begin(&node, host.as_ref()).await? {
             return Ok(());
         }
@@ -189,7 +189,7 @@ pub(crate) async fn run(
         biased;
         ended = ended(&node, host.as_ref(), config.replica.as_ref()) => Err(ended),
         ended = running => ended,
-        never = store_ceiling::maintain(&node, store) => match never {},
+        never = memory::maintain_store(&node, store) => match never {},
         never = backups => match never {},
     };
     ports.stop().await;

@@ -1,9 +1,16 @@
 //! Divides the memory of `zmesh serve` between the process, its messages and its store.
 
+use std::convert::Infallible;
+
 use zmesh::Node;
 use zmesh::config::{Config, LimitsSettings, MemorySettings, Size};
+use zmesh::replica::Replica;
 use zmesh_base::platform::memory::{Available, available};
 use zmesh_node::kv::command::ceiling::Ceiling;
+use zmesh_server::serve::store_ceiling;
+
+use crate::cli::commands::data::kv::fitting_limits;
+use crate::cli::output::failure::{Exit, Failure};
 
 const MIB: u64 = 1 << 20;
 /// The memory for what no budget counts: the program, connections, WAL caches, the response that is
@@ -92,6 +99,34 @@ impl Plan {
     pub(super) fn ceiling(self) -> Ceiling {
         Ceiling { bytes: self.store, is_explicit: self.source == SETTING }
     }
+}
+
+/// Fails if `--memory-max` contradicts a limit that an operator gave to the store.
+pub(super) async fn check_store(
+    node: &Node,
+    store: Option<(&Replica, Ceiling)>,
+) -> Result<(), Failure> {
+    let Some((store, own)) = store else { return Ok(()) };
+    let Some(limits) = store_ceiling::contradicted_limits(node, store, own).await else {
+        return Ok(());
+    };
+    let message = format!(
+        "the store's limit of {} and its history of {} do not fit into --memory-max, which leaves \
+         {} for both",
+        Size(limits.bytes_max),
+        Size(limits.history_bytes_max),
+        Size(own.bytes),
+    );
+    Err(Failure::new(Exit::Usage, message).next(format!(
+        "raise --memory-max; or start without it, and run: {}",
+        fitting_limits(own, limits)
+    )))
+}
+
+/// Adjusts the store's ceiling, if the node is a member.
+pub(super) async fn maintain_store(node: &Node, store: Option<(&Replica, Ceiling)>) -> Infallible {
+    let Some((store, own)) = store else { return std::future::pending().await };
+    store_ceiling::maintain(node, store, own).await
 }
 
 /// Rounds down to whole MiB.
