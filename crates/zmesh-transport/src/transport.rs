@@ -41,6 +41,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 mod address;
+pub(crate) mod cause;
 #[cfg(test)]
 mod conformance;
 #[cfg(feature = "libzmq")]

@@ -31,13 +31,12 @@ pub(super) fn socket_addr(host: &str, port: u16) -> Result<SocketAddr, String> {
     }
 }
 
-/// Listens on `host` and `port`. Returns the sockets and the actual port, or the reason for
-/// failure.
+/// Listens on `host` and `port`. Returns the sockets and the actual port.
 ///
 /// `*` and `::` accept both address families. That needs two sockets if the OS separates them
 /// (`net.ipv6.bindv6only`).
-pub(super) fn tcp(host: &str, port: u16) -> Result<(Vec<TcpListener>, u16), String> {
-    let socket_addr = socket_addr(host, port)?;
+pub(super) fn tcp(host: &str, port: u16) -> io::Result<(Vec<TcpListener>, u16)> {
+    let socket_addr = socket_addr(host, port).map_err(io::Error::other)?;
     let listen = || -> io::Result<_> {
         let first = TcpListener::bind(socket_addr)?;
         let port = first.local_addr()?.port();
@@ -55,7 +54,7 @@ pub(super) fn tcp(host: &str, port: u16) -> Result<(Vec<TcpListener>, u16), Stri
         }
         listened = listen();
     }
-    listened.map_err(|error| error.to_string())
+    listened
 }
 
 #[expect(deprecated, reason = "only setting it after binding is a problem")]

@@ -97,7 +97,10 @@ fn remove_stale(path: &Path) -> io::Result<()> {
         Ok(_) => match UnixStream::connect(path) {
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => fs::remove_file(path),
             Err(error) => Err(error),
-            Ok(_) => Err(io::Error::other("address in use: another process is listening")),
+            Ok(_) => Err(io::Error::new(
+                io::ErrorKind::AddrInUse,
+                "address in use: another process is listening",
+            )),
         },
         Err(_) => Ok(()),
     }

@@ -36,6 +36,7 @@ use super::readiness::{Key, WatchedSocket, retry_on_intr};
 use super::receive::{ReceiveResult, SocketReader};
 use super::{Step, now};
 use crate::keys::{KeyPair, PublicKey};
+use crate::transport::cause::KEY_NOT_ALLOWED;
 use crate::transport::wakers::KeyWaker;
 use crate::transport::{
     Address, Event, HANDSHAKE_CLOSES_MAX, LinkId, Options, Route, RoutingId, SendError, resolving,
@@ -389,9 +390,7 @@ impl ZmqLink {
         let Some(monitor) = &mut connection.monitor else { return self.fail() };
         match monitor_event(monitor, &mut receiver.frame) {
             None => Step::Idle,
-            Some(MonitorEvent::AuthenticationFailed) => {
-                self.closed("the peer does not allow our key")
-            }
+            Some(MonitorEvent::AuthenticationFailed) => self.closed(KEY_NOT_ALLOWED),
             // The host name may have another address that leads to the right node.
             Some(MonitorEvent::ProtocolFailed) if self.has_untried_address() => self.fail(),
             Some(MonitorEvent::ProtocolFailed) => self.wrong_peer(),

@@ -191,7 +191,7 @@ fn endpoint(address: &Address) -> Result<String, String> {
             Ok(address.to_string())
         }
         Address::Tcp { host, port, .. } => {
-            drop(listening::tcp(host, *port)?);
+            drop(listening::tcp(host, *port).map_err(|error| error.to_string())?);
             Ok(format!("tcp://{}", listening::socket_addr(host, *port)?))
         }
     }

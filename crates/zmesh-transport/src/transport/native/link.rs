@@ -16,6 +16,7 @@ use zmesh_base::backoff::ExponentialBackoff;
 use super::connection::LossReason;
 use super::socket::{NO_INPROC, PeerStream};
 use crate::keys::{KeyPair, PublicKey};
+use crate::transport::cause::KEY_NOT_ALLOWED;
 use crate::transport::zmtp::WireError;
 use crate::transport::zmtp::curve::{Broken, CurveSession};
 use crate::transport::{Address, HANDSHAKE_CLOSES_MAX, RoutingId, resolving};
@@ -217,7 +218,7 @@ pub(super) fn permanent_failure(
     };
     match loss {
         LossReason::Wire(WireError::Refused) if encrypted => {
-            Some("the peer does not allow our key")
+            Some(KEY_NOT_ALLOWED)
         }
         LossReason::Wire(_) => Some(wrong_peer),
         // A peer that cannot read our first message sends its ZMTP greeting and disconnects. A

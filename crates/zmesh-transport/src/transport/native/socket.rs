@@ -175,7 +175,8 @@ impl Acceptor {
                 Ok((Self::Unix(listener), address.clone()))
             }
             Address::Tcp { host, port, .. } => {
-                let (listeners, port) = listening::tcp(host, *port)?;
+                let (listeners, port) =
+                    listening::tcp(host, *port).map_err(|error| error.to_string())?;
                 let listen = |listener: std::net::TcpListener| {
                     listener.set_nonblocking(true)?;
                     TcpListener::from_std(listener)
