@@ -16,8 +16,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use clap::parser::ValueSource;
-
 use crate::transport::Kind;
 use crate::{Address, NodeId};
 
@@ -235,7 +233,10 @@ pub struct Written {
 impl Written {
     /// Wraps settings from the command line. `args` are the parsed arguments that `settings` was
     /// built from; they supply the origin of each value.
+    #[cfg(feature = "cli")]
     pub fn from_args(settings: Settings, args: &clap::ArgMatches) -> Self {
+        use clap::parser::ValueSource;
+
         let mut origins = Origins::default();
         let command = clap::Command::new("zmesh");
         let command = <Settings as clap::Args>::augment_args(command);
@@ -362,7 +363,7 @@ impl Config {
         &self.memory
     }
 
-    /// Returns the CPU settings. Without a number of threads, the node derives it from its cores.
+    /// Returns the CPU settings. Without a number of threads, the node uses one.
     pub fn cpu(&self) -> &CpuSettings {
         &self.cpu
     }

@@ -60,6 +60,7 @@
 //! | append, read and tail records | [`log::Log`], [`log::Topic`], [`log::Tail`] |
 //! | share a topic in a consumer group | [`log::groups::Group`], [`log::groups::Member`] |
 //! | edit a shared document | [`document::Document`] |
+//! | run a member as `zmesh serve` does | [`serve::Server`] |
 //! | run replicas | [`host::Host`], or for a custom state machine: [`replica::Replica`] |
 //! | add, promote and remove members from any node | [`replica::Admin`] |
 //! | join a secure cluster with a token | [`Builder::join_token`], [`env::builder`]: see [`join`] |
@@ -86,7 +87,9 @@
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 
-#[cfg(feature = "cli")]
+#[doc(hidden)]
+pub mod __private;
+#[cfg(feature = "server")]
 pub mod config;
 pub mod env;
 mod former_names;
@@ -105,6 +108,8 @@ pub mod log;
 #[cfg(feature = "cli")]
 #[doc(hidden)]
 pub mod report;
+#[cfg(feature = "server")]
+pub mod serve;
 mod values;
 
 pub use zmesh_base::memory;

@@ -1,6 +1,6 @@
 //! The values that flags, configuration files and environment variables have in common.
 
-#![cfg_attr(not(feature = "cli"), allow(dead_code, unreachable_pub, unused_imports))]
+#![cfg_attr(not(feature = "server"), allow(dead_code, unreachable_pub, unused_imports))]
 
 mod label;
 mod peer;
@@ -10,6 +10,6 @@ mod size;
 
 pub use label::{InvalidLabel, Label};
 pub use peer::PeerAddress;
-pub use period::{InvalidPeriod, Period};
+pub use period::{InvalidPeriod, Period, has_ambiguous_unit};
 pub use preset::Preset;
 pub use size::{InvalidSize, Size};

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use clap::parser::ValueSource;
 use clap::{ArgMatches, FromArgMatches};
+use zmesh::__private::{ADMIN_TOKEN_FILE, DEFAULT_DATA_DIR, read_or_generate_keys};
 use zmesh::Address;
 use zmesh::config::Period;
 use zmesh::join::{Applicant, Token};
@@ -15,10 +16,9 @@ use zmesh::keys::{KeyPair, read_key_pair};
 
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::period_above_zero;
-use secrets::{ADMIN_TOKEN_FILE, DEFAULT_DATA_DIR, TokenArgs};
+use secrets::TokenArgs;
 
 pub(crate) mod client;
-pub(crate) mod keyring;
 pub(crate) mod secrets;
 
 /// How a client command connects to the mesh.
@@ -147,9 +147,13 @@ impl Connect {
     /// Presents the token for the key in the key file, which is generated if it is missing.
     pub(crate) async fn apply(&self) -> Result<(), Failure> {
         let Some((file, token)) = self.access.application() else { return Ok(()) };
-        let keys = keyring::read_or_generate(file)?;
+        let keys = read_or_generate_keys(file)?;
         let applicant = Applicant { token, keys: &keys, peer: None, is_temporary: false };
-        Ok(applicant.apply(&self.connect, self.timeout.0).await.map(drop)?)
+        Ok(applicant
+            .apply(&self.connect, self.timeout.0)
+            .await
+            .map(drop)
+            .map_err(zmesh::serve::Error::from)?)
     }
 }
 

@@ -1,13 +1,17 @@
 //! The `settings!` macro used by the files in `settings/`. It generates a struct with one optional
 //! field per setting. Each setting with a default also gets an accessor of the same name.
 
-/// Declares a group of settings.
+/// Declares a group of settings. The attributes of clap take effect only with the feature `cli`.
 macro_rules! settings {
     (
-        $(#[$about_group:meta])*
+        $(#[doc = $about_group:tt])*
+        #[command $command:tt]
+        $(#[$attribute:meta])*
         $group:ident: $name:ident {
             $(
-                $(#[$about:meta])*
+                $(#[doc = $about:tt])*
+                $(#[arg $arg:tt])*
+                $(#[serde $serde:tt])*
                 $key:ident: $type:ty $(= $default:expr)? $(, where $rule:expr)?;
             )+
         }
@@ -15,12 +19,16 @@ macro_rules! settings {
         use $crate::config::print::{Print, PrintedSetting};
         use $crate::config::{ConfigError, Origins};
 
-        #[derive(Clone, Debug, Default, PartialEq, clap::Args, serde::Deserialize)]
+        #[derive(Clone, Debug, Default, PartialEq, serde::Deserialize)]
+        #[cfg_attr(feature = "cli", derive(clap::Args), command $command)]
         #[serde(default, deny_unknown_fields)]
-        $(#[$about_group])*
+        $(#[doc = $about_group])*
+        $(#[$attribute])*
         pub struct $name {
             $(
-                $(#[$about])*
+                $(#[doc = $about])*
+                $(#[cfg_attr(feature = "cli", arg $arg)])*
+                $(#[serde $serde])*
                 pub $key: Option<$type>,
             )+
         }

@@ -44,30 +44,31 @@ pub use tcp::TcpSettings;
 /// assert_eq!(config.node.cluster, "zmesh");
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
-#[derive(Clone, Debug, Default, PartialEq, clap::Args, serde::Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, serde::Deserialize)]
+#[cfg_attr(feature = "cli", derive(clap::Args))]
 #[serde(default, deny_unknown_fields)]
 pub struct Settings {
     /// Node identity, addresses and peers.
-    #[command(flatten)]
+    #[cfg_attr(feature = "cli", command(flatten))]
     pub node: NodeSettings,
     /// Peer failure detection.
-    #[command(flatten)]
+    #[cfg_attr(feature = "cli", command(flatten))]
     pub heartbeat: HeartbeatSettings,
     /// Resource limits.
-    #[command(flatten)]
+    #[cfg_attr(feature = "cli", command(flatten))]
     pub limits: LimitsSettings,
     /// The replicated log and key-value store.
-    #[command(flatten)]
+    #[cfg_attr(feature = "cli", command(flatten))]
     pub replica: ReplicaSettings,
     /// The HTTP gateway.
-    #[command(flatten)]
+    #[cfg_attr(feature = "cli", command(flatten))]
     pub gateway: GatewaySettings,
     /// The Redis and plain TCP servers.
-    #[command(flatten)]
+    #[cfg_attr(feature = "cli", command(flatten))]
     pub tcp: TcpSettings,
     /// Log output. Skipped in per-command arguments because the binary defines these flags
     /// globally.
-    #[arg(skip)]
+    #[cfg_attr(feature = "cli", arg(skip))]
     pub log: LogSettings,
 }
 

@@ -43,6 +43,11 @@ impl Period {
     }
 }
 
+/// Whether [`Period::read`] rejects the text because `M` may be minutes or months.
+pub fn has_ambiguous_unit(text: &str) -> bool {
+    number_before_m(text).is_some()
+}
+
 /// Returns the number in front of the unit `M`, if there is one.
 fn number_before_m(text: &str) -> Option<&str> {
     let is_unit = |(at, _): &(usize, &str)| {

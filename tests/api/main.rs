@@ -44,6 +44,7 @@ mod rebuilt;
 mod redis;
 mod replica;
 mod scheduled;
+mod serve;
 mod sessions;
 mod sites;
 mod storage;

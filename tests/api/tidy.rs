@@ -36,7 +36,7 @@ const LAYERS: &[&[&str]] = &[
     &["values"],
     &["testing", "config", "env", "http", "report"],
     &["serve"],
-    &["former_names"],
+    &["__private", "former_names"],
     &["cli", "main"],
 ];
 

@@ -2,5 +2,6 @@
 
 pub(crate) mod check;
 mod compare;
+mod credentials;
 pub(crate) mod recover;
 pub(crate) mod repair;

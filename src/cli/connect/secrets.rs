@@ -8,19 +8,12 @@ use std::path::PathBuf;
 
 use clap::ArgMatches;
 use clap::parser::ValueSource;
-use zmesh::ErrorCode;
 use zmesh::env::read_join_token;
-use zmesh::join::{ApplyError, InvalidToken, Token};
-use zmesh::keys::{Secret, read_secret_text};
+use zmesh::join::{InvalidToken, Token};
+use zmesh::keys::read_secret_text;
+use zmesh::serve::ServerBuilder;
 
 use crate::cli::output::failure::{Exit, Failure};
-
-/// The data directory of a node that is created or joins without `--data-dir`.
-pub(crate) const DEFAULT_DATA_DIR: &str = "zmesh-data";
-/// The file in a data directory with the administrator's token.
-pub(crate) const ADMIN_TOKEN_FILE: &str = "admin.token";
-/// The minimum length of a cluster secret, in characters.
-const SECRET_LENGTH_MIN: usize = 32;
 
 /// Text that `Debug` does not show.
 #[derive(Clone)]
@@ -51,22 +44,27 @@ pub(crate) struct TokenArgs {
 }
 
 impl TokenArgs {
-    /// Whether there is a token, valid or not.
-    pub(crate) fn is_given(&self) -> bool {
-        self.text().is_some() || self.join_token_file.is_some()
-    }
-
-    /// Reads the token. A flag overrides a variable.
+    /// Reads the token.
     pub(crate) fn read(&self, matches: &ArgMatches) -> Result<Option<Token>, String> {
-        let is_flag = matches.value_source("join_token_file") == Some(ValueSource::CommandLine);
-        match (self.text().filter(|_| !is_flag), &self.join_token_file) {
+        match (self.text(matches), &self.join_token_file) {
             (Some(text), _) => text.parse().map(Some).map_err(|it: InvalidToken| it.to_string()),
             (None, file) => file.as_deref().map(read_join_token).transpose(),
         }
     }
 
-    fn text(&self) -> Option<&str> {
-        self.join_token.as_ref().map(|it| it.0.trim()).filter(|text| !text.is_empty())
+    /// Passes the token on unread, because a server that has joined does not need it.
+    pub(crate) fn add_to(&self, server: ServerBuilder, matches: &ArgMatches) -> ServerBuilder {
+        match (self.text(matches), &self.join_token_file) {
+            (Some(text), _) => server.join_token(text),
+            (None, Some(file)) => server.join_token_file(file),
+            (None, None) => server,
+        }
+    }
+
+    /// The token's text, unless the flag of the file overrides it.
+    fn text(&self, matches: &ArgMatches) -> Option<&str> {
+        let is_file = matches.value_source("join_token_file") == Some(ValueSource::CommandLine);
+        self.join_token.as_ref().map(|it| it.0.trim()).filter(|text| !text.is_empty() && !is_file)
     }
 }
 
@@ -85,23 +83,15 @@ pub(crate) struct SecretArgs {
 }
 
 impl SecretArgs {
-    /// Reads the secret.
-    pub(crate) fn read(&self) -> Result<Option<Secret>, Failure> {
-        let derive = |text: &str| {
-            if text.trim().chars().count() >= SECRET_LENGTH_MIN {
-                Ok(Some(Secret::from_text(text.trim())))
-            } else {
-                let message =
-                    format!("the cluster secret has fewer than {SECRET_LENGTH_MIN} characters");
-                let next = "generate one: head -c 32 /dev/urandom | base64";
-                Err(Failure::new(Exit::Usage, message).next(next))
+    /// Reads the secret, if there is one, and passes it on.
+    pub(crate) fn add_to(&self, server: ServerBuilder) -> Result<ServerBuilder, Failure> {
+        Ok(match (&self.cluster_secret, &self.cluster_secret_file) {
+            (Some(text), _) => server.cluster_secret(&text.0),
+            (None, Some(file)) => {
+                server.cluster_secret(&read_secret_text(file).map_err(|_| unreadable())?)
             }
-        };
-        match (&self.cluster_secret, &self.cluster_secret_file) {
-            (Some(text), _) => derive(&text.0),
-            (None, Some(file)) => derive(&read_secret_text(file).map_err(|_| unreadable())?),
-            (None, None) => Ok(None),
-        }
+            (None, None) => server,
+        })
     }
 }
 
@@ -109,15 +99,4 @@ impl SecretArgs {
 fn unreadable() -> Failure {
     Failure::new(Exit::Usage, "the file of --cluster-secret-file cannot be read")
         .next("check that it exists, that this user may read it, and that it has only the secret")
-}
-
-impl From<ApplyError> for Failure {
-    fn from(error: ApplyError) -> Self {
-        match error {
-            ApplyError::Refused(reason) => Self::coded(Exit::Refused, ErrorCode::Refused, reason)
-                .next("on a member, see `zmesh token list` and `zmesh access list`"),
-            ApplyError::Unanswered(_) => Self::from_error(Exit::Unreachable, &error)
-                .next("check that the members are up, and try again with the same key"),
-        }
-    }
 }

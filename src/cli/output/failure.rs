@@ -10,6 +10,8 @@ use std::process::ExitCode;
 use anstyle::{AnsiColor, Style};
 use serde_json::json;
 use zmesh::config::ConfigError;
+use zmesh::keys::KeyFileError;
+use zmesh::serve::{self, ErrorKind};
 use zmesh::{Effect, ErrorCode};
 
 use super::terminal::{self, escaped};
@@ -195,6 +197,27 @@ impl From<ConfigError> for Failure {
             return failure.next("see `zmesh config print` for all keys");
         }
         failure
+    }
+}
+
+impl From<KeyFileError> for Failure {
+    fn from(error: KeyFileError) -> Self {
+        Self::from_error(Exit::Usage, &error)
+    }
+}
+
+impl From<serve::Error> for Failure {
+    fn from(error: serve::Error) -> Self {
+        let exit = match error.kind() {
+            ErrorKind::Bind | ErrorKind::Credentials | ErrorKind::Settings => Exit::Usage,
+            ErrorKind::Corrupt => Exit::Corrupt,
+            ErrorKind::Unreachable => Exit::Unreachable,
+            ErrorKind::Disk | ErrorKind::Founding | ErrorKind::Refused | ErrorKind::Start | _ => {
+                Exit::Refused
+            }
+        };
+        let (code, next) = (error.code(), error.hint().map(str::to_owned));
+        Self { code, next, ..Self::from_error(exit, &error) }
     }
 }
 

@@ -1,5 +1,7 @@
 //! The `[memory]` settings: the memory of the process.
 
+use zmesh_server::serve::memory_plan::TOTAL_BYTES_MIN;
+
 use crate::config::Size;
 use crate::config::declare::settings;
 use crate::config::rules::at_least;
@@ -24,5 +26,5 @@ settings! {
 
 impl MemorySettings {
     /// The least memory in which a node can serve the largest value.
-    pub const MIN: Size = Size(128 << 20);
+    pub const MIN: Size = Size(TOTAL_BYTES_MIN);
 }

@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use serde::Serialize;
 use uuid::Uuid;
+use zmesh::__private::open_backup_target;
 use zmesh::config::{BackupSettings, Period};
 use zmesh::kv::Kv;
 use zmesh::status::Status;
 use zmesh::{Effect, Wall};
 use zmesh_server::backup::{
-    self, Backup, BackupName, BackupTarget, Location, Phase, RestoreChoice, State,
+    self, Backup, BackupName, BackupTarget, Phase, RestoreChoice, State,
 };
 
 use super::dump::{QUORUM, QUORUM_TIMEOUT, with_deadline};
@@ -53,7 +54,7 @@ pub(crate) struct NowArgs {
 /// Runs `zmesh backup`.
 pub(crate) async fn run(command: &Command, context: &Context) -> Result<(), Failure> {
     let backups = match command {
-        Command::List(args) => list(&open(&args.target, args.timeout.0)?)?,
+        Command::List(args) => list(&open_backup_target(&args.target, args.timeout.0)?)?,
         Command::Now(args) => {
             let client = Client::connect(&args.connect).await?;
             let taken = now(&client).await;
@@ -81,13 +82,6 @@ async fn now(client: &Client) -> Result<Backup, Failure> {
     serde_json::from_slice(&reply).map_err(|error| Failure::from_error(Exit::Unknown, &error))
 }
 
-/// Checks a target's address and credentials, without contacting it.
-pub(crate) fn open(target: &str, timeout: Duration) -> Result<BackupTarget, Failure> {
-    let invalid = |why: String| Failure::new(Exit::Usage, format!("backup target: {why}"));
-    let location = target.parse::<Location>().map_err(|why| invalid(why.to_owned()))?;
-    BackupTarget::open(location, timeout).map_err(|error| invalid(error.to_string()))
-}
-
 fn list(target: &BackupTarget) -> Result<Vec<Backup>, Failure> {
     let failed = |error: io::Error| {
         Failure::new(Exit::Refused, format!("cannot read {}: {error}", target.location()))
@@ -102,7 +96,7 @@ pub(crate) async fn find(
     is_merge: bool,
     connect: &Connect,
 ) -> Result<(BackupTarget, Backup), Failure> {
-    let target = open(target, connect.timeout.0.min(BackupSettings::default().timeout().0))?;
+    let target = open_backup_target(target, connect.timeout.0.min(BackupSettings::default().timeout().0))?;
     let (location, mut backups) = (target.location().to_string(), list(&target)?);
     backups.retain(|backup| name.is_none_or(|name| name == backup.name));
     let mut choice = backup::choose(&backups, None);

@@ -38,7 +38,6 @@ mod typed;
 mod watch;
 mod write;
 
-pub(crate) use capacity::fitting_limits;
 use review::Review;
 
 /// The suggested next step when the outcome of a write is unknown.

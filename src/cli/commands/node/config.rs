@@ -6,9 +6,10 @@ use std::path::PathBuf;
 use zmesh::config::{
     BackupSettings, Config, CpuSettings, MemorySettings, PortsSettings, Settings, Size, Written,
 };
+use zmesh::serve::{PreparedServer, Server, ServerBuilder};
 
-use super::enrollment::{Enrollment, JoinArgs};
 use crate::cli::Context;
+use crate::cli::connect::secrets::{SecretArgs, TokenArgs};
 use crate::cli::output::failure::Failure;
 use crate::cli::output::logging;
 
@@ -32,36 +33,37 @@ pub(crate) struct ConfigArgs {
     backup: BackupSettings,
 }
 
-impl ConfigArgs {
-    /// Merges the sources and validates the result, including the data directory and the log
-    /// filter.
-    pub(crate) fn resolve(&self, context: &Context) -> Result<Config, Failure> {
-        self.resolve_enrolled(false, context).map(|(config, _)| config)
-    }
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Joining")]
+struct JoinArgs {
+    #[command(flatten)]
+    token: TokenArgs,
+    #[command(flatten)]
+    secret: SecretArgs,
+}
 
-    /// Like [`resolve`](Self::resolve), and also returns how the node gets into its cluster, unless
-    /// it relies on allow-lists. `is_founder` means that it creates the cluster.
-    pub(crate) fn resolve_enrolled(
-        &self,
-        is_founder: bool,
-        context: &Context,
-    ) -> Result<(Config, Option<Enrollment>), Failure> {
+impl ConfigArgs {
+    /// Merges the sources, and adds the node's way into its cluster.
+    pub(super) fn builder(&self, context: &Context) -> Result<ServerBuilder, Failure> {
         let mut settings = self.settings.clone();
         settings.log = context.log.clone();
         let written = Written::from_args(settings, context.command_matches());
         let written = written.with_memory(self.memory.clone()).with_ports(self.ports.clone());
         let written = written.with_backup(self.backup.clone()).with_cpu(self.cpu.clone());
-        let mut written = match &self.config {
+        let builder = Server::builder(match &self.config {
             Some(path) => written.or(Written::read(path)?),
             None => written,
-        };
-        let matches = context.command_matches();
-        let enrollment = self.join.complete(written.settings_mut(), is_founder, matches)?;
-        let config = written.resolve()?;
-        config.check_disk()?;
-        logging::check(&config.log.level)?;
-        Ok((config, enrollment))
+        });
+        let builder = self.join.secret.add_to(builder)?;
+        Ok(self.join.token.add_to(builder, context.command_matches()))
     }
+}
+
+/// Validates the configuration, including the data directory and the log filter.
+pub(super) fn prepare(builder: ServerBuilder) -> Result<PreparedServer, Failure> {
+    let prepared = builder.prepare()?;
+    logging::check(&prepared.config().log.level)?;
+    Ok(prepared)
 }
 
 /// Subcommands of `zmesh config`.
@@ -75,16 +77,13 @@ pub(crate) enum Command {
 
 /// Runs `zmesh config`.
 pub(crate) fn run(command: &Command, context: &Context) -> Result<(), Failure> {
+    let (Command::Check(args) | Command::Print(args)) = command;
+    let prepared = prepare(args.builder(context)?)?;
+    let config = prepared.config();
     match command {
-        Command::Check(args) => check(&args.resolve(context)?, context),
-        Command::Print(args) => {
-            let config = args.resolve(context)?;
-            if context.out.is_json() {
-                context.out.json(&config.to_json())
-            } else {
-                context.out.text(&config.to_toml())
-            }
-        }
+        Command::Check(_) => check(config, context),
+        Command::Print(_) if context.out.is_json() => context.out.json(&config.to_json()),
+        Command::Print(_) => context.out.text(&config.to_toml()),
     }
 }
 

@@ -14,12 +14,12 @@ use zmesh::status::{
     self, FailingTask, Overview, RemoteNode, ReplicaStatus, Running, Status, StoreStatus,
 };
 use zmesh::{NodeId, Unlinked};
+use zmesh_server::serve::allow_list::PROBLEM_LABEL;
 
 use super::unlinked;
 use crate::cli::commands::copies::backup;
 use crate::cli::commands::data::kv::{WHEN_FULL, WHEN_OUT_OF_LEASES};
 use crate::cli::connect::client::{self, Client, Known, Place};
-use crate::cli::connect::keyring::PROBLEM_LABEL;
 use crate::cli::output::failure::Failure;
 use crate::cli::output::{Output, Record};
 use crate::cli::{Connect, Context};

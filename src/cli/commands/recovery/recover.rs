@@ -21,8 +21,8 @@ use zmesh::wal::{self, Disk, OpenMode, RealDisk};
 use zmesh_node::service::Service;
 
 use super::check;
+use super::credentials;
 use crate::cli::Context;
-use crate::cli::connect::keyring;
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::output::terminal;
 
@@ -153,7 +153,7 @@ fn write(
             let replica = draft.join(service.name());
             all.push((*service, recover_service(disk, *service, &report.dir, &replica)?));
         }
-        keyring::carry_over(from, to).map_err(failed)?;
+        credentials::carry_over(from, to).map_err(failed)?;
         Ok::<_, Failure>(all)
     };
     // If the draft cannot be removed, it keeps nodes from starting there.

@@ -1,9 +1,9 @@
 //! `zmesh kv state`, `limits` and `compact`: the size of the store and its history.
 
 use serde_json::json;
+use zmesh::__private::fitting_limits;
 use zmesh::config::Size;
 use zmesh::kv::{Eviction, Limits, State, Usage};
-use zmesh_node::kv::command::ceiling::Ceiling;
 
 use super::review::{Review, preview};
 use super::{Store, print};
@@ -138,13 +138,6 @@ async fn set_limits(
         written.map_err(|failure| after(limits != current, "the limits were set", failure))?;
     }
     print_usage(store, context).await
-}
-
-/// The command that lowers `limits` until they fit under `ceiling`.
-pub(crate) fn fitting_limits(ceiling: Ceiling, limits: Limits) -> String {
-    let Limits { bytes_max, history_bytes_max, .. } = ceiling.fit(limits);
-    let (bytes, history) = (Size(bytes_max), Size(history_bytes_max));
-    format!("zmesh kv limits --bytes-max {bytes} --history-bytes-max {history}")
 }
 
 /// Describes what new settings destroy or block, if anything.

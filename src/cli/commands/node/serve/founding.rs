@@ -1,26 +1,14 @@
-//! Gives a new cluster its first identities and its first join token.
-//!
-//! The node's record is written last, so an interrupted `zmesh init` can simply be repeated.
+//! The flags and the output that `zmesh init` adds to `zmesh serve`.
 
 use std::io::Write;
+use std::path::Path;
 use std::time::Duration;
 
-use zmesh::host::Host;
-use zmesh::join::{self, Terms};
-use zmesh::keys::Role;
-use zmesh::{Clock, Node};
+use zmesh::serve::Server;
 
-use crate::cli::Context;
-use crate::cli::commands::node::enrollment::Keeper;
-use crate::cli::commands::security::access::failed;
 use crate::cli::commands::security::token::{self, Lifetime};
-use crate::cli::output::failure::{Exit, Failure};
-use crate::cli::output::terminal;
-
-/// The time that the new cluster has for each step.
-const STEP_TIMEOUT: Duration = Duration::from_secs(30);
-/// The pause before the next attempt, while the members agree on their feature level.
-const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+use crate::cli::output::failure::Failure;
+use crate::cli::output::{Output, terminal};
 
 /// What `zmesh init` does besides running the node.
 #[derive(Debug, clap::Args)]
@@ -33,50 +21,24 @@ pub(crate) struct Founding {
 }
 
 impl Founding {
-    /// Fails unless there is something to do in a data directory that has a cluster.
-    pub(super) fn check_repetition(&self) -> Result<(), Failure> {
-        if self.serve {
-            Ok(())
-        } else {
-            Err(Failure::new(Exit::Usage, "the data directory already has a cluster")
-                .next("start it with `zmesh serve`; `zmesh token create` prints further tokens"))
-        }
+    pub(super) const fn token_ttl(&self) -> Option<Duration> {
+        self.lifetime.ttl.0
     }
 
-    /// Gives a new cluster its first identities and its first token.
-    pub(super) async fn found(
-        &self,
-        node: &Node,
-        host: &Host,
-        keeper: &mut Keeper,
-        context: &Context,
-    ) -> Result<(), Failure> {
-        for (_, replica) in host.replicas() {
-            let ready = replica.ready(STEP_TIMEOUT).await;
-            ready.map_err(|error| Failure::from_error(Exit::Unreachable, &error))?;
-        }
-        let clock = Clock::start();
-        let deadline = clock.now() + STEP_TIMEOUT;
-        while let Err(error) = keeper.add_identities(node, STEP_TIMEOUT).await {
-            if clock.now() >= deadline {
-                return Err(failed(&error));
-            }
-            tokio::time::sleep(RETRY_INTERVAL).await;
-        }
-        let terms = Terms::new(Role::Peer, self.lifetime.ttl.0);
-        let issued = join::issue(node, &terms, STEP_TIMEOUT).await;
-        let (token, record) = issued.map_err(|error| failed(&error))?;
-        keeper.save(node)?;
-        token::print(&token, &record, context.out)?;
-        if !context.out.is_json() {
-            self.explain(node, keeper);
+    /// Prints the first token and the next steps, if the server has created its cluster.
+    pub(super) fn print(&self, server: &Server, out: Output) -> Result<(), Failure> {
+        let Some((token, record)) = server.first_token() else { return Ok(()) };
+        token::print(token, record, out)?;
+        if !out.is_json() {
+            self.explain(server);
         }
         Ok(())
     }
 
     /// Prints the next steps to standard error.
-    fn explain(&self, node: &Node, keeper: &Keeper) {
-        let Some(dir) = keeper.administrator_file().and_then(|file| file.parent()) else { return };
+    fn explain(&self, server: &Server) {
+        let Some(dir) = server.admin_token_file().and_then(Path::parent) else { return };
+        let node = server.node();
         let dir = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
         let (name, dir) = (node.id(), dir.display());
         let mut text = format!("created a cluster with the member {name}\n");

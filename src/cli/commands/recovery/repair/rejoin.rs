@@ -19,7 +19,7 @@ use zmesh::{ErrorCode, NodeId};
 
 use crate::cli::Context;
 use crate::cli::commands::recovery::check;
-use crate::cli::connect::keyring;
+use crate::cli::commands::recovery::credentials;
 use crate::cli::output::failure::{Exit, Failure};
 
 /// The remedy for the only voter of a cluster.
@@ -172,7 +172,7 @@ fn prepare(
         fs::copy(old.join(GROUPS_FILE), new.join(GROUPS_FILE))?;
         fs::File::open(new.join(GROUPS_FILE))?.sync_all()?;
     }
-    keyring::carry_over(old, new)?;
+    credentials::carry_over(old, new)?;
     disk.sync_dir(new)
 }
 

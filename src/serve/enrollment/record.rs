@@ -1,21 +1,21 @@
-//! What a node remembers of its cluster, so that a restart needs only `--data-dir`.
+//! Shell: What a node remembers of its cluster, so that a restart needs only `--data-dir`.
 //!
 //! The file is JSON, and contains no secret.
 
-use std::io::ErrorKind;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
-use zmesh::config::{Config, KEY_FILES, PeerAddress, Settings};
-use zmesh::join::Contact;
-use zmesh::keys::{KeyFileError, Role, write_private};
-use zmesh::{Address, NodeId};
 
-use crate::cli::output::failure::{Exit, Failure};
+use crate::config::{Config, KEY_FILES, PeerAddress, Settings};
+use crate::join::Contact;
+use crate::keys::{KeyFileError, Role, write_private};
+use crate::serve::error::{Error, ErrorKind};
+use crate::{Address, NodeId};
 
 /// The settings of the last start, and the members last seen. Other sources override them.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
-pub(super) struct Record {
+pub(super) struct ClusterRecord {
     pub(super) role: Role,
     id: Option<NodeId>,
     cluster: String,
@@ -28,7 +28,7 @@ pub(super) struct Record {
     pub(super) members: Vec<Contact>,
 }
 
-impl Record {
+impl ClusterRecord {
     /// The record that a node with this configuration keeps in `file`.
     pub(super) fn of(config: &Config, file: &Path, role: Role, members: Vec<Contact>) -> Self {
         let key_file = config.node.keys.as_ref().map(|keys| &keys.file);
@@ -45,33 +45,36 @@ impl Record {
         }
     }
 
-    pub(super) fn read(file: &Path) -> Result<Option<Self>, Failure> {
+    pub(super) fn read(file: &Path) -> Result<Option<Self>, Error> {
         let failed = |reason: String| {
-            Failure::new(Exit::Usage, format!("{}: {reason}", file.display()))
-                .next("check its owner; if it is damaged, delete it and start with a join token")
+            Error::new(ErrorKind::Credentials, format!("{}: {reason}", file.display())).with_hint(
+                "check its owner; if it is damaged, delete it and start with a join token",
+            )
         };
         match std::fs::read(file) {
             Ok(json) => serde_json::from_slice(&json).map_err(|error| failed(error.to_string())),
             // A data directory that is unusable as a whole is reported as such later.
-            Err(error) if error.kind() == ErrorKind::NotFound || !file.exists() => Ok(None),
+            Err(error) if error.kind() == io::ErrorKind::NotFound || !file.exists() => Ok(None),
             Err(error) => Err(failed(error.to_string())),
         }
     }
 
     pub(super) fn write(&self, file: &Path) -> Result<(), KeyFileError> {
-        let json = serde_json::to_string_pretty(self).map_err(std::io::Error::other);
+        let json = serde_json::to_string_pretty(self).map_err(io::Error::other);
         let json = json.map_err(|source| KeyFileError::Io { path: file.to_owned(), source })?;
         write_private(file, &(json + "\n"))
     }
 
     /// Fills in the settings that no other source has.
-    pub(super) fn complete(&self, settings: &mut Settings) -> Result<(), Failure> {
+    pub(super) fn complete(&self, settings: &mut Settings) -> Result<(), Error> {
         let node = &mut settings.node;
         if let (Role::Peer, Some(recorded), Some(given)) = (self.role, &self.id, &node.id)
             && recorded != given
         {
             let message = format!("this node has joined its cluster as {recorded}, not as {given}");
-            return Err(Failure::new(Exit::Usage, message).next("check --id and --data-dir"));
+            return Err(
+                Error::new(ErrorKind::Settings, message).with_hint("check --id and --data-dir")
+            );
         }
         node.id = node.id.take().or_else(|| self.id.clone());
         node.cluster.get_or_insert_with(|| self.cluster.clone());

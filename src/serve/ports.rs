@@ -3,14 +3,13 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use super::error::{Error, ErrorKind};
 #[cfg(any(feature = "http", feature = "tcp"))]
-use zmesh::Listening;
-use zmesh::Node;
-use zmesh::config::Config;
-use zmesh::host::Host;
-use zmesh::status::Build;
-
-use crate::cli::output::failure::{Exit, Failure};
+use crate::Listening;
+use crate::Node;
+use crate::config::Config;
+use crate::host::Host;
+use crate::status::Build;
 
 /// Every port, by its name in the ready line. HTTP is last, because it exports the metrics of the
 /// ports before it.
@@ -30,12 +29,12 @@ const PORTS: &[(&str, Start)] = &[
 ];
 
 /// Starts a port, if it is configured.
-type Start = fn(&Setup<'_>) -> Started;
-type Started = Result<Option<Listening>, Failure>;
+type Start = fn(&PortSetup<'_>) -> Started;
+type Started = Result<Option<Listening>, Error>;
 
 /// What a port is started from.
 #[cfg_attr(not(feature = "http"), allow(dead_code, reason = "only HTTP uses every field"))]
-struct Setup<'a> {
+struct PortSetup<'a> {
     node: &'a Node,
     host: Option<&'a Host>,
     config: &'a Config,
@@ -45,32 +44,32 @@ struct Setup<'a> {
 
 /// The running ports, by name.
 #[derive(Debug, Default)]
-pub(crate) struct Ports(BTreeMap<&'static str, Listening>);
+pub(super) struct Ports(BTreeMap<&'static str, Listening>);
 
 impl Ports {
     /// Starts the configured ports.
-    pub(crate) fn start(
+    pub(super) fn start(
         node: &Node,
         host: Option<&Host>,
         config: &Config,
         build: &Build,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, Error> {
         check_features(config)?;
         let mut ports = Self::default();
         for (name, start) in PORTS {
-            let started = start(&Setup { node, host, config, build, earlier: &ports })?;
+            let started = start(&PortSetup { node, host, config, build, earlier: &ports })?;
             ports.0.extend(started.map(|port| (*name, port)));
         }
         Ok(ports)
     }
 
     /// Returns the listen address of each port.
-    pub(crate) fn addresses(&self) -> BTreeMap<&'static str, SocketAddr> {
+    pub(super) fn addresses(&self) -> BTreeMap<&'static str, SocketAddr> {
         self.0.iter().map(|(name, port)| (*name, port.address())).collect()
     }
 
     /// Finishes in-flight requests and stops.
-    pub(crate) async fn stop(self) {
+    pub(super) async fn stop(self) {
         for port in self.0.into_values() {
             port.stop().await;
         }
@@ -78,29 +77,41 @@ impl Ports {
 }
 
 /// Refuses settings for ports that this build lacks.
-fn check_features(config: &Config) -> Result<(), Failure> {
+fn check_features(config: &Config) -> Result<(), Error> {
     let tcp = &config.settings().tcp;
     if !cfg!(feature = "http") && config.gateway.is_some() {
-        return Err(Failure::new(Exit::Usage, "this zmesh was built without HTTP")
-            .next("build it with the feature `http`, or remove gateway.http (--http)"));
+        return Err(Error::new(ErrorKind::Settings, "this zmesh was built without HTTP")
+            .with_hint("build it with the feature `http`, or remove gateway.http (--http)"));
     }
     if !cfg!(feature = "tcp") && (tcp.kv.is_some() || tcp.log.is_some() || tcp.redis.is_some()) {
-        return Err(Failure::new(Exit::Usage, "this zmesh was built without plain TCP")
-            .next("build it with the feature `tcp`, or remove --redis, --tcp-kv and --tcp-log"));
+        return Err(Error::new(ErrorKind::Settings, "this zmesh was built without plain TCP")
+            .with_hint(
+                "build it with the feature `tcp`, or remove --redis, --tcp-kv and --tcp-log",
+            ));
     }
     if !cfg!(feature = "tcp") && (config.ports().zmq.is_some() || config.ports().nats.is_some()) {
-        return Err(Failure::new(
-            Exit::Usage,
-            "this zmesh was built without ZeroMQ and NATS ports",
-        )
-        .next("build it with the feature `tcp`, or remove --zmq and --nats"));
+        return Err(Error::new(Exit::Usage, "this zmesh was built without ZeroMQ and NATS ports")
+            .with_hint("build it with the feature `tcp`, or remove --zmq and --nats"));
     }
     Ok(())
 }
 
+/// Converts the error of a port. `bind_flag` names the flag of an address that could not be bound.
+#[cfg(any(feature = "http", feature = "tcp"))]
+fn not_started(
+    error: impl std::error::Error + Send + Sync + 'static,
+    bind_flag: Option<&str>,
+) -> Error {
+    match bind_flag {
+        Some(flag) => Error::new(ErrorKind::Bind, error)
+            .with_hint(format!("choose another address with {flag}")),
+        None => Error::new(ErrorKind::Settings, error),
+    }
+}
+
 #[cfg(feature = "http")]
-fn http(&Setup { node, host, config, build, earlier }: &Setup<'_>) -> Started {
-    use zmesh::gateway::{Exposure, Gateway, GatewayError, Options};
+fn http(&PortSetup { node, host, config, build, earlier }: &PortSetup<'_>) -> Started {
+    use crate::gateway::{Exposure, Gateway, GatewayError, Options};
 
     let Some(http) = &config.gateway else { return Ok(None) };
     let options = Options {
@@ -115,26 +126,21 @@ fn http(&Setup { node, host, config, build, earlier }: &Setup<'_>) -> Started {
     exposure.public_url.clone_from(&settings.http_public_url);
     exposure.origins = settings.http_origins.clone().unwrap_or_default();
     let gateway = Gateway::start_with(node, host, options, exposure).map_err(|error| {
-        let failure = Failure::from_error(Exit::Usage, &error);
-        if matches!(error, GatewayError::Bind { .. }) {
-            failure.next("choose another address with --http")
-        } else {
-            failure
-        }
+        let is_bind = matches!(error, GatewayError::Bind { .. });
+        not_started(error, is_bind.then_some("--http"))
     })?;
     Ok(Some(gateway.into_listening(earlier.0.values())))
 }
 
 #[cfg(feature = "tcp")]
 mod tcp {
-    use zmesh::Address;
-    use zmesh::tcp::kv::Replies;
-    use zmesh::tcp::log::Options;
-    use zmesh::tcp::{NatsOptions, NatsTlsMode, Security, Server, ServerError};
+    use super::{Config, Error, ErrorKind, PortSetup, Started, not_started};
+    use crate::Address;
+    use crate::tcp::kv::Replies;
+    use crate::tcp::log::Options;
+    use crate::tcp::{NatsOptions, NatsTlsMode, Security, Server, ServerError};
 
-    use super::{Config, Exit, Failure, Setup, Started};
-
-    pub(crate) fn kv(&Setup { node, host, config, .. }: &Setup<'_>) -> Started {
+    pub(super) fn kv(&PortSetup { node, host, config, .. }: &PortSetup<'_>) -> Started {
         let settings = &config.settings().tcp;
         let is_code = settings.replies().eq_ignore_ascii_case("code");
         let replies = if is_code { Replies::Code } else { Replies::Blog };
@@ -143,7 +149,7 @@ mod tcp {
         })
     }
 
-    pub(crate) fn log(&Setup { node, host, config, .. }: &Setup<'_>) -> Started {
+    pub(super) fn log(&PortSetup { node, host, config, .. }: &PortSetup<'_>) -> Started {
         let settings = &config.settings().tcp;
         let options = Options { topic: settings.topic(), redirect: settings.redirect() };
         start("--tcp-log", settings.log.as_deref(), |at| {
@@ -158,7 +164,7 @@ mod tcp {
         security
     }
 
-    pub(crate) fn nats(&Setup { node, config, .. }: &Setup<'_>) -> Started {
+    pub(super) fn nats(&PortSetup { node, config, .. }: &PortSetup<'_>) -> Started {
         let (settings, mut options) = (config.ports().clone(), NatsOptions::default());
         options.requires_token = settings.require_tokens();
         options.token_file = settings.nats_token_file;
@@ -177,7 +183,7 @@ mod tcp {
         start("--nats", settings.nats.as_deref(), |at| Server::nats(node, at, options))
     }
 
-    pub(crate) fn redis(&Setup { node, host, config, .. }: &Setup<'_>) -> Started {
+    pub(super) fn redis(&PortSetup { node, host, config, .. }: &PortSetup<'_>) -> Started {
         let settings = &config.settings().tcp;
         let (ports, mut security) = (config.ports(), Security::default());
         security.token_file.clone_from(&settings.redis_password_file);
@@ -188,7 +194,7 @@ mod tcp {
         })
     }
 
-    pub(crate) fn zeromq(&Setup { node, host, config, .. }: &Setup<'_>) -> Started {
+    pub(super) fn zeromq(&PortSetup { node, host, config, .. }: &PortSetup<'_>) -> Started {
         start("--zmq", config.ports().zmq.as_deref(), |at| Server::zeromq(node, host, at))
     }
 
@@ -200,14 +206,10 @@ mod tcp {
     ) -> Started {
         let Some(address) = address else { return Ok(None) };
         let address = format!("tcp://{address}").parse::<Address>();
-        let address = address.map_err(|error| Failure::from_error(Exit::Usage, &error))?;
+        let address = address.map_err(|error| Error::new(ErrorKind::Settings, error))?;
         let server = serve(&address).map_err(|error| {
-            let failure = Failure::from_error(Exit::Usage, &error);
-            if matches!(error, ServerError::Bind { .. }) {
-                failure.next(format!("choose another address with {flag}"))
-            } else {
-                failure
-            }
+            let is_bind = matches!(error, ServerError::Bind { .. });
+            not_started(error, is_bind.then_some(flag))
         })?;
         Ok(Some(server.into_listening()))
     }

@@ -1,57 +1,59 @@
-//! The threads on which `zmesh serve` runs its Raft groups, away from the node's links.
+//! Shell: The threads on which a server runs its Raft groups, away from the node's links.
 //!
 //! Each has a current-thread runtime. A shared multi-thread runtime would wake a second worker for
 //! most messages, and the node could not busy-poll on it.
 
 use std::io;
-use std::sync::mpsc;
+use std::sync::{Mutex, mpsc};
+use std::time::Duration;
 
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
-use zmesh::Node;
-use zmesh::config::Config;
-use zmesh_node::service::Service;
 
-use super::CLOSE_TIMEOUT;
-use crate::cli::output::failure::{Exit, Failure};
+use crate::node::Node;
+use crate::service::Service;
+
+/// Time that a stopping replica has to sync and close its WAL.
+pub const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The running threads. Dropping this ends them, with the replicas that have not stopped yet.
 #[derive(Debug)]
-pub(super) struct Threads {
+pub struct RaftThreads {
     /// A thread ends when its sender is dropped.
     stops: Vec<oneshot::Sender<()>>,
-    /// Disconnects when all threads have ended.
-    ended: mpsc::Receiver<()>,
+    /// Disconnects when all threads have ended. The lock only makes it `Sync`.
+    ended: Mutex<mpsc::Receiver<()>>,
 }
 
-impl Threads {
-    /// Starts the configured threads, and assigns the node's future replicas to them.
-    pub(super) fn start(node: &Node, config: &Config) -> Result<Self, Failure> {
-        let services = config.replica.iter().flat_map(|replica| Service::all(replica.log_groups));
-        let count = raft_threads(config.cpu().threads, services.clone().count());
+impl RaftThreads {
+    /// Starts the threads beyond the first of `threads`, and assigns the node's future replicas to
+    /// them. `log_groups` is `None` if the node is no member.
+    ///
+    /// # Errors
+    ///
+    /// The operating system has refused a thread or its runtime.
+    pub fn start(node: &Node, threads: Option<u16>, log_groups: Option<u16>) -> io::Result<Self> {
+        let services = log_groups.into_iter().flat_map(Service::all);
+        let count = raft_threads(threads, services.clone().count());
         tracing::info!(threads = 1 + count, "cpu");
         let (running, ended) = mpsc::channel();
         let started: io::Result<Vec<_>> =
             (0..count).map(|number| spawn(number, running.clone())).collect();
-        let started = started.map_err(|error| {
-            Failure::new(Exit::Refused, format!("cannot start a thread: {error}"))
-                .next("lower --threads, or raise the limit on processes")
-        })?;
-        let (runtimes, stops): (Vec<_>, _) = started.into_iter().unzip();
+        let (runtimes, stops): (Vec<_>, _) = started?.into_iter().unzip();
         for service in services {
             if let Some(runtime) = runtimes.get(thread_of(service, count)) {
                 node.place_replica(service.name(), runtime.clone());
             }
         }
-        Ok(Self { stops, ended })
+        Ok(Self { stops, ended: Mutex::new(ended) })
     }
 }
 
-impl Drop for Threads {
+impl Drop for RaftThreads {
     fn drop(&mut self) {
         self.stops.clear();
         // Let writes in flight finish, but a hung disk must not keep the process from exiting.
-        let _ = self.ended.recv_timeout(CLOSE_TIMEOUT);
+        let _ = self.ended.get_mut().map(|ended| ended.recv_timeout(CLOSE_TIMEOUT));
     }
 }
 

@@ -1,4 +1,4 @@
-//! Keeps a running node's record and the administrator's token current, as members come and go.
+//! Shell: Keeps a node's record and the administrator's token current, as members come and go.
 //!
 //! A member also adds its own key and the administrator's to the policy whenever the policy does
 //! not know them: in a new cluster, and after a change of the cluster secret. A revoked
@@ -8,29 +8,28 @@ use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use zmesh::access::{self, Account, Change, Definition};
-use zmesh::join::{self, Contact, Token};
-use zmesh::keys::{AllowList, Allowed, KeyFileError, KeyPair, PublicKey, Role, write_private};
-use zmesh::{Node, NodeId};
-
-use super::record::Record;
+use super::record::ClusterRecord;
+use crate::access::{self, Account, Change, Definition};
+use crate::join::{self, Contact, Token};
+use crate::keys::{AllowList, Allowed, KeyFileError, KeyPair, PublicKey, Role, write_private};
+use crate::{Node, NodeId};
 
 /// The interval between checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The files and identities that one node maintains.
 #[derive(Debug)]
-pub(crate) struct Keeper {
-    record: Record,
+pub(crate) struct RecordKeeper {
+    record: ClusterRecord,
     /// `None` if the node's configuration has everything.
     record_file: Option<PathBuf>,
     administrator: Option<(PathBuf, Token)>,
     is_saved: bool,
 }
 
-impl Keeper {
+impl RecordKeeper {
     pub(super) const fn new(
-        record: Record,
+        record: ClusterRecord,
         record_file: Option<PathBuf>,
         administrator: Option<(PathBuf, Token)>,
     ) -> Self {
@@ -52,16 +51,16 @@ impl Keeper {
     }
 
     /// Maintains everything until the future is dropped.
-    pub(crate) async fn run(&mut self, node: &Node) -> Infallible {
+    pub(crate) async fn run(mut self, node: Node) -> Infallible {
         let mut has_failed = false;
         loop {
-            let saved = self.save(node);
+            let saved = self.save(&node);
             if let (Err(error), false) = (&saved, has_failed) {
                 tracing::warn!(%error, "cannot record the members; a restart may need --peer");
             }
             has_failed = saved.is_err();
             // The attempt is short, so that the members are also recorded without a quorum.
-            if let Err(error) = self.add_identities(node, POLL_INTERVAL * 4).await {
+            if let Err(error) = self.add_identities(&node, POLL_INTERVAL * 4).await {
                 tracing::debug!(%error, "the policy does not have this member yet");
             }
             tokio::time::sleep(POLL_INTERVAL).await;

@@ -1,27 +1,26 @@
-//! How a node gets into its cluster without allow-lists: as its founder, by a join token, or by a
-//! secret that all members share. Each way supplies defaults for the node's settings.
+//! Shell: How a node gets into its cluster without allow-lists: as its founder, by a join token, or
+//! by a secret that all members share. Each way supplies defaults for the node's settings.
 //!
-//! A node that has founded or joined a cluster keeps a [`Record`] of it, and reads no token again.
+//! A node that has founded or joined a cluster keeps a [`ClusterRecord`] of it, and reads no token
+//! again.
 
 use std::net::{IpAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use clap::ArgMatches;
-use zmesh::config::{Config, PeerAddress, Settings};
-use zmesh::join::{Applicant, ApplyError, Contact, Token};
-use zmesh::keys::{KeyFileError, KeyPair, Role, Secret};
-use zmesh::{Address, NodeId};
-
-use crate::cli::connect::keyring::{self, RECORD_FILE};
-use crate::cli::connect::secrets::{ADMIN_TOKEN_FILE, DEFAULT_DATA_DIR, SecretArgs, TokenArgs};
-use crate::cli::output::failure::{Exit, Failure};
+use super::error::{Error, ErrorKind};
+use super::files::{ADMIN_TOKEN_FILE, DEFAULT_DATA_DIR, RECORD_FILE, read_or_generate_keys};
+use crate::config::{Config, PeerAddress, Settings};
+use crate::env::read_join_token;
+use crate::join::{Applicant, ApplyError, Contact, InvalidToken, Token};
+use crate::keys::{KeyFileError, KeyPair, Role, Secret};
+use crate::{Address, NodeId};
 
 mod keeper;
 mod record;
 
-pub(crate) use keeper::Keeper;
-use record::Record;
+pub(super) use keeper::RecordKeeper;
+use record::ClusterRecord;
 
 /// The identity of the administrator's token.
 const OPERATOR: &str = "operator";
@@ -29,21 +28,29 @@ const OPERATOR: &str = "operator";
 const DEFAULT_PORT: u16 = 7700;
 /// The timeout of one application, after which the node warns and applies again.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
+/// The minimum length of a cluster secret, in characters.
+const SECRET_LENGTH_MIN: usize = 32;
 
-#[derive(Debug, clap::Args)]
-#[command(next_help_heading = "Joining")]
-pub(crate) struct JoinArgs {
-    #[command(flatten)]
-    token: TokenArgs,
-    #[command(flatten)]
-    secret: SecretArgs,
+/// What a node was given to get in. It has no `Debug`, which would show the secrets.
+#[derive(Default)]
+pub(super) struct Entitlement {
+    pub(super) token: Option<TokenSource>,
+    secret: Option<Secret>,
+    is_secret_short: bool,
+    pub(super) is_founder: bool,
+}
+
+/// A join token that has not been read yet.
+pub(super) enum TokenSource {
+    File(PathBuf),
+    Text(String),
 }
 
 /// How one node gets in.
 #[derive(Debug)]
-pub(crate) struct Enrollment {
+pub(super) struct Enrollment {
     way: Way,
-    /// The path of the node's [`Record`].
+    /// The path of the node's [`ClusterRecord`].
     file: PathBuf,
 }
 
@@ -56,19 +63,26 @@ enum Way {
     /// It creates the cluster.
     Founding,
     /// It has founded or joined the cluster earlier.
-    Joined(Box<Record>),
+    Joined(Box<ClusterRecord>),
 }
 
-impl JoinArgs {
-    /// Finds the node's way in, and completes `settings` for it.
-    pub(crate) fn complete(
-        &self,
-        settings: &mut Settings,
-        is_founder: bool,
-        matches: &ArgMatches,
-    ) -> Result<Option<Enrollment>, Failure> {
-        let secret = self.secret.read()?;
-        let is_asked = is_founder || secret.is_some() || self.token.is_given();
+impl Entitlement {
+    pub(super) fn set_secret(&mut self, text: &str) {
+        self.secret = Some(Secret::from_text(text.trim()));
+        self.is_secret_short = text.trim().chars().count() < SECRET_LENGTH_MIN;
+    }
+
+    /// Finds the node's way in, and completes `settings` for it. Returns `None` if the node relies
+    /// on allow-lists.
+    pub(super) fn complete(&self, settings: &mut Settings) -> Result<Option<Enrollment>, Error> {
+        if self.is_secret_short {
+            let message =
+                format!("the cluster secret has fewer than {SECRET_LENGTH_MIN} characters");
+            let hint = "generate one: head -c 32 /dev/urandom | base64";
+            return Err(Error::new(ErrorKind::Credentials, message).with_hint(hint));
+        }
+        let (secret, is_founder) = (self.secret.clone(), self.is_founder);
+        let is_asked = is_founder || secret.is_some() || self.token.is_some();
         let (data_dir, key_file) = (&mut settings.replica.data_dir, &settings.node.key_file);
         if is_founder || secret.is_some() || is_asked && key_file.is_none() {
             data_dir.get_or_insert_with(|| DEFAULT_DATA_DIR.into());
@@ -78,19 +92,18 @@ impl JoinArgs {
             (None, Some(key_file)) => key_file.with_extension("cluster"),
             (None, None) => return Ok(None),
         };
-        let way = match (secret, Record::read(&file)?) {
+        let way = match (secret, ClusterRecord::read(&file)?) {
             (Some(_), record) if is_founder || record.is_some() || key_file.is_some() => {
                 let message = "a cluster secret determines the node's key, so it excludes `zmesh \
                                init`, --key-file, and a data directory that has joined by token";
-                return Err(Failure::new(Exit::Usage, message));
+                return Err(Error::new(ErrorKind::Settings, message));
             }
             (Some(secret), _) => Way::Derived(secret),
             (None, Some(record)) => Way::Joined(Box::new(record)),
             (None, None) if is_founder => Way::Founding,
-            (None, None) => match self.token.read(matches) {
-                Ok(Some(token)) => Way::Applying(token),
-                Ok(None) => return Ok(None),
-                Err(message) => return Err(Failure::new(Exit::Usage, message)),
+            (None, None) => match &self.token {
+                Some(token) => Way::Applying(token.read()?),
+                None => return Ok(None),
             },
         };
         settings.node.key_file.get_or_insert_with(|| way.key_file(&file));
@@ -104,6 +117,16 @@ impl JoinArgs {
     }
 }
 
+impl TokenSource {
+    fn read(&self) -> Result<Token, Error> {
+        let token = match self {
+            Self::File(file) => read_join_token(file),
+            Self::Text(text) => text.parse().map_err(|it: InvalidToken| it.to_string()),
+        };
+        token.map_err(|message| Error::new(ErrorKind::Credentials, message))
+    }
+}
+
 impl Way {
     fn key_file(&self, record_file: &Path) -> PathBuf {
         let recorded = if let Self::Joined(record) = self { record.key_file.clone() } else { None };
@@ -113,17 +136,17 @@ impl Way {
 
 impl Enrollment {
     /// Whether the node creates the cluster in this run.
-    pub(crate) const fn is_founding(&self) -> bool {
+    pub(super) const fn is_founding(&self) -> bool {
         matches!(self.way, Way::Founding)
     }
 
     /// Presents the token, if the node has yet to. Returns whether it did, which changes the
     /// configuration. It waits for as long as the cluster is unreachable.
-    pub(crate) async fn apply(&self, config: &Config) -> Result<bool, Failure> {
+    pub(super) async fn apply(&self, config: &Config) -> Result<bool, Error> {
         let (Way::Applying(token), Some(keys)) = (&self.way, &config.node.keys) else {
             return Ok(false);
         };
-        let keys = keyring::read_or_generate(&keys.file)?;
+        let keys = read_or_generate_keys(&keys.file)?;
         let peer = config.node.id.as_ref().filter(|_| token.role() == Role::Peer);
         let applicant = Applicant { token, keys: &keys, peer, is_temporary: false };
         let others: Vec<_> = config.node.peers.iter().map(|peer| peer.address.clone()).collect();
@@ -134,32 +157,30 @@ impl Enrollment {
             }
         };
         tracing::info!(identity = %admission.name, role = %admission.role, "joined the cluster");
-        let mut record = Record::of(config, &self.file, admission.role, admission.members);
+        let mut record = ClusterRecord::of(config, &self.file, admission.role, admission.members);
         record.log_groups = record.log_groups.map(|_| admission.log_groups);
         record.write(&self.file)?;
         Ok(true)
     }
 
     /// The node's keys, unless they are simply read from its key file.
-    pub(crate) fn keys(&self, config: &Config) -> Result<Option<KeyPair>, Failure> {
+    pub(super) fn keys(&self, config: &Config) -> Result<Option<KeyPair>, Error> {
         Ok(match (&self.way, &config.node.keys, &config.node.id) {
             (Way::Derived(secret), _, Some(id)) => Some(member_keys(secret, id)),
-            (Way::Founding, Some(keys), _) => Some(keyring::read_or_generate(&keys.file)?),
+            (Way::Founding, Some(keys), _) => Some(read_or_generate_keys(&keys.file)?),
             (Way::Applying(_) | Way::Derived(_) | Way::Founding | Way::Joined(_), ..) => None,
         })
     }
 
     /// Prepares the upkeep of the node's files and identities.
-    pub(crate) fn keeper(&self, config: &Config) -> Result<Keeper, Failure> {
+    pub(super) fn keeper(&self, config: &Config) -> Result<RecordKeeper, Error> {
         let name = || NodeId::new(OPERATOR).expect("a valid name");
         let administrator = |secret| Token::of_administrator(secret, &config.node.cluster, name());
         let file = self.file.with_file_name(ADMIN_TOKEN_FILE);
         let token = match &self.way {
             Way::Derived(secret) => Some(administrator(secret.derive(OPERATOR))),
             _ if config.replica.is_some() && file.exists() => {
-                let token = zmesh::env::read_join_token(&file);
-                let token = token.map_err(|message| Failure::new(Exit::Usage, message))?;
-                Some(token).filter(|token| !token.is_redeemable())
+                Some(TokenSource::File(file.clone()).read()?).filter(|token| !token.is_redeemable())
             }
             Way::Founding => Some(administrator(Secret::generate().map_err(KeyFileError::New)?)),
             Way::Applying(_) | Way::Joined(_) => None,
@@ -169,17 +190,17 @@ impl Enrollment {
             Way::Joined(record) => (record.role, record.members.clone()),
             Way::Applying(_) | Way::Founding => (Role::Peer, Vec::new()),
         };
-        let record = Record::of(config, &self.file, role, members);
+        let record = ClusterRecord::of(config, &self.file, role, members);
         let record_file = (!matches!(self.way, Way::Derived(_))).then(|| self.file.clone());
-        Ok(Keeper::new(record, record_file, token.map(|token| (file, token))))
+        Ok(RecordKeeper::new(record, record_file, token.map(|token| (file, token))))
     }
 }
 
-fn complete_newcomer(settings: &mut Settings, token: &Token) -> Result<(), Failure> {
+fn complete_newcomer(settings: &mut Settings, token: &Token) -> Result<(), Error> {
     if !token.is_redeemable() {
         let message = "this is an administrator's token, which admits no nodes";
-        let next = "create a join token with it: zmesh token create --role peer";
-        return Err(Failure::new(Exit::Usage, message).next(next));
+        let hint = "create a join token with it: zmesh token create --role peer";
+        return Err(Error::new(ErrorKind::Credentials, message).with_hint(hint));
     }
     settings.node.cluster.get_or_insert_with(|| token.cluster().to_owned());
     if token.role() == Role::Peer {
@@ -198,8 +219,9 @@ fn complete_newcomer(settings: &mut Settings, token: &Token) -> Result<(), Failu
     if node.bind.is_none() {
         let found = token.members().iter().find_map(|member| interface_towards(&member.address));
         let message = "no route leads to the members that the join token names";
-        let next = "check the network, or choose this node's address with --bind";
-        let ip = found.ok_or_else(|| Failure::new(Exit::Unreachable, message).next(next))?;
+        let hint = "check the network, or choose this node's address with --bind";
+        let ip =
+            found.ok_or_else(|| Error::new(ErrorKind::Unreachable, message).with_hint(hint))?;
         node.bind = Some(Address::tcp(ip.to_string(), DEFAULT_PORT));
     }
     Ok(())
@@ -215,7 +237,7 @@ fn interface_towards(address: &Address) -> Option<IpAddr> {
     })
 }
 
-fn complete_derived(settings: &mut Settings, secret: &Secret) -> Result<(), Failure> {
+fn complete_derived(settings: &mut Settings, secret: &Secret) -> Result<(), Error> {
     default_to_host_name(settings)?;
     let (node, mut names, mut own) = (&mut settings.node, Vec::new(), None);
     for PeerAddress { node: name, address } in node.peers.iter_mut().flatten() {
@@ -230,8 +252,8 @@ fn complete_derived(settings: &mut Settings, secret: &Secret) -> Result<(), Fail
     let Some(own @ Address::Tcp { port, .. }) = own else {
         let id = node.id.as_ref().map_or("", NodeId::as_str);
         let message = format!("with a cluster secret, --peer must list this node, {id}");
-        let next = "list every member as --peer NAME@tcp://HOST:PORT, and check --id";
-        return Err(Failure::new(Exit::Usage, message).next(next));
+        let hint = "list every member as --peer NAME@tcp://HOST:PORT, and check --id";
+        return Err(Error::new(ErrorKind::Settings, message).with_hint(hint));
     };
     node.bind
         .get_or_insert_with(|| if own.is_local() { own.clone() } else { Address::tcp("*", port) });
@@ -250,12 +272,15 @@ fn contact(peer: &PeerAddress) -> Option<Contact> {
     Some(Contact { node: peer.node.clone()?, address: peer.address.clone() })
 }
 
-fn default_to_host_name(settings: &mut Settings) -> Result<(), Failure> {
+fn default_to_host_name(settings: &mut Settings) -> Result<(), Error> {
     if settings.node.id.is_none() {
         let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
         let id = NodeId::new(host.split('.').next().unwrap_or_default()).map_err(|error| {
-            Failure::new(Exit::Usage, format!("the host name {host:?} is no node name: {error}"))
-                .next("name the node with --id")
+            Error::new(
+                ErrorKind::Settings,
+                format!("the host name {host:?} is no node name: {error}"),
+            )
+            .with_hint("name the node with --id")
         })?;
         settings.node.id = Some(id);
     }

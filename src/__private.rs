@@ -1,0 +1,12 @@
+//! What the binary, the tests, the benches and the Python binding need. This is no API: any release
+//! may change it.
+
+pub use zmesh_transport::__private::KEY_NOT_ALLOWED;
+
+#[cfg(feature = "server")]
+pub use crate::serve::{
+    builder::open_backup_target,
+    files::{ADMIN_TOKEN_FILE, DEFAULT_DATA_DIR, RECORD_FILE, read_or_generate_keys},
+    memory::fitting_limits,
+};
+pub use crate::values::has_ambiguous_unit;

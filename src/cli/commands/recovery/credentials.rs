@@ -1,0 +1,24 @@
+//! Keeps a node's credentials when its data directory is replaced.
+
+use std::fs;
+use std::path::Path;
+
+use zmesh::__private::{ADMIN_TOKEN_FILE, RECORD_FILE};
+
+/// Durably copies the files with which a node gets into its cluster, if a data directory has
+/// them, to the directory that replaces it. With a new key, the other members would reject the node.
+pub(super) fn carry_over(from: &Path, to: &Path) -> std::io::Result<()> {
+    let others = [zmesh::access::POLICY_FILE, RECORD_FILE, ADMIN_TOKEN_FILE];
+    for name in zmesh::config::KEY_FILES.into_iter().chain(others) {
+        let (original, copy) = (from.join(name), to.join(name));
+        if original.exists() && !copy.exists() {
+            let copied = fs::copy(&original, &copy).and_then(|_| {
+                [&copy, to].into_iter().try_for_each(|path| fs::File::open(path)?.sync_all())
+            });
+            copied.map_err(|error| {
+                std::io::Error::new(error.kind(), format!("{}: {error}", original.display()))
+            })?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,88 @@
+//! Finds out how much memory a server has, and reports the settings that do not fit into it.
+
+use zmesh_base::platform::memory::{Available, available};
+use zmesh_node::kv::command::ceiling::Ceiling;
+use zmesh_server::serve::memory_plan::MemoryPlan;
+
+use super::error::{Error, ErrorKind};
+use crate::Node;
+use crate::config::{Config, LimitsSettings, Size};
+use crate::kv::Limits;
+
+const MIB: u64 = 1 << 20;
+
+/// The memory of this process.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ProcessMemory {
+    pub(super) plan: MemoryPlan,
+    /// Where the total comes from.
+    source: &'static str,
+}
+
+impl ProcessMemory {
+    /// Returns `None` if the memory is neither configured nor known.
+    pub(super) fn of(config: &Config) -> Option<Self> {
+        let (configured, system) = (config.memory().max, available());
+        let (total, source) = match (configured, system) {
+            (Some(Size(bytes)), _) => (bytes, "memory.max"),
+            (None, Some(Available::Cgroup(bytes))) => (bytes, "cgroup"),
+            (None, Some(Available::Machine(bytes))) => (bytes, "machine"),
+            (None, None) => return None,
+        };
+        let plan = MemoryPlan::new(total, configured.is_some(), config.replica.is_some());
+        if let Some(Available::Cgroup(bytes) | Available::Machine(bytes)) = system
+            && bytes < plan.total
+        {
+            tracing::warn!(
+                available = %rounded(bytes), planned = %rounded(plan.total),
+                "the node may use more memory than is available, and be killed under load"
+            );
+        }
+        Some(Self { plan, source })
+    }
+
+    /// Logs the plan, and warns if it overrides a configured limit.
+    pub(super) fn report(self, node: &Node, config: &Config) {
+        let MemoryPlan { total, messages, store } = self.plan;
+        let (budget, queue_total) = (node.budget().limit() as u64, node.queue_total() as u64);
+        tracing::info!(
+            total = %rounded(total), from = %self.source, store = %rounded(store.bytes),
+            messages = %rounded(messages), budget = %rounded(budget),
+            queue_total = %rounded(queue_total), "memory"
+        );
+        let configured = Size(config.limits.queue_total_max);
+        if queue_total < configured.0 && configured != LimitsSettings::default().queue_total() {
+            tracing::warn!(
+                %configured, used = %rounded(queue_total),
+                "limits.queue_total does not fit into the node's memory: raise --memory-max"
+            );
+        }
+    }
+}
+
+/// The error for limits of the store that contradict the member's configured memory.
+pub(super) fn contradiction(own: Ceiling, limits: Limits) -> Error {
+    let message = format!(
+        "the store's limit of {} and its history of {} do not fit into --memory-max, which leaves \
+         {} for both",
+        Size(limits.bytes_max),
+        Size(limits.history_bytes_max),
+        Size(own.bytes),
+    );
+    Error::new(ErrorKind::Settings, message).with_hint(format!(
+        "raise --memory-max; or start without it, and run: {}",
+        fitting_limits(own, limits)
+    ))
+}
+
+/// The command that lowers `limits` until they fit under `ceiling`.
+pub fn fitting_limits(ceiling: Ceiling, limits: Limits) -> String {
+    let Limits { bytes_max, history_bytes_max, .. } = ceiling.fit(limits);
+    let (bytes, history) = (Size(bytes_max), Size(history_bytes_max));
+    format!("zmesh kv limits --bytes-max {bytes} --history-bytes-max {history}")
+}
+
+/// Rounds down to whole MiB.
+fn rounded(bytes: u64) -> Size {
+    Size(if bytes < MIB { bytes } else { bytes / MIB * MIB })
+}
