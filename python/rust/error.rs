@@ -3,15 +3,11 @@
 use pyo3::exceptions::PyException;
 use pyo3::prelude::*;
 use pyo3::{PyErrArguments, intern};
+use zmesh::__private::KEY_NOT_ALLOWED;
+use zmesh::protocol::system::RefuseReason;
 use zmesh::{Effect, ErrorCode, RequestError, TickError};
 
 use crate::callback;
-
-/// What to do about a refusal, in the terms of the package, by the words of its cause.
-const STEPS: [(&str, &str); 2] = [
-    ("another cluster", "to join another mesh, pass its name as `mesh`"),
-    ("not allow our key", "a key that is not allowed can be added with `zmesh key allow`"),
-];
 
 /// A `zmesh.Error` that has not been raised yet. Creating and converting one needs no GIL.
 #[derive(Debug)]
@@ -43,8 +39,10 @@ impl Failure {
         for unlinked in node.unlinked() {
             let (address, cause) = (unlinked.address.with_key(None), unlinked.cause);
             self.message = format!("{}; {address}: {cause}", self.message);
-            if let Some((_, step)) = STEPS.iter().find(|(words, _)| cause.contains(words)) {
-                self.next_step = step;
+            if cause == KEY_NOT_ALLOWED {
+                self.next_step = "a key that is not allowed can be added with `zmesh key allow`";
+            } else if cause.ends_with(&RefuseReason::Cluster.to_string()) {
+                self.next_step = "to join another mesh, pass its name as `mesh`";
             }
         }
         self

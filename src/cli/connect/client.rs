@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use zmesh::__private::KEY_NOT_ALLOWED;
 use zmesh::link::dialer::DialerEvent;
 use zmesh::link::trust::{NotDialed, NotDialedReason};
 use zmesh::protocol::system::{Labels, RefuseReason};
@@ -277,7 +278,7 @@ async fn report_refusals(mut events: Events) {
             continue;
         }
         let is_of_key = matches!(event, DialerEvent::Refused { reason: RefuseReason::Key })
-            || matches!(&event, DialerEvent::Closed { reason } if reason.contains("our key"));
+            || matches!(&event, DialerEvent::Closed { reason } if reason == KEY_NOT_ALLOWED);
         if is_of_key && reported.insert(address.clone()) {
             tracing::error!(
                 %address,

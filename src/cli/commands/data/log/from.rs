@@ -3,6 +3,7 @@
 use std::str::FromStr;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use zmesh::__private::has_ambiguous_unit;
 use zmesh::config::Period;
 use zmesh::log::{Bookmark, Error, ReadLimits, Start, Topic};
 use zmesh_base::timestamp::parse_timestamp;
@@ -83,8 +84,7 @@ impl FromStr for Position {
                 let now = SystemTime::now();
                 Ok(since_1970(now.checked_sub(ago).unwrap_or(UNIX_EPOCH)))
             }
-            // Keep the specific message for an ambiguous unit, such as `10M`.
-            Err(error) if error.starts_with('`') => Err(error),
+            Err(error) if has_ambiguous_unit(text) => Err(error),
             Err(_) => {
                 Err("expected an offset, `first`, `end`, `-10` for the last ten, a time such \
                            as `2026-01-31T12:00:00Z`, or an age such as `10min`"
