@@ -482,7 +482,7 @@ impl Target {
         let name = format!("bench-{}", &uuid::Uuid::new_v4().simple().to_string()[..6]);
         let mut work =
             Work::start(plan.clone(), name, |over| self.client(over), &leader, stop).await?;
-        let cpu_before = self.watch(&mut work, &plan, &leader, (context, stop)).await?;
+        let cpu_before = self.watch(&mut work, &plan, &leader, context, stop).await?;
         let cpu_after = self.cpu();
         let measured = work.shared.elapsed().min(plan.schedule.end);
         work.end().await;
@@ -543,7 +543,8 @@ impl Target {
         work: &mut Work,
         plan: &Plan,
         leader: &NodeId,
-        (context, stop): (&Context, &Stop),
+        context: &Context,
+        stop: &Stop,
     ) -> Result<BTreeMap<String, Duration>, Failure> {
         let shared = std::sync::Arc::clone(&work.shared);
         let mut progress = Progress::new(context.out);

@@ -62,7 +62,7 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let mut store = Store::connect(&args.connect).await?;
     let done = match (&args.topic, args.discard_through) {
         (Some(topic), Some(revision)) => {
-            discard(&mut store, (topic, revision), &args.review, context).await
+            discard(&mut store, topic, revision, &args.review, context).await
         }
         (Some(topic), None) => {
             store.read(store.kv().pending_records(topic)).await.and_then(|all| {
@@ -80,7 +80,8 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 
 async fn discard(
     store: &mut Store,
-    (topic, revision): (&str, u64),
+    topic: &str,
+    revision: u64,
     review: &Review,
     context: &Context,
 ) -> Result<(), Failure> {

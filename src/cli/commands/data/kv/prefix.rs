@@ -25,7 +25,8 @@ const MIRROR_STATE: [&[u8]; 3] = [MARKS, b"_mirror/topics/", b"_mirror/undo/"];
 pub(super) async fn clear(
     store: &mut Store,
     prefix: &Bytes,
-    (fenced, acks): (&Fenced, Acks),
+    fenced: &Fenced,
+    acks: Acks,
     review: &Review,
     context: &Context,
 ) -> Result<(), Failure> {

@@ -148,8 +148,8 @@ pub(super) async fn clear(args: &ClearArgs, context: &Context) -> Result<(), Fai
     }
     let mut store = Store::connect(&args.connect).await?;
     if args.prefix {
-        let write = (&args.conditions.fenced, args.acks.unwrap_or_default());
-        let cleared = prefix::clear(&mut store, &key, write, &args.review, context).await;
+        let (fenced, acks) = (&args.conditions.fenced, args.acks.unwrap_or_default());
+        let cleared = prefix::clear(&mut store, &key, fenced, acks, &args.review, context).await;
         store.close().await;
         return cleared;
     }

@@ -73,7 +73,7 @@ pub(super) fn run(
     let by_itself = reports.iter().all(|report| may_rejoin(disk, &report.dir));
     if apply {
         let replicas: Vec<_> = reports.iter().flat_map(|it| it.dir.strip_prefix(given)).collect();
-        quarantine(disk, (&dir, &aside), &replicas, by_itself)?;
+        quarantine(disk, &dir, &aside, &replicas, by_itself)?;
     }
     if context.out.is_json() {
         let record = json!({
@@ -124,7 +124,8 @@ fn real_name(dir: &Path) -> io::Result<PathBuf> {
 /// Renames `dir` to `aside`, and puts a directory in its place in which `replicas` can only rejoin.
 fn quarantine(
     disk: &Arc<dyn Disk>,
-    (dir, aside): (&Path, &Path),
+    dir: &Path,
+    aside: &Path,
     replicas: &[&Path],
     by_itself: bool,
 ) -> Result<(), Failure> {
@@ -142,7 +143,7 @@ fn quarantine(
     let draft = tempfile::Builder::new().prefix(".rejoin-").tempdir_in(parent);
     let draft = draft.map_err(|error| unchanged("write to", parent, &error))?;
     let new = draft.path().join("new");
-    let prepared = prepare(disk, (dir, &new), replicas, by_itself);
+    let prepared = prepare(disk, dir, &new, replicas, by_itself);
     prepared.map_err(|error| unchanged("prepare a replacement for", dir, &error))?;
     fs::rename(dir, aside).map_err(|error| unchanged("rename", dir, &error).next(mount_point))?;
     fs::rename(&new, dir).and_then(|()| disk.sync_dir(parent)).map_err(|error| {
@@ -155,7 +156,8 @@ fn quarantine(
 /// Durably builds the directory `new` that replaces `old`.
 fn prepare(
     disk: &Arc<dyn Disk>,
-    (old, new): (&Path, &Path),
+    old: &Path,
+    new: &Path,
     replicas: &[&Path],
     by_itself: bool,
 ) -> io::Result<()> {
