@@ -8,15 +8,12 @@
 
 // Shell: this module does I/O.
 
-use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 use tempfile::TempDir;
-use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use crate::consensus::Role;
@@ -27,15 +24,18 @@ use crate::link::greeting::Heartbeat;
 use crate::log::Log;
 use crate::node::route::Filter;
 use crate::node::{Node, WaitError};
-use crate::replica::{self, Progress, Replica, ReplicaSettings, Status};
+use crate::replica::{self, Progress, Replica};
 use crate::transport::Address;
 use crate::transport::memory::Network;
 use crate::{transport, wal};
 
+mod health;
 mod levels;
 mod power;
+mod running;
 mod services;
 
+use running::{Launch, Running};
 use services::Service;
 
 /// How long a cluster may take to form and elect a leader, even on a busy machine.
@@ -122,16 +122,6 @@ struct Member {
     /// The node's in-memory disk, or `None` if it uses the real `data_dir`.
     disk: Option<wal::MemoryDisk>,
     running: Option<Running>,
-}
-
-/// A running node.
-struct Running {
-    node: Node,
-    host: Host,
-    services: Vec<Replica>,
-    /// Dropped to stop the thread.
-    end: Option<oneshot::Sender<()>>,
-    thread: Option<JoinHandle<()>>,
 }
 
 /// An error from a test cluster.
@@ -522,71 +512,6 @@ impl TestCluster {
         statuses
     }
 
-    /// Checks the cluster's health. The error describes the unmet condition.
-    async fn health(&self) -> Result<(), String> {
-        for service_index in 0..=usize::from(self.config.log_groups) {
-            let health = self.service_health(service_index).await;
-            health.map_err(|missing| match service_index {
-                0 => missing,
-                service_index => format!("log group {}: {missing}", service_index - 1),
-            })?;
-        }
-        let running = self.members.iter().filter(|member| member.running.is_some()).count();
-        let linked = self.client.peers().len();
-        if linked >= running {
-            Ok(())
-        } else {
-            Err(format!("the client is linked to {linked} nodes"))
-        }
-    }
-
-    /// Checks the health of the service at `service_index` in [`Host::replicas`].
-    async fn service_health(&self, service_index: usize) -> Result<(), String> {
-        let mut statuses = Vec::new();
-        for (number, progress) in self.statuses(service_index).await {
-            match progress {
-                Progress::Running(status) => statuses.push((number, *status)),
-                other @ (Progress::Doubtful | Progress::Forming { .. } | Progress::Stopped(_)) => {
-                    return Err(format!("{} is {other:?}", self.id(number)));
-                }
-            }
-        }
-        let commit = statuses.iter().map(|(_, status)| status.commit).max().unwrap_or(0);
-        let first = statuses.first().and_then(|(_, status)| status.leader.clone());
-        for (number, status) in &statuses {
-            self.member_health(*number, status, first.as_ref(), commit, statuses.len())?;
-        }
-        Ok(())
-    }
-
-    fn member_health(
-        &self,
-        number: usize,
-        status: &Status,
-        leader: Option<&NodeId>,
-        commit: u64,
-        running: usize,
-    ) -> Result<(), String> {
-        let id = self.id(number);
-        if status.leader.is_none() || status.leader.as_ref() != leader {
-            return Err(format!(
-                "{id} follows {:?}, but another node follows {leader:?}",
-                status.leader
-            ));
-        }
-        if status.applied < commit {
-            return Err(format!("{id} has applied {} of {commit}", status.applied));
-        }
-        let others = self.node(number).peers();
-        let known = |peer: &NodeId| self.members.iter().any(|member| member.id == *peer);
-        let linked = others.iter().filter(|peer| known(&peer.node)).count();
-        if linked + 1 >= running {
-            Ok(())
-        } else {
-            Err(format!("{id} is linked to {linked} nodes"))
-        }
-    }
-
     /// Polls `check` until it succeeds or `within` has elapsed.
     async fn wait<R>(
         &self,
@@ -642,93 +567,4 @@ impl Config {
 fn memory_address(number: usize) -> Address {
     let number = u16::try_from(number).expect("a test has few nodes");
     Address::tcp("memory", MEMORY_PORT + number)
-}
-
-/// The parameters of one incarnation of a node.
-struct Launch {
-    config: Arc<Config>,
-    id: NodeId,
-    data_dir: PathBuf,
-    join: bool,
-    disk: Arc<dyn wal::Disk>,
-    bind: Option<Address>,
-    others: Vec<Address>,
-}
-
-impl Launch {
-    /// Starts the node and its replicas on the current runtime.
-    fn start(&self) -> Result<(Node, Host, Vec<Replica>), TestError> {
-        replica::understand_only(self.config.level);
-        let any_port = || Address::tcp("127.0.0.1", 0);
-        let node = match &self.bind {
-            None => self.node(any_port()),
-            // Another process may have taken the port meanwhile.
-            Some(address) => match self.node(address.clone()) {
-                Err(crate::node::StartError::Bind(_)) => self.node(any_port()),
-                started => started,
-            },
-        };
-        let start = |source| TestError::Start { node: self.id.clone(), source };
-        let node = node.map_err(start)?;
-        let settings = ReplicaSettings {
-            join: self.join,
-            sync: self.config.sync,
-            wal: self.config.wal,
-            options: self.config.options.clone(),
-            ..ReplicaSettings::new(&self.data_dir, self.config.members.clone())
-        };
-        let disk = || Arc::clone(&self.disk);
-        let start = |service: &Service| service.start(disk(), &node, settings.clone());
-        let services = self.config.services.iter().map(start).collect();
-        let host = Host::start_on(disk(), &node, &settings, self.config.log_groups)?;
-        Ok((node, host, services))
-    }
-
-    fn node(&self, bind: Address) -> Result<Node, crate::node::StartError> {
-        let mut builder =
-            Node::builder(self.id.as_str()).heartbeat(self.config.heartbeat).bind(bind);
-        for other in &self.others {
-            builder = builder.connect(other);
-        }
-        self.config.on_network(builder).start()
-    }
-}
-
-impl Running {
-    async fn start(launch: Launch) -> Result<Self, TestError> {
-        let name = launch.id.to_string();
-        let (end, ended) = oneshot::channel();
-        let (started, mut start) = mpsc::channel(1);
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let thread = std::thread::Builder::new().name(name).spawn(move || {
-            runtime.block_on(async move {
-                let result = launch.start();
-                if started.send(result).await.is_ok() {
-                    // Nothing is ever sent: this completes when the sender is dropped.
-                    drop(ended.await);
-                }
-            });
-            // Dropping the runtime cancels its tasks at whatever await point they have reached.
-        })?;
-        let (end, thread) = (Some(end), Some(thread));
-        match start.recv().await {
-            Some(Ok((node, host, services))) => Ok(Self { node, host, services, end, thread }),
-            Some(Err(error)) => Err(error),
-            None => Err(TestError::System(std::io::Error::other("the node's thread has exited"))),
-        }
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        drop(self.end.take());
-        // Ignore a panic: the thread has exited either way.
-        drop(self.thread.take().map(JoinHandle::join));
-    }
-}
-
-impl fmt::Debug for Running {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Running").field("node", &self.node).finish_non_exhaustive()
-    }
 }
