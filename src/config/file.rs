@@ -46,7 +46,7 @@ pub(super) fn parse(path: &Path, text: &str) -> Result<Written, ConfigError> {
     // Some editors prepend a byte order mark, which has no meaning in UTF-8.
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let path: Arc<Path> = path.into();
-    let file = Source { path: &path, text };
+    let file = ParsedFile { path: &path, text };
     let table = DeTable::parse(text).map_err(|error| file.refuse(&error, None))?;
     let mut origins = Origins::default();
     file.record_keys(table.get_ref(), &mut origins)?;
@@ -58,12 +58,12 @@ pub(super) fn parse(path: &Path, text: &str) -> Result<Written, ConfigError> {
 }
 
 /// The file being parsed, for error messages.
-struct Source<'a> {
+struct ParsedFile<'a> {
     path: &'a Arc<Path>,
     text: &'a str,
 }
 
-impl Source<'_> {
+impl ParsedFile<'_> {
     /// Checks that every key in the file is known, and records its line number.
     fn record_keys(&self, table: &DeTable<'_>, origins: &mut Origins) -> Result<(), ConfigError> {
         for (group, value) in table.iter() {

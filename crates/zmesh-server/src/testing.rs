@@ -35,8 +35,8 @@ mod power;
 mod running;
 mod services;
 
-use running::{Launch, Running};
-use services::Service;
+use running::{Launch, RunningNode};
+use services::CustomService;
 
 /// How long a cluster may take to form and elect a leader, even on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -76,11 +76,11 @@ const MEMORY_PORT: u16 = 7001;
 /// ```
 #[derive(Debug)]
 pub struct TestCluster {
-    members: Vec<Member>,
+    members: Vec<TestMember>,
     client: Node,
     /// The number of clients created so far, used to give each a unique name.
     clients: AtomicUsize,
-    config: Arc<Config>,
+    config: Arc<SharedConfig>,
     dir: TempDir,
 }
 
@@ -89,12 +89,12 @@ pub struct TestCluster {
 #[must_use = "a builder does nothing until it is started"]
 pub struct TestClusterBuilder {
     nodes: usize,
-    config: Config,
+    config: SharedConfig,
 }
 
 /// The configuration shared by all nodes.
 #[derive(Clone, Debug)]
-struct Config {
+struct SharedConfig {
     heartbeat: Heartbeat,
     options: replica::Options,
     wal: wal::Options,
@@ -102,7 +102,7 @@ struct Config {
     memory_disks: bool,
     network: Option<Network>,
     members: Vec<NodeId>,
-    services: Vec<Service>,
+    services: Vec<CustomService>,
     log_groups: u16,
     /// The newest feature level that the nodes support.
     level: u32,
@@ -110,7 +110,7 @@ struct Config {
 
 /// One node, with the state that survives its restarts.
 #[derive(Debug)]
-struct Member {
+struct TestMember {
     id: NodeId,
     /// The directory of all the node's replicas. `store_dir` is the store's subdirectory.
     data_dir: PathBuf,
@@ -121,7 +121,7 @@ struct Member {
     address: Option<Address>,
     /// The node's in-memory disk, or `None` if it uses the real `data_dir`.
     disk: Option<wal::MemoryDisk>,
-    running: Option<Running>,
+    running: Option<RunningNode>,
 }
 
 /// An error from a test cluster.
@@ -201,7 +201,7 @@ impl TestClusterBuilder {
         name: &'static str,
         machine: impl Fn() -> M + Send + Sync + 'static,
     ) -> Self {
-        self.config.services.push(Service::new(name, machine));
+        self.config.services.push(CustomService::new(name, machine));
         self
     }
 
@@ -219,7 +219,7 @@ impl TestClusterBuilder {
         let member = |(number, id): (usize, &NodeId)| {
             let address = config.network.as_ref().map(|_| memory_address(number));
             let disk = config.memory_disks.then(wal::MemoryDisk::new);
-            Member::new(id.clone(), dir.path(), false, address, disk)
+            TestMember::new(id.clone(), dir.path(), false, address, disk)
         };
         let members = config.members.iter().enumerate().map(member).collect();
         let client = config.client("client", &[])?;
@@ -246,7 +246,7 @@ impl TestCluster {
     /// Returns a builder for a cluster of `nodes` nodes.
     pub fn builder(nodes: usize) -> TestClusterBuilder {
         let ms = Duration::from_millis;
-        let config = Config {
+        let config = SharedConfig {
             heartbeat: Heartbeat {
                 ping_interval: ms(100),
                 health_check_interval: ms(100),
@@ -457,7 +457,7 @@ impl TestCluster {
         let id = NodeId::new(&format!("n{}", number + 1))?;
         let address = self.config.network.as_ref().map(|_| memory_address(number));
         let disk = self.config.memory_disks.then(wal::MemoryDisk::new);
-        self.members.push(Member::new(id, self.dir.path(), true, address, disk));
+        self.members.push(TestMember::new(id, self.dir.path(), true, address, disk));
         self.restart(number).await?;
         Ok(number)
     }
@@ -482,7 +482,7 @@ impl TestCluster {
             bind: member.address.clone(),
             others,
         };
-        let running = Running::start(launch).await?;
+        let running = RunningNode::start(launch).await?;
         let address = running.node.address().cloned();
         if let Some(address) = &address {
             self.client.connect(address.clone())?;
@@ -492,7 +492,7 @@ impl TestCluster {
         Ok(())
     }
 
-    fn running(&self, number: usize) -> &Running {
+    fn running(&self, number: usize) -> &RunningNode {
         let member = &self.members[number];
         member.running.as_ref().unwrap_or_else(|| panic!("{} is not running", member.id))
     }
@@ -531,7 +531,7 @@ impl TestCluster {
     }
 }
 
-impl Member {
+impl TestMember {
     fn new(
         id: NodeId,
         dir: &Path,
@@ -545,7 +545,7 @@ impl Member {
     }
 }
 
-impl Config {
+impl SharedConfig {
     /// Starts a node without replicas on the caller's runtime.
     fn client(&self, name: &str, seeds: &[Address]) -> Result<Node, TestError> {
         let id = NodeId::new(name)?;

@@ -12,12 +12,12 @@ pub(crate) struct HeaderArgs {
     /// Header to attach, such as tenant=a; may be repeated. Nodes running older releases do not
     /// receive headers.
     #[arg(long = "header", value_name = "NAME=VALUE")]
-    pairs: Vec<Pair>,
+    pairs: Vec<HeaderArg>,
 }
 
 impl HeaderArgs {
     pub(crate) fn headers(&self) -> Result<Headers, Failure> {
-        let pairs = self.pairs.iter().map(|Pair(name, value)| (name, value));
+        let pairs = self.pairs.iter().map(|HeaderArg(name, value)| (name, value));
         let headers = Headers::from_pairs(pairs);
         headers.map_err(|error| Failure::new(Exit::Usage, error.to_string()))
     }
@@ -25,9 +25,9 @@ impl HeaderArgs {
 
 /// One header, as `name=value` or in curl's form `name: value`.
 #[derive(Clone, Debug, Eq, PartialEq)]
-struct Pair(String, String);
+struct HeaderArg(String, String);
 
-impl FromStr for Pair {
+impl FromStr for HeaderArg {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -45,10 +45,10 @@ mod tests {
     #[test]
     fn header_is_a_name_and_a_value() {
         for text in ["a=b=c", "a: b=c", " a = b=c "] {
-            assert_eq!(text.parse(), Ok(Pair("a".to_owned(), "b=c".to_owned())), "{text}");
+            assert_eq!(text.parse(), Ok(HeaderArg("a".to_owned(), "b=c".to_owned())), "{text}");
         }
         for text in ["a", "=b", "a b=c", "a=\u{1}"] {
-            text.parse::<Pair>().unwrap_err();
+            text.parse::<HeaderArg>().unwrap_err();
         }
     }
 }

@@ -9,7 +9,7 @@ use crate::cli::Context;
 use crate::cli::output::failure::Failure;
 
 #[derive(Debug, Serialize)]
-pub(crate) struct Version {
+pub(crate) struct BuildVersion {
     pub(crate) zmesh: &'static str,
     pub(crate) libzmq: String,
     /// Whether libsodium is linked. Its version cannot be queried from safe code.
@@ -36,9 +36,9 @@ pub(crate) fn run(context: &Context) -> Result<(), Failure> {
 }
 
 /// Describes this build.
-pub(crate) fn version() -> Version {
+pub(crate) fn version() -> BuildVersion {
     let (libzmq, curve) = libzmq::version();
-    Version {
+    BuildVersion {
         zmesh: env!("CARGO_PKG_VERSION"),
         libzmq,
         libsodium: if curve { "linked" } else { "not linked" },

@@ -100,7 +100,7 @@ impl Client {
             self.known()
                 .await
                 .iter()
-                .any(|known| known.node == *id && known.place == Place::DialOnly)
+                .any(|known| known.node == *id && known.place == NodePlace::DialOnly)
         };
         tokio::select! {
             true = joins(&self.node, id, self.time_left()) => Ok(()),
@@ -117,9 +117,9 @@ impl Client {
     }
 
     /// Returns the nodes that the first node knows; none if it does not report its status.
-    async fn known(&self) -> Vec<Known> {
+    async fn known(&self) -> Vec<KnownNode> {
         let overview = status::overview(&self.node, &self.peer, self.time_left()).await;
-        overview.map(|overview| Known::all(&overview)).unwrap_or_default()
+        overview.map(|overview| KnownNode::all(&overview)).unwrap_or_default()
     }
 
     /// Waits until at least one node matches; returns all that do.
@@ -134,7 +134,7 @@ impl Client {
         let half = (self.time_left() / 2).min(SETTLE_TIMEOUT);
         let pause = (self.response_time * SETTLE_PAUSE_FACTOR).max(SETTLE_PAUSE_MIN);
         let settled = async {
-            let known = self.known().await.into_iter().filter(|it| it.place != Place::DialOnly);
+            let known = self.known().await.into_iter().filter(|it| it.place != NodePlace::DialOnly);
             let known: BTreeSet<NodeId> = known.map(|it| it.node).collect();
             let count = known.len();
             let is_known = Filter::predicate(move |candidate| known.contains(candidate.node));
@@ -164,15 +164,15 @@ impl Client {
 
 /// A node that the first node knows.
 #[derive(Debug)]
-pub(crate) struct Known {
+pub(crate) struct KnownNode {
     pub(crate) node: NodeId,
-    pub(crate) place: Place,
+    pub(crate) place: NodePlace,
     labels: Labels,
 }
 
 /// How a command reaches a node.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Place {
+pub(crate) enum NodePlace {
     /// It does not: the node is in this site and does not listen.
     DialOnly,
     /// By dialing it.
@@ -181,18 +181,18 @@ pub(crate) enum Place {
     OtherSite,
 }
 
-impl Known {
+impl KnownNode {
     /// Returns the linked and remote nodes of an overview, except CLI commands.
     pub(crate) fn all(overview: &Overview) -> Vec<Self> {
         let linked = overview.status.peers.iter().map(|peer| {
             let place = match (peer.is_in_other_site(), &peer.address) {
-                (true, _) => Place::OtherSite,
-                (false, Some(_)) => Place::Listening,
-                (false, None) => Place::DialOnly,
+                (true, _) => NodePlace::OtherSite,
+                (false, Some(_)) => NodePlace::Listening,
+                (false, None) => NodePlace::DialOnly,
             };
             (&peer.node, place, &peer.labels)
         });
-        let remote = overview.remote.iter().map(|it| (&it.node, Place::OtherSite, &it.labels));
+        let remote = overview.remote.iter().map(|it| (&it.node, NodePlace::OtherSite, &it.labels));
         let all = linked.chain(remote).filter(|(node, ..)| !is_command(node.as_str()));
         all.map(|(node, place, labels)| Self { node: node.clone(), place, labels: labels.clone() })
             .collect()
@@ -200,7 +200,7 @@ impl Known {
 
     /// Whether the node would match once this command has reached it.
     pub(crate) fn matches(&self, filter: &Filter) -> bool {
-        let (node, labels, up) = (&self.node, &self.labels, self.place == Place::Listening);
+        let (node, labels, up) = (&self.node, &self.labels, self.place == NodePlace::Listening);
         filter.accepts(&Candidate { node, labels, up, down: false, in_flight: 0 })
     }
 }

@@ -29,7 +29,7 @@ const QUEUED_BYTES_MAX: usize = 1 << 20;
 const LAST_LINES_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The line queue of this process.
-static LINES: Lines = Lines::new();
+static LINES: LogLines = LogLines::new();
 
 /// The layer that receives the spans of this process.
 pub(crate) type Spans = Box<dyn Layer<Registry> + Send + Sync>;
@@ -138,12 +138,12 @@ impl<'a> FormatFields<'a> for EscapedFields {
 }
 
 /// A queue of lines for a writer. Each call of [`Write::write`] enqueues one line.
-struct Lines {
-    queue: Mutex<Queue>,
+struct LogLines {
+    queue: Mutex<LineQueue>,
     changed: Condvar,
 }
 
-struct Queue {
+struct LineQueue {
     waiting: VecDeque<Vec<u8>>,
     bytes: usize,
     /// Whether a line is being written.
@@ -152,9 +152,9 @@ struct Queue {
     lost: u64,
 }
 
-impl Lines {
+impl LogLines {
     const fn new() -> Self {
-        let queue = Queue { waiting: VecDeque::new(), bytes: 0, is_writing: false, lost: 0 };
+        let queue = LineQueue { waiting: VecDeque::new(), bytes: 0, is_writing: false, lost: 0 };
         Self { queue: Mutex::new(queue), changed: Condvar::new() }
     }
 
@@ -201,12 +201,12 @@ impl Lines {
 
     fn finish(&self, timeout: Duration) {
         let mut queue = self.queue.lock();
-        let is_busy = |queue: &mut Queue| queue.is_writing || !queue.waiting.is_empty();
+        let is_busy = |queue: &mut LineQueue| queue.is_writing || !queue.waiting.is_empty();
         self.changed.wait_while_for(&mut queue, is_busy, timeout);
     }
 }
 
-impl Write for &Lines {
+impl Write for &LogLines {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let mut queue = self.queue.lock();
         if queue.bytes + line.len() > QUEUED_BYTES_MAX {
@@ -293,7 +293,7 @@ mod tests {
     /// line starts on a new line.
     #[test]
     fn failed_write_drops_only_that_line() {
-        let lines: &'static Lines = Box::leak(Box::new(Lines::new()));
+        let lines: &'static LogLines = Box::leak(Box::new(LogLines::new()));
         let (more, capacity) = mpsc::channel();
         let (written, taken) = mpsc::channel();
         thread::spawn(move || lines.write_to(Disk { capacity, left: 0, written }));
@@ -312,7 +312,7 @@ mod tests {
     /// Logging to a stalled reader uses bounded memory.
     #[test]
     fn line_queue_is_bounded() {
-        let lines = Lines::new();
+        let lines = LogLines::new();
         for _ in 0..100 {
             (&mut &lines).write_all(&[b'x'; QUEUED_BYTES_MAX / 50]).unwrap();
         }

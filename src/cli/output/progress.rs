@@ -14,7 +14,7 @@ const LINE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The progress of one task. Dropping it removes the bar.
 #[derive(Debug)]
-pub(crate) struct Progress {
+pub(crate) struct ProgressMeter {
     shown: Shown,
     clock: Clock,
 }
@@ -26,7 +26,7 @@ enum Shown {
     Nothing,
 }
 
-impl Progress {
+impl ProgressMeter {
     /// Selects the display mode from `--json` and from whether standard error is a terminal.
     pub(crate) fn new(out: Output) -> Self {
         let shown = match (out.is_json(), terminal::stderr().is_terminal()) {
@@ -69,7 +69,7 @@ impl Progress {
     }
 }
 
-impl Drop for Progress {
+impl Drop for ProgressMeter {
     fn drop(&mut self) {
         if let Shown::Bar(bar) = &self.shown {
             bar.finish_and_clear();
@@ -90,7 +90,7 @@ mod tests {
     /// The template is only parsed when a bar is created.
     #[test]
     fn bar_accepts_any_progress() {
-        let mut progress = Progress { shown: Shown::Bar(bar()), clock: Clock::start() };
+        let mut progress = ProgressMeter { shown: Shown::Bar(bar()), clock: Clock::start() };
         for (done, total) in [(0, 0), (5, 3), (u64::MAX, u64::MAX)] {
             progress.set("work", done, total);
         }

@@ -17,14 +17,14 @@ use anstream::{AutoStream, ColorChoice};
 use tokio::net::unix::pipe;
 
 /// Standard output.
-pub(crate) fn stdout() -> Stream<io::Stdout> {
+pub(crate) fn stdout() -> EscapingStream<io::Stdout> {
     static IS_TERMINAL: LazyLock<bool> = LazyLock::new(|| io::stdout().is_terminal());
-    Stream::new(io::stdout(), *IS_TERMINAL)
+    EscapingStream::new(io::stdout(), *IS_TERMINAL)
 }
 
 /// Standard error.
-pub(crate) fn stderr() -> Stream<io::Stderr> {
-    Stream::new(io::stderr(), io::stderr().is_terminal())
+pub(crate) fn stderr() -> EscapingStream<io::Stderr> {
+    EscapingStream::new(io::stderr(), io::stderr().is_terminal())
 }
 
 /// Standard error for coloured text. The caller must pass other people's text through [`escaped`].
@@ -45,14 +45,14 @@ pub(crate) async fn writable() {
 
 /// A writer that escapes what a terminal would interpret, if it writes to one.
 #[derive(Debug)]
-pub(crate) struct Stream<W> {
+pub(crate) struct EscapingStream<W> {
     inner: W,
     is_terminal: bool,
     /// The first bytes of a character that the next write may complete.
     incomplete: Vec<u8>,
 }
 
-impl<W> Stream<W> {
+impl<W> EscapingStream<W> {
     fn new(inner: W, is_terminal: bool) -> Self {
         Self { inner, is_terminal, incomplete: Vec::new() }
     }
@@ -62,7 +62,7 @@ impl<W> Stream<W> {
     }
 }
 
-impl<W: Write> Write for Stream<W> {
+impl<W: Write> Write for EscapingStream<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if !self.is_terminal {
             return self.inner.write(bytes);
@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     fn written(bytes: &[u8], step: usize, is_terminal: bool) -> Vec<u8> {
-        let mut stream = Stream::new(Vec::new(), is_terminal);
+        let mut stream = EscapingStream::new(Vec::new(), is_terminal);
         bytes.chunks(step).for_each(|part| stream.write_all(part).unwrap());
         stream.flush().unwrap();
         stream.inner

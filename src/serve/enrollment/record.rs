@@ -15,6 +15,7 @@ use crate::{Address, NodeId};
 
 /// The settings of the last start, and the members last seen. Other sources override them.
 #[derive(Clone, Debug, Deserialize, PartialEq, Serialize)]
+#[serde(expecting = "struct Record")]
 pub(super) struct ClusterRecord {
     pub(super) role: Role,
     id: Option<NodeId>,

@@ -7,8 +7,8 @@ use std::thread::JoinHandle;
 
 use tokio::sync::{mpsc, oneshot};
 
-use super::services::Service;
-use super::{Config, TestError};
+use super::services::CustomService;
+use super::{SharedConfig, TestError};
 use crate::host::Host;
 use crate::id::NodeId;
 use crate::node::Node;
@@ -17,7 +17,7 @@ use crate::transport::Address;
 use crate::wal;
 
 /// A running node.
-pub(super) struct Running {
+pub(super) struct RunningNode {
     pub(super) node: Node,
     pub(super) host: Host,
     pub(super) services: Vec<Replica>,
@@ -28,7 +28,7 @@ pub(super) struct Running {
 
 /// The parameters of one incarnation of a node.
 pub(super) struct Launch {
-    pub(super) config: Arc<Config>,
+    pub(super) config: Arc<SharedConfig>,
     pub(super) id: NodeId,
     pub(super) data_dir: PathBuf,
     pub(super) join: bool,
@@ -60,7 +60,7 @@ impl Launch {
             ..ReplicaSettings::new(&self.data_dir, self.config.members.clone())
         };
         let disk = || Arc::clone(&self.disk);
-        let start = |service: &Service| service.start(disk(), &node, settings.clone());
+        let start = |service: &CustomService| service.start(disk(), &node, settings.clone());
         let services = self.config.services.iter().map(start).collect();
         let host = Host::start_on(disk(), &node, &settings, self.config.log_groups)?;
         Ok((node, host, services))
@@ -76,7 +76,7 @@ impl Launch {
     }
 }
 
-impl Running {
+impl RunningNode {
     pub(super) async fn start(launch: Launch) -> Result<Self, TestError> {
         let name = launch.id.to_string();
         let (end, ended) = oneshot::channel();
@@ -101,7 +101,7 @@ impl Running {
     }
 }
 
-impl Drop for Running {
+impl Drop for RunningNode {
     fn drop(&mut self) {
         drop(self.end.take());
         // Ignore a panic: the thread has exited either way.
@@ -109,7 +109,7 @@ impl Drop for Running {
     }
 }
 
-impl fmt::Debug for Running {
+impl fmt::Debug for RunningNode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Running").field("node", &self.node).finish_non_exhaustive()
     }

@@ -10,7 +10,7 @@ use crate::wal::Disk;
 
 /// A service that is replicated on every node of the cluster.
 #[derive(Clone)]
-pub(super) struct Service {
+pub(super) struct CustomService {
     pub(super) name: &'static str,
     start: Arc<Start>,
 }
@@ -18,7 +18,7 @@ pub(super) struct Service {
 /// Starts a replica with a new state machine.
 type Start = dyn Fn(Arc<dyn Disk>, &Node, ReplicaSettings) -> Replica + Send + Sync;
 
-impl Service {
+impl CustomService {
     pub(super) fn new<M: Machine + Send + 'static>(
         name: &'static str,
         machine: impl Fn() -> M + Send + Sync + 'static,
@@ -44,7 +44,7 @@ impl Service {
     }
 }
 
-impl fmt::Debug for Service {
+impl fmt::Debug for CustomService {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name)
     }

@@ -18,7 +18,7 @@ use zmesh::{Effect, ErrorCode, log};
 
 use crate::cli::connect::client::Client;
 use crate::cli::output::failure::{Exit, Failure};
-use crate::cli::output::progress::Progress;
+use crate::cli::output::progress::ProgressMeter;
 use crate::cli::output::terminal;
 use crate::cli::{Connect, Context, interrupted};
 
@@ -53,7 +53,7 @@ pub(crate) struct Args {
 /// Runs `zmesh dump`.
 pub(crate) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let file = args.file.as_deref().filter(|file| *file != Path::new("-"));
-    let mut target = Target::open(file)?;
+    let mut target = DumpDestination::open(file)?;
     let client = Client::connect(&args.connect).await?;
     let dumped = dump(&client, args, &mut target, context).await;
     client.close().await;
@@ -119,7 +119,7 @@ pub(crate) async fn require_quorum(client: &Client) -> Result<(), Failure> {
 async fn dump(
     client: &Client,
     args: &Args,
-    target: &mut Target,
+    target: &mut DumpDestination,
     context: &Context,
 ) -> Result<Report, Failure> {
     require_quorum(client).await?;
@@ -135,7 +135,7 @@ async fn dump(
     if let Some(revision) = args.revision {
         export = export.at(revision);
     }
-    let mut progress = Progress::at_terminal(context.out);
+    let mut progress = ProgressMeter::at_terminal(context.out);
     let mut on_progress = |what: &str, done, total| progress.set(what, done, total);
     let out = BufWriter::with_capacity(BUFFER_BYTES, &mut *target);
     with_deadline(client, export.write_with_report(out, &mut on_progress))
@@ -220,15 +220,15 @@ fn failed(error: &ExportError, args: &Args) -> Failure {
 
 /// The destination of a dump.
 #[derive(Debug)]
-enum Target {
+enum DumpDestination {
     /// A temporary file, deleted on drop, and its final path.
     Draft(NamedTempFile, PathBuf),
-    Stdout(terminal::Stream<io::Stdout>),
+    Stdout(terminal::EscapingStream<io::Stdout>),
     /// A named pipe or a device.
     Stream(File),
 }
 
-impl Target {
+impl DumpDestination {
     fn open(file: Option<&Path>) -> Result<Self, Failure> {
         let Some(file) = file else { return Ok(Self::Stdout(terminal::stdout())) };
         let refused = |error: io::Error| {
@@ -278,7 +278,7 @@ fn folder(file: &Path) -> &Path {
     parent.unwrap_or_else(|| Path::new("."))
 }
 
-impl Write for Target {
+impl Write for DumpDestination {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self {
             Self::Draft(file, _) => file.write(bytes),

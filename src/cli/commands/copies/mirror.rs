@@ -30,7 +30,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "NAME")]
     from_cluster: Option<String>,
     #[command(flatten)]
-    what: Named,
+    what: MirroredArgs,
     /// At startup, set the target's topic or keys aside if they were not copied from this source,
     /// and override an earlier promotion.
     #[arg(long)]
@@ -61,7 +61,7 @@ struct StatusArgs {
 #[derive(Debug, clap::Args)]
 struct NamedArgs {
     #[command(flatten)]
-    what: Named,
+    what: MirroredArgs,
     #[command(flatten)]
     connect: Connect,
 }
@@ -69,7 +69,7 @@ struct NamedArgs {
 #[derive(Debug, clap::Args)]
 struct UndoArgs {
     #[command(flatten)]
-    what: Named,
+    what: MirroredArgs,
     /// Undo even after a promotion, although clients may depend on the present data.
     #[arg(long)]
     force: bool,
@@ -80,7 +80,7 @@ struct UndoArgs {
 /// The topic or key prefix to mirror.
 #[derive(Clone, Debug, clap::Args)]
 #[group(required = true, multiple = false)]
-struct Named {
+struct MirroredArgs {
     /// The topic; it has the same name in both clusters.
     #[arg(long, value_name = "NAME")]
     topic: Option<String>,
@@ -89,7 +89,7 @@ struct Named {
     prefix: Option<String>,
 }
 
-impl Named {
+impl MirroredArgs {
     fn what(&self) -> What {
         match (&self.topic, &self.prefix) {
             (Some(topic), _) => What::Topic(topic.clone()),

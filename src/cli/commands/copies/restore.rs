@@ -18,7 +18,7 @@ use super::backup;
 use super::dump::{QUORUM, has_log, require_quorum, summarize, with_deadline};
 use crate::cli::connect::client::Client;
 use crate::cli::output::failure::{Exit, Failure};
-use crate::cli::output::progress::Progress;
+use crate::cli::output::progress::ProgressMeter;
 use crate::cli::{Connect, Context};
 
 /// The suggested next step after an interrupted restore.
@@ -71,8 +71,8 @@ pub(crate) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         None => None,
     };
     let (source, counts) = match &found {
-        Some((target, backup)) => Source::of_backup(target, backup, context)?,
-        None => Source::checked(&args.file, context)?,
+        Some((target, backup)) => DumpSource::of_backup(target, backup, context)?,
+        None => DumpSource::checked(&args.file, context)?,
     };
     let name = found.map(|(_, backup)| backup.name);
     let client = Client::connect(&args.connect).await?;
@@ -102,7 +102,7 @@ pub(crate) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 async fn restore(
     client: &Client,
     args: &Args,
-    source: &Source,
+    source: &DumpSource,
     counts: Counts,
     context: &Context,
 ) -> Result<u64, Failure> {
@@ -121,7 +121,7 @@ async fn restore(
     };
     checked.await.map_err(|failure| failure.adding("nothing was written"))?;
     let reader = source.rewind().map_err(|error| refused(&source.name, 1, &error))?;
-    let mut progress = Progress::at_terminal(context.out);
+    let mut progress = ProgressMeter::at_terminal(context.out);
     let mut on_progress = |what: &str, done, total| progress.set(what, done, total);
     let restored = with_deadline(client, import.run(reader, counts, &mut on_progress)).await;
     warn_of_omissions(client, &import).await;
@@ -213,13 +213,13 @@ fn failed(error: &ImportError) -> Failure {
 
 /// A dump that can be re-read from its start.
 #[derive(Debug)]
-struct Source {
+struct DumpSource {
     name: String,
     file: File,
     start: u64,
 }
 
-impl Source {
+impl DumpSource {
     /// Validates a whole dump, so that a partial one is never restored.
     fn checked(file: &Path, context: &Context) -> Result<(Self, Counts), Failure> {
         let is_stdin = file == Path::new("-");
@@ -296,7 +296,7 @@ fn spool_dir() -> PathBuf {
 }
 
 fn check(name: &str, input: impl Read, total: u64, context: &Context) -> Result<Counts, Failure> {
-    let mut progress = Progress::at_terminal(context.out);
+    let mut progress = ProgressMeter::at_terminal(context.out);
     let mut on_progress = |bytes| progress.set("bytes checked", bytes, total.max(bytes));
     let input = BufReader::with_capacity(BUFFER_BYTES, input);
     let mut reader = Reader::new(input).map_err(|error| refused(name, 1, &error))?;

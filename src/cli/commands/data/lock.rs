@@ -30,7 +30,7 @@ mod members;
 mod terminal;
 mod watchdog;
 
-use job::{Change, Job};
+use job::{JobChange, LockedJob};
 pub(crate) use watchdog::{Args as WatchdogArgs, run as watch};
 use watchdog::{SAME_SIGNAL, Watchdog};
 
@@ -227,7 +227,7 @@ async fn supervise(
                 }
             }
             change = job.changed() => {
-                if change == Change::Paused {
+                if change == JobChange::Paused {
                     job.watchdog.notify_pause();
                     job.pause();
                     // If the renewal fails, the lock is lost and the command is terminated without
@@ -249,7 +249,7 @@ async fn supervise(
 }
 
 /// Starts the command with the environment that it needs to write under the lock.
-async fn start(args: &Args, guard: &Guard, graces: [Duration; 2]) -> Result<Job, Failure> {
+async fn start(args: &Args, guard: &Guard, graces: [Duration; 2]) -> Result<LockedJob, Failure> {
     let own = zmesh_base::platform::process::own_executable();
     let own = own.map_err(|error| cannot("locate the zmesh binary", &error))?;
     let mut watchdog = Command::new(own);
@@ -274,7 +274,7 @@ async fn start(args: &Args, guard: &Guard, graces: [Duration; 2]) -> Result<Job,
     let watchdog = watchdog.map_err(|error| cannot("start a process", &error))?;
     // Report the expiry before the command starts, because this process can be killed at any time.
     watchdog.notify_held(guard.time_left());
-    Job::start(&mut command, watchdog).map_err(|error| {
+    LockedJob::start(&mut command, watchdog).map_err(|error| {
         let program = program.to_string_lossy();
         let is_missing = error.kind() == std::io::ErrorKind::NotFound;
         Failure::new(Exit::Usage, format!("cannot start {program}: {error}"))
@@ -311,7 +311,7 @@ fn set_connection_env(command: &mut Command, connect: &Connect) {
 /// Forwards a signal, unless the command has already received it from the same sender. For example,
 /// `systemctl stop` signals every process of a service, and `timeout` signals its whole process
 /// group.
-async fn forward(signal: Signal, signals: &mut Signals, job: &mut Job) {
+async fn forward(signal: Signal, signals: &mut Signals, job: &mut LockedJob) {
     if signal != Signal::TSTP {
         tokio::time::sleep(SAME_SIGNAL).await;
         signals.forget(signal).await;

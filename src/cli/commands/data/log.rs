@@ -79,12 +79,12 @@ pub(crate) async fn run(command: &Command, context: &Context) -> Result<(), Fail
 }
 
 /// One command's client node and log client.
-struct Session {
+struct LogSession {
     client: Client,
     log: Log,
 }
 
-impl Session {
+impl LogSession {
     async fn open(connect: &Connect) -> Result<Self, Failure> {
         let client = Client::connect(connect).await?;
         let log = Log::new(&client.node).with_timeout(client.time_left());

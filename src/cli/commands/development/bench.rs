@@ -17,16 +17,16 @@ use zmesh::transport::Kind;
 use zmesh::transport::libzmq::check_descriptors;
 use zmesh::{Address, Node, NodeId};
 
-use super::local::{LocalCluster, Plan as ClusterPlan, flush_disk};
+use super::local::{ClusterPlan, LocalCluster, flush_disk};
 use crate::cli::connect::client;
 use crate::cli::output::failure::{Exit, Failure};
-use crate::cli::output::progress::Progress;
+use crate::cli::output::progress::ProgressMeter;
 use crate::cli::{Access, Connect, Context, interrupted, period_above_zero};
 use baseline::Baseline;
 use plot::Panel;
-use report::Report;
-use schedule::Schedule;
-use work::{Plan, STAMP_BYTES, Work};
+use report::BenchReport;
+use schedule::BenchSchedule;
+use work::{BenchPlan, RunningLoad, STAMP_BYTES};
 
 mod baseline;
 mod plot;
@@ -147,7 +147,7 @@ pub(crate) struct Args {
     /// Repeat the measurement for each value of one parameter (clients, outstanding, payload, keys,
     /// rate or nodes), such as clients=1,16,64.
     #[arg(long, value_name = "NAME=VALUE,...", value_parser = sweep)]
-    sweep: Option<Sweep>,
+    sweep: Option<ParameterSweep>,
     /// Write an SVG plot of latencies and throughput over time to this file. An existing file is
     /// replaced only if it is an SVG image.
     #[arg(long, value_name = "FILE")]
@@ -180,7 +180,7 @@ pub(crate) struct Args {
 
 /// A parameter and the values to measure it at.
 #[derive(Clone, Debug)]
-struct Sweep {
+struct ParameterSweep {
     name: Parameter,
     values: Vec<u64>,
 }
@@ -195,7 +195,7 @@ enum Parameter {
     Rate,
 }
 
-fn sweep(text: &str) -> Result<Sweep, String> {
+fn sweep(text: &str) -> Result<ParameterSweep, String> {
     let (name, values) =
         text.split_once('=').ok_or("expected a parameter and values, such as clients=1,16,64")?;
     let name = match name {
@@ -213,11 +213,11 @@ fn sweep(text: &str) -> Result<Sweep, String> {
         Err(error) => Err(error.to_string()),
     };
     let values = values.split(',').map(value).collect::<Result<Vec<_>, _>>()?;
-    Ok(Sweep { name, values })
+    Ok(ParameterSweep { name, values })
 }
 
 /// The cluster under test.
-struct Target {
+struct BenchTarget {
     /// The requested number of members.
     nodes: u16,
     cluster: String,
@@ -237,7 +237,7 @@ pub(crate) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         interrupted().await;
         stop_sender.send_replace(true);
     });
-    let (mut reports, mut panels, mut target) = (Vec::new(), Vec::new(), None::<Target>);
+    let (mut reports, mut panels, mut target) = (Vec::new(), Vec::new(), None::<BenchTarget>);
     for (nodes, plan) in plans {
         if *stop.borrow() {
             break;
@@ -248,7 +248,7 @@ pub(crate) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         }
         let target = match &mut target {
             Some(target) => target,
-            none => none.insert(Target::start(args, nodes, context).await?),
+            none => none.insert(BenchTarget::start(args, nodes, context).await?),
         };
         let (report, panel) = target.measure(plan, args, context, &stop).await?;
         if context.out.is_json() {
@@ -265,7 +265,7 @@ pub(crate) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 
 /// Returns every measurement to run, with its cluster size. Invalid arguments are reported before
 /// anything starts.
-fn plans(args: &Args, context: &Context) -> Result<Vec<(u16, Plan)>, Failure> {
+fn plans(args: &Args, context: &Context) -> Result<Vec<(u16, BenchPlan)>, Failure> {
     check(args, context)?;
     let values = args.sweep.as_ref().map_or_else(
         || vec![None],
@@ -334,10 +334,10 @@ fn plan(
     args: &Args,
     scenario: Scenario,
     value: Option<(Parameter, u64)>,
-) -> Result<(u16, Plan), Failure> {
+) -> Result<(u16, BenchPlan), Failure> {
     let mut nodes = args.nodes;
     let default = (scenario == Scenario::Failover).then_some(FAILOVER_RATE);
-    let mut plan = Plan {
+    let mut plan = BenchPlan {
         scenario,
         clients: args.clients,
         outstanding: args.outstanding,
@@ -348,7 +348,7 @@ fn plan(
         stale: args.stale,
         seed: args.seed,
         transport: args.transport,
-        schedule: Schedule {
+        schedule: BenchSchedule {
             rate: args.rate.or(default),
             warm_up: args.warm_up.0,
             end: args.warm_up.0.saturating_add(args.duration.0),
@@ -381,7 +381,7 @@ fn plan(
     Ok((nodes, plan))
 }
 
-impl Target {
+impl BenchTarget {
     async fn start(args: &Args, nodes: u16, context: &Context) -> Result<Self, Failure> {
         if is_running(context) {
             // Fail early if the cluster is unreachable or rejects this client.
@@ -468,11 +468,11 @@ impl Target {
     /// Measures one plan.
     async fn measure(
         &mut self,
-        plan: Plan,
+        plan: BenchPlan,
         args: &Args,
         context: &Context,
         stop: &Stop,
-    ) -> Result<(Report, Panel), Failure> {
+    ) -> Result<(BenchReport, Panel), Failure> {
         let dir = self.local.as_ref().map(|local| local.dir().to_owned());
         let baseline = dir.as_ref().map(|_| plan.scenario.baseline());
         let measure_baseline =
@@ -481,7 +481,7 @@ impl Target {
         let leader = self.leader().await?;
         let name = format!("bench-{}", &uuid::Uuid::new_v4().simple().to_string()[..6]);
         let mut work =
-            Work::start(plan.clone(), name, |over| self.client(over), &leader, stop).await?;
+            RunningLoad::start(plan.clone(), name, |over| self.client(over), &leader, stop).await?;
         let cpu_before = self.watch(&mut work, &plan, &leader, context, stop).await?;
         let cpu_after = self.cpu();
         let measured = work.shared.elapsed().min(plan.schedule.end);
@@ -505,7 +505,7 @@ impl Target {
             let operations = figures.operations.max(1) as f64;
             Some((name, spent.as_secs_f64() / operations * 1e6))
         };
-        let report = Report {
+        let report = BenchReport {
             scenario: plan.scenario,
             peer: "zmesh",
             clients: plan.clients,
@@ -540,14 +540,14 @@ impl Target {
     /// process had used at the end of the warm-up.
     async fn watch(
         &mut self,
-        work: &mut Work,
-        plan: &Plan,
+        work: &mut RunningLoad,
+        plan: &BenchPlan,
         leader: &NodeId,
         context: &Context,
         stop: &Stop,
     ) -> Result<BTreeMap<String, Duration>, Failure> {
         let shared = std::sync::Arc::clone(&work.shared);
-        let mut progress = Progress::new(context.out);
+        let mut progress = ProgressMeter::new(context.out);
         let (mut cpu, mut victim) = (BTreeMap::new(), None);
         if plan.scenario == Scenario::Failover {
             victim = Some(leader.clone());
@@ -592,7 +592,7 @@ impl Target {
     }
 }
 
-async fn end(target: Target) -> Result<(), Failure> {
+async fn end(target: BenchTarget) -> Result<(), Failure> {
     if let Some(mut local) = target.local {
         local.stop(STEP_TIMEOUT).await?;
     }

@@ -11,8 +11,8 @@ use zmesh::status::Status;
 use zmesh::transport::Kind;
 use zmesh::{Address, Node, NodeId};
 
-use super::local::{LocalCluster, LocalError, LocalNode, Plan};
-use crate::cli::commands::operations::status::{Replica, print_groups};
+use super::local::{ClusterPlan, LocalCluster, LocalError, LocalNode};
+use crate::cli::commands::operations::status::{ReplicaCells, print_groups};
 use crate::cli::connect::client;
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::output::{Record, terminal};
@@ -108,7 +108,7 @@ async fn start(args: &StartArgs, context: &Context) -> Result<(), Failure> {
     let mut cluster = match LocalCluster::open(dir, false) {
         Err(LocalError::Missing { .. }) => {
             let nodes = args.nodes.unwrap_or(3);
-            let plan = Plan {
+            let plan = ClusterPlan {
                 cluster: args.cluster.clone(),
                 nodes,
                 preset: args.preset,
@@ -270,9 +270,10 @@ impl Record for NodeRecord {
 
     fn cells(&self) -> Vec<String> {
         let pid = self.pid.map_or_else(|| "-".to_owned(), |pid| pid.to_string());
-        let replica = self.status.as_ref().map_or_else(|| Replica::none("-"), Replica::of);
+        let replica =
+            self.status.as_ref().map_or_else(|| ReplicaCells::none("-"), ReplicaCells::of);
         let (node, address) = (self.node.to_string(), self.address.to_string());
-        let Replica { role, term, commit, in_sync, lag, .. } = replica;
+        let ReplicaCells { role, term, commit, in_sync, lag, .. } = replica;
         vec![node, address, pid, self.state.to_owned(), role, term, commit, in_sync, lag]
     }
 }

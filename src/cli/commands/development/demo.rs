@@ -14,12 +14,12 @@ use zmesh::status::Follower;
 use zmesh::transport::Kind;
 use zmesh::{Address, Clock, ErrorCode, Node, NodeId};
 
-use super::local::{LocalCluster, Plan, flush_disk};
+use super::local::{ClusterPlan, LocalCluster, flush_disk};
 use crate::cli::connect::client;
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::{Access, Context, interrupted};
 use load::Load;
-use report::{Reporter, Summary, millis};
+use report::{DemoSummary, Reporter, millis};
 
 mod load;
 mod report;
@@ -96,7 +96,7 @@ pub(crate) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             () = interrupted() => Err(killed()),
         };
     }
-    let plan = Plan {
+    let plan = ClusterPlan {
         cluster: "demo".to_owned(),
         nodes: args.nodes,
         preset: Preset::LowLatency,
@@ -148,10 +148,11 @@ async fn demonstrate(
     cluster.start(STEP_TIMEOUT).await?;
     let addresses: Vec<Address> = cluster.nodes().iter().map(|node| node.address.clone()).collect();
     let node = client::start(cluster.name(), &addresses, &Access::default())?;
-    let mut demo = Demo { node, cluster, report, failovers: Vec::new(), catch_ups: Vec::new() };
+    let mut demo =
+        FailoverDemo { node, cluster, report, failovers: Vec::new(), catch_ups: Vec::new() };
     demo.leader(0).await?;
 
-    let plan = load::Plan {
+    let plan = load::LoadPlan {
         writers: args.writers,
         interval,
         value_bytes: usize::try_from(args.value_bytes).unwrap_or(usize::MAX),
@@ -170,7 +171,7 @@ async fn demonstrate(
     report.event("verify", &text, json!({ "acknowledged": acknowledged }))?;
     let lost = record.lost(&demo.node).await;
     let lost = lost.map_err(|reason| Failure::new(Exit::Unreachable, reason))?;
-    let summary = Summary::new(&record, loaded, lost, &demo.failovers, &demo.catch_ups);
+    let summary = DemoSummary::new(&record, loaded, lost, &demo.failovers, &demo.catch_ups);
     demo.node.stop().await;
     demo.cluster.stop(STEP_TIMEOUT).await?;
     report.event("stop", "all nodes have stopped", json!({}))?;
@@ -186,7 +187,7 @@ async fn demonstrate(
 }
 
 /// The cluster and the measurements.
-struct Demo {
+struct FailoverDemo {
     node: Node,
     cluster: LocalCluster,
     report: Reporter,
@@ -194,7 +195,7 @@ struct Demo {
     catch_ups: Vec<Duration>,
 }
 
-impl Demo {
+impl FailoverDemo {
     /// Kills the leader under load, keeps the load running, and then restarts the node.
     async fn lose_leader(&mut self, load: &Load, seconds: Duration) -> Result<(), Failure> {
         tokio::time::sleep(seconds).await;

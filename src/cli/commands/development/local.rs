@@ -48,7 +48,7 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The parameters of a new cluster.
 #[derive(Clone, Debug)]
-pub(crate) struct Plan {
+pub(crate) struct ClusterPlan {
     /// Name of the mesh.
     pub(crate) cluster: String,
     /// Number of nodes; they are named n1, n2, and so on.
@@ -72,7 +72,7 @@ pub(crate) struct Plan {
 
 /// The parameters of one site in a multi-site setup.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Site<'a> {
+pub(crate) struct SitePlan<'a> {
     /// Prefix of the node names; a number is appended.
     pub(crate) name_prefix: &'a str,
     /// The hubs that the nodes dial.
@@ -86,7 +86,7 @@ pub(crate) struct Site<'a> {
 pub(crate) struct LocalCluster {
     dir: PathBuf,
     program: PathBuf,
-    state: State,
+    state: ClusterFile,
     children: BTreeMap<NodeId, Child>,
     attached: bool,
     /// The lock file; `None` if the cluster was opened read-only.
@@ -95,7 +95,8 @@ pub(crate) struct LocalCluster {
 
 /// The content of `cluster.json`.
 #[derive(Debug, Deserialize, Serialize)]
-struct State {
+#[serde(expecting = "struct State")]
+struct ClusterFile {
     cluster: String,
     nodes: Vec<LocalNode>,
 }
@@ -121,11 +122,15 @@ impl LocalNode {
 impl LocalCluster {
     /// Creates the files of a new cluster in `dir`, which is created if missing. Starts no
     /// processes.
-    pub(crate) fn create(dir: &Path, plan: &Plan, attached: bool) -> Result<Self, LocalError> {
+    pub(crate) fn create(
+        dir: &Path,
+        plan: &ClusterPlan,
+        attached: bool,
+    ) -> Result<Self, LocalError> {
         Self::create_site(
             dir,
             plan,
-            &Site { name_prefix: "n", uplinks: &[], hubs_max: None },
+            &SitePlan { name_prefix: "n", uplinks: &[], hubs_max: None },
             attached,
         )
     }
@@ -133,8 +138,8 @@ impl LocalCluster {
     /// Like [`create`](Self::create), for one of several sites.
     pub(crate) fn create_site(
         dir: &Path,
-        plan: &Plan,
-        site: &Site<'_>,
+        plan: &ClusterPlan,
+        site: &SitePlan<'_>,
         attached: bool,
     ) -> Result<Self, LocalError> {
         fs::create_dir_all(dir).map_err(|source| LocalError::io("create", dir, source))?;
@@ -144,7 +149,7 @@ impl LocalCluster {
             return Err(LocalError::Exists { dir });
         }
         let nodes = lay_out(&dir, plan, site)?;
-        let state = State { cluster: plan.cluster.clone(), nodes };
+        let state = ClusterFile { cluster: plan.cluster.clone(), nodes };
         let cluster = Self::new(dir, state, attached, Some(lock))?;
         cluster.save()?;
         Ok(cluster)
@@ -180,7 +185,7 @@ impl LocalCluster {
 
     fn new(
         dir: PathBuf,
-        state: State,
+        state: ClusterFile,
         attached: bool,
         lock: Option<File>,
     ) -> Result<Self, LocalError> {
@@ -425,7 +430,11 @@ async fn join<F: Future>(futures: impl Iterator<Item = F>) -> Vec<F::Output> {
 }
 
 /// Chooses names and ports, and writes each node's configuration unless a directory is occupied.
-fn lay_out(dir: &Path, plan: &Plan, site: &Site<'_>) -> Result<Vec<LocalNode>, LocalError> {
+fn lay_out(
+    dir: &Path,
+    plan: &ClusterPlan,
+    site: &SitePlan<'_>,
+) -> Result<Vec<LocalNode>, LocalError> {
     let mut rng = fastrand::Rng::with_seed(uuid::Uuid::new_v4().as_u64_pair().0);
     let held = match plan.first_port.and_then(|first| ports_from(first, plan.nodes)) {
         Some(held) => held,
@@ -462,7 +471,7 @@ fn lay_out(dir: &Path, plan: &Plan, site: &Site<'_>) -> Result<Vec<LocalNode>, L
 fn configuration(
     node: &LocalNode,
     all: &[LocalNode],
-    plan: &Plan,
+    plan: &ClusterPlan,
     uplinks: &[Address],
     is_hub: bool,
 ) -> Result<String, LocalError> {

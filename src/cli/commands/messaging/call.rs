@@ -3,7 +3,7 @@
 use zmesh::RequestError;
 use zmesh::call::{Calling, Format, Reply};
 
-use super::request::{Content, Payload, print};
+use super::request::{MessageContent, OutgoingPayload, print};
 use crate::cli::connect::client::Client;
 use crate::cli::output::Output;
 use crate::cli::output::failure::Failure;
@@ -13,7 +13,7 @@ use crate::cli::{Connect, Context};
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
-    content: Content,
+    content: MessageContent,
     /// The request may be handled twice: retry elsewhere if its server is lost or silent.
     #[arg(long)]
     idempotent: bool,
@@ -33,11 +33,16 @@ pub(crate) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     printed
 }
 
-async fn send(args: &Args, payload: Payload, client: &Client, out: Output) -> Result<(), Failure> {
+async fn send(
+    args: &Args,
+    payload: OutgoingPayload,
+    client: &Client,
+    out: Output,
+) -> Result<(), Failure> {
     let (node, subject) = (args.content.sender(client)?, &args.content.subject);
     let call = match payload {
-        Payload::MessagePack(value) => node.call::<_, ()>(subject, &value).undecoded(),
-        Payload::Raw(bytes) => node.call_raw(subject, Format::Raw, bytes),
+        OutgoingPayload::MessagePack(value) => node.call::<_, ()>(subject, &value).undecoded(),
+        OutgoingPayload::Raw(bytes) => node.call_raw(subject, Format::Raw, bytes),
     };
     let call = if args.idempotent { call.idempotent() } else { call };
     if args.stream {

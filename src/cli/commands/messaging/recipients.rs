@@ -11,12 +11,12 @@ use tokio::time::Instant;
 use zmesh::route::Filter;
 use zmesh::{ErrorCode, NodeId, RequestError, status};
 
-use crate::cli::connect::client::{self, Client, Known, Place};
+use crate::cli::connect::client::{self, Client, KnownNode, NodePlace};
 use crate::cli::output::failure::{Exit, Failure};
 
 /// Selects the recipients of a message.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Recipients {
+pub(crate) struct RecipientArgs {
     /// Send to this node [default: the node reached by --connect].
     #[arg(long, value_name = "NAME", conflicts_with_all = ["any", "all"])]
     to: Option<NodeId>,
@@ -41,7 +41,7 @@ pub(crate) enum Missed {
     Silent,
 }
 
-impl Recipients {
+impl RecipientArgs {
     /// Runs `send` concurrently for each recipient, with the command's remaining time. There is at
     /// least one outcome.
     pub(crate) async fn send<F>(
@@ -64,7 +64,7 @@ impl Recipients {
                 let (node, send) = (client.node.clone(), send.clone());
                 let left = move || left.saturating_sub(began.elapsed());
                 tasks.spawn(async move {
-                    let outcome = if place == Place::DialOnly {
+                    let outcome = if place == NodePlace::DialOnly {
                         Err(Missed::DialOnly)
                     } else if client::joins(&node, &id, left()).await {
                         let sending = send(id.clone(), left());
@@ -97,9 +97,12 @@ impl Recipients {
 }
 
 /// Returns the matching nodes that the first node knows or that have joined; at least one.
-async fn expected(client: &Client, filter: &Filter) -> Result<BTreeMap<NodeId, Place>, Failure> {
+async fn expected(
+    client: &Client,
+    filter: &Filter,
+) -> Result<BTreeMap<NodeId, NodePlace>, Failure> {
     let known = match status::overview(&client.node, &client.peer, client.time_left()).await {
-        Ok(overview) => Known::all(&overview),
+        Ok(overview) => KnownNode::all(&overview),
         // The node runs a program that does not report its status.
         Err(status::AskError::Request(RequestError::Handler {
             code: ErrorCode::NoHandler,
@@ -111,16 +114,18 @@ async fn expected(client: &Client, filter: &Filter) -> Result<BTreeMap<NodeId, P
     let mut nodes: BTreeMap<_, _> = known.map(|known| (known.node, known.place)).collect();
     nodes.extend(joined(client, filter).await);
     if nodes.is_empty() {
-        nodes.extend(client.matching(filter).await?.into_iter().map(|id| (id, Place::Listening)));
+        nodes.extend(
+            client.matching(filter).await?.into_iter().map(|id| (id, NodePlace::Listening)),
+        );
     }
     Ok(nodes)
 }
 
 /// Returns the matching nodes that this command has already reached.
-async fn joined(client: &Client, filter: &Filter) -> BTreeMap<NodeId, Place> {
+async fn joined(client: &Client, filter: &Filter) -> BTreeMap<NodeId, NodePlace> {
     let nodes = client.node.wait_for_peers(filter, 0, Duration::ZERO).await.unwrap_or_default();
     let nodes = nodes.into_iter().filter(|id| !client::is_command(id.as_str()));
-    nodes.map(|id| (id, Place::Listening)).collect()
+    nodes.map(|id| (id, NodePlace::Listening)).collect()
 }
 
 /// Returns an error that names the missed nodes, if there are any.

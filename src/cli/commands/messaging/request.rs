@@ -9,7 +9,7 @@ use zmesh::protocol::envelope::Format;
 use zmesh::protocol::json::{self, InvalidJson, NoJsonForm, to_base64, to_json, try_to_json};
 use zmesh::{ErrorCode, Node, RequestError, Undecoded, text};
 
-use super::recipients::{self, Outcomes, Recipients};
+use super::recipients::{self, Outcomes, RecipientArgs};
 use crate::cli::arguments::headers::HeaderArgs;
 use crate::cli::connect::client::Client;
 use crate::cli::output::Output;
@@ -20,23 +20,23 @@ use crate::cli::{Connect, Context};
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
-    message: Message,
+    message: MessageArgs,
     #[command(flatten)]
     connect: Connect,
 }
 
 /// A message and its recipients, shared by requests and ticks.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Message {
+pub(crate) struct MessageArgs {
     #[command(flatten)]
-    pub(crate) content: Content,
+    pub(crate) content: MessageContent,
     #[command(flatten)]
-    pub(crate) recipients: Recipients,
+    pub(crate) recipients: RecipientArgs,
 }
 
 /// A subject, a payload and headers.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Content {
+pub(crate) struct MessageContent {
     /// Subject, such as math.sum.
     pub(crate) subject: String,
     /// JSON payload, sent as MessagePack [default: null]; `-` reads it from standard input.
@@ -85,14 +85,14 @@ pub(crate) fn parse_json(text: &[u8], what: &str, alternative: &str) -> Result<V
 
 /// A payload that can be sent.
 #[derive(Clone, Debug)]
-pub(crate) enum Payload {
+pub(crate) enum OutgoingPayload {
     MessagePack(Value),
     Raw(Bytes),
 }
 
-impl Content {
+impl MessageContent {
     /// Reads and parses the payload. Called before connecting.
-    pub(crate) fn payload(&self) -> Result<Payload, Failure> {
+    pub(crate) fn payload(&self) -> Result<OutgoingPayload, Failure> {
         let text = match self.payload.as_deref() {
             Some("-") => standard_input()?,
             Some(text) => text.as_bytes().to_owned(),
@@ -100,9 +100,9 @@ impl Content {
             None => b"null".to_vec(),
         };
         if self.raw {
-            return Ok(Payload::Raw(text.into()));
+            return Ok(OutgoingPayload::Raw(text.into()));
         }
-        parse_json(&text, "the payload", "send bytes with --raw").map(Payload::MessagePack)
+        parse_json(&text, "the payload", "send bytes with --raw").map(OutgoingPayload::MessagePack)
     }
 
     /// Returns a node handle that attaches the headers to its messages.
@@ -129,16 +129,22 @@ pub(crate) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 
 type Replies = Outcomes<Result<Undecoded, RequestError>>;
 
-async fn send(message: &Message, payload: Payload, client: &Client) -> Result<Replies, Failure> {
+async fn send(
+    message: &MessageArgs,
+    payload: OutgoingPayload,
+    client: &Client,
+) -> Result<Replies, Failure> {
     let shared =
         Arc::new((message.content.sender(client)?, message.content.subject.clone(), payload));
     let request = move |node, within| {
         let (sender, subject, payload) = &*shared;
         let request = match payload {
-            Payload::MessagePack(value) => {
+            OutgoingPayload::MessagePack(value) => {
                 sender.request::<_, ()>(node, subject, value).undecoded()
             }
-            Payload::Raw(bytes) => sender.request_raw(node, subject, bytes.clone()).undecoded(),
+            OutgoingPayload::Raw(bytes) => {
+                sender.request_raw(node, subject, bytes.clone()).undecoded()
+            }
         };
         request.timeout(within).into_future()
     };

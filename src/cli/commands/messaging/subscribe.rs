@@ -26,7 +26,7 @@ pub(crate) struct Args {
     group: Option<String>,
     /// What to do when the output cannot keep up with the messages.
     #[arg(long, value_name = "POLICY", default_value = "drop-oldest")]
-    policy: Policy,
+    policy: SubscribePolicyArg,
     /// Maximum time a publisher is blocked with --policy block [default: 1s].
     #[arg(long, value_name = "DURATION")]
     wait: Option<Period>,
@@ -45,7 +45,7 @@ pub(crate) struct Args {
 }
 
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
-enum Policy {
+enum SubscribePolicyArg {
     /// Block publishers for up to --wait.
     Block,
     /// Drop the oldest messages.
@@ -71,10 +71,12 @@ fn history(text: &str) -> Result<History, String> {
 impl Args {
     fn on_slow(&self) -> OnSlow {
         match self.policy {
-            Policy::Block => OnSlow::Block(self.wait.map_or(Duration::from_secs(1), |wait| wait.0)),
-            Policy::DropOldest => OnSlow::DropOldest,
-            Policy::KeepLatest => OnSlow::KeepLatest,
-            Policy::Fail => OnSlow::Fail,
+            SubscribePolicyArg::Block => {
+                OnSlow::Block(self.wait.map_or(Duration::from_secs(1), |wait| wait.0))
+            }
+            SubscribePolicyArg::DropOldest => OnSlow::DropOldest,
+            SubscribePolicyArg::KeepLatest => OnSlow::KeepLatest,
+            SubscribePolicyArg::Fail => OnSlow::Fail,
         }
     }
 }

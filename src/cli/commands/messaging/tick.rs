@@ -7,7 +7,7 @@ use serde_json::json;
 use zmesh::{Effect, TickError};
 
 use super::recipients::{self, Outcomes};
-use super::request::{Message, Payload};
+use super::request::{MessageArgs, OutgoingPayload};
 use crate::cli::connect::client::Client;
 use crate::cli::output::failure::Failure;
 use crate::cli::{Connect, Context};
@@ -16,7 +16,7 @@ use crate::cli::{Connect, Context};
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
-    message: Message,
+    message: MessageArgs,
     #[command(flatten)]
     connect: Connect,
 }
@@ -48,8 +48,8 @@ pub(crate) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 }
 
 async fn send(
-    message: &Message,
-    payload: Payload,
+    message: &MessageArgs,
+    payload: OutgoingPayload,
     client: &Client,
 ) -> Result<Outcomes<Result<(), TickError>>, Failure> {
     let shared =
@@ -57,8 +57,8 @@ async fn send(
     let tick = move |node, _within| {
         let (sender, subject, payload) = &*shared;
         std::future::ready(match payload {
-            Payload::MessagePack(value) => sender.tick(node, subject, value),
-            Payload::Raw(bytes) => sender.tick_raw(node, subject, bytes.clone()),
+            OutgoingPayload::MessagePack(value) => sender.tick(node, subject, value),
+            OutgoingPayload::Raw(bytes) => sender.tick_raw(node, subject, bytes.clone()),
         })
     };
     message.recipients.send(client, tick).await

@@ -16,7 +16,7 @@ use zmesh::{Effect, ErrorCode, NodeId};
 use crate::cli::connect::client::Client;
 use crate::cli::output::Record;
 use crate::cli::output::failure::{Exit, Failure};
-use crate::cli::output::progress::Progress;
+use crate::cli::output::progress::ProgressMeter;
 use crate::cli::{Connect, Context};
 
 /// Maximum lag, in entries, at which a member counts as caught up. Under load, the lag is never
@@ -67,7 +67,7 @@ pub(crate) struct AddArgs {
     #[arg(long)]
     promote: bool,
     #[command(flatten)]
-    discovery: Discovery,
+    discovery: NewNodeWait,
     #[command(flatten)]
     connect: Connect,
 }
@@ -91,7 +91,7 @@ pub(crate) struct ReplaceArgs {
     /// Node that replaces it.
     new: NodeId,
     #[command(flatten)]
-    discovery: Discovery,
+    discovery: NewNodeWait,
     #[command(flatten)]
     connect: Connect,
 }
@@ -112,9 +112,9 @@ pub(crate) struct TransferArgs {
 /// The limit on waiting for a new node, besides the command's timeout. This field must precede
 /// [`Connect`], whose parser consumes `--timeout`.
 #[derive(Clone, Copy, Debug)]
-struct Discovery(Duration);
+struct NewNodeWait(Duration);
 
-impl clap::FromArgMatches for Discovery {
+impl clap::FromArgMatches for NewNodeWait {
     fn from_arg_matches(matches: &clap::ArgMatches) -> Result<Self, clap::Error> {
         let is_default = matches.value_source("timeout") == Some(ValueSource::DefaultValue);
         Ok(Self(if is_default { DISCOVERY_TIMEOUT } else { Duration::MAX }))
@@ -125,7 +125,7 @@ impl clap::FromArgMatches for Discovery {
     }
 }
 
-impl clap::Args for Discovery {
+impl clap::Args for NewNodeWait {
     fn augment_args(command: clap::Command) -> clap::Command {
         command
     }
@@ -145,7 +145,7 @@ pub(crate) async fn run(command: &Command, context: &Context) -> Result<(), Fail
         Command::Transfer(args) => &args.connect,
     };
     let client = Client::connect(connect).await?;
-    let done = match Members::find(&client, context).await {
+    let done = match ServiceAdmins::find(&client, context).await {
         Ok(members) => members.run(command).await,
         Err(failure) => Err(failure),
     };
@@ -154,7 +154,7 @@ pub(crate) async fn run(command: &Command, context: &Context) -> Result<(), Fail
 }
 
 /// Admin clients for the services of the mesh.
-struct Members<'a> {
+struct ServiceAdmins<'a> {
     client: &'a Client,
     context: &'a Context,
     services: Vec<Admin>,
@@ -162,14 +162,14 @@ struct Members<'a> {
 
 /// One membership change.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Step {
+enum MembershipStep {
     Add,
     Promote,
     Remove,
     Transfer,
 }
 
-impl Step {
+impl MembershipStep {
     /// Returns the member's state after this step.
     const fn result(self) -> &'static str {
         match self {
@@ -190,7 +190,7 @@ impl Step {
     }
 }
 
-impl<'a> Members<'a> {
+impl<'a> ServiceAdmins<'a> {
     /// Finds the services that run in the mesh.
     async fn find(client: &'a Client, context: &'a Context) -> Result<Self, Failure> {
         client.settle().await;
@@ -208,7 +208,7 @@ impl<'a> Members<'a> {
         match command {
             Command::Add(args) => self.add(&args.node, args.promote, args.discovery).await,
             Command::List(_) => self.list().await,
-            Command::Promote(args) => self.each(Step::Promote, &args.node).await,
+            Command::Promote(args) => self.each(MembershipStep::Promote, &args.node).await,
             Command::Remove(args) => self.remove(&args.node).await,
             Command::Replace(args) => self.replace(args).await,
             Command::Transfer(args) => {
@@ -220,7 +220,7 @@ impl<'a> Members<'a> {
                             .next("see `zmesh member list` for the services"));
                     }
                 }
-                self.each(Step::Transfer, &args.node).await
+                self.each(MembershipStep::Transfer, &args.node).await
             }
         }
     }
@@ -238,11 +238,11 @@ impl<'a> Members<'a> {
         self.context.out.table_or_json(&rows)
     }
 
-    async fn add(&self, node: &NodeId, promote: bool, limit: Discovery) -> Result<(), Failure> {
+    async fn add(&self, node: &NodeId, promote: bool, limit: NewNodeWait) -> Result<(), Failure> {
         self.wait_for_node(node, limit).await?;
-        self.each(Step::Add, node).await?;
+        self.each(MembershipStep::Add, node).await?;
         self.catch_up(node).await?;
-        if promote { self.each(Step::Promote, node).await } else { Ok(()) }
+        if promote { self.each(MembershipStep::Promote, node).await } else { Ok(()) }
     }
 
     async fn remove(&self, node: &NodeId) -> Result<(), Failure> {
@@ -257,7 +257,7 @@ impl<'a> Members<'a> {
             return Err(Failure::coded(Exit::Unreachable, ErrorCode::QuorumAtRisk, message)
                 .next("add another voter first: zmesh member add NODE --promote"));
         }
-        self.each(Step::Remove, node).await?;
+        self.each(MembershipStep::Remove, node).await?;
         self.print_text(&format!(
             "stop {node} if it is running: its data directory cannot be reused"
         ))
@@ -286,7 +286,7 @@ impl<'a> Members<'a> {
     async fn wait_for_node(
         &self,
         node: &NodeId,
-        Discovery(limit): Discovery,
+        NewNodeWait(limit): NewNodeWait,
     ) -> Result<(), Failure> {
         let within = limit.min(self.client.time_left());
         let runs = async {
@@ -322,20 +322,23 @@ impl<'a> Members<'a> {
     }
 
     /// Applies a change to each service in turn, stopping at the first failure.
-    async fn each(&self, step: Step, node: &NodeId) -> Result<(), Failure> {
+    async fn each(&self, step: MembershipStep, node: &NodeId) -> Result<(), Failure> {
         for (number, service) in self.services.iter().enumerate() {
             let left = self.client.time_left();
             let done = match step {
-                Step::Add => service.add_learner(node, left).await,
-                Step::Promote => service.promote(node, left).await,
-                Step::Remove => service.remove(node, left).await,
-                Step::Transfer => service.transfer(node, left).await,
+                MembershipStep::Add => service.add_learner(node, left).await,
+                MembershipStep::Promote => service.promote(node, left).await,
+                MembershipStep::Remove => service.remove(node, left).await,
+                MembershipStep::Transfer => service.transfer(node, left).await,
             };
             match done {
                 Ok(_) => self.report(service.service(), node, step)?,
                 // An earlier run removed the node from this service, then failed at a later
                 // service.
-                Err(error) if step == Step::Remove && error.code() == ErrorCode::MemberUnknown => {
+                Err(error)
+                    if step == MembershipStep::Remove
+                        && error.code() == ErrorCode::MemberUnknown =>
+                {
                     self.report(service.service(), node, step)?;
                 }
                 Err(error) => return Err(self.stopped(step, node, number, &error)),
@@ -345,7 +348,13 @@ impl<'a> Members<'a> {
     }
 
     /// Builds an error that lists the services where the change was and was not applied.
-    fn stopped(&self, step: Step, node: &NodeId, number: usize, error: &ClientError) -> Failure {
+    fn stopped(
+        &self,
+        step: MembershipStep,
+        node: &NodeId,
+        number: usize,
+        error: &ClientError,
+    ) -> Failure {
         let names = |services: &[Admin]| {
             let names: Vec<_> = services.iter().map(Admin::service).collect();
             names.join(", ")
@@ -370,8 +379,8 @@ impl<'a> Members<'a> {
     /// Waits until a member has nearly caught up, showing its progress.
     async fn catch_up(&self, node: &NodeId) -> Result<(), Failure> {
         for service in &self.services {
-            let mut progress = Progress::new(self.context.out);
-            let (name, mut round) = (service.service(), Round::default());
+            let mut progress = ProgressMeter::new(self.context.out);
+            let (name, mut round) = (service.service(), CatchUpRound::default());
             loop {
                 if self.client.time_left().is_zero() {
                     let message =
@@ -392,7 +401,7 @@ impl<'a> Members<'a> {
         Ok(())
     }
 
-    fn report(&self, service: &str, node: &NodeId, step: Step) -> Result<(), Failure> {
+    fn report(&self, service: &str, node: &NodeId, step: MembershipStep) -> Result<(), Failure> {
         let state = step.result();
         if self.context.out.is_json() {
             let record = json!({ "service": service, "node": node, "state": state });
@@ -410,12 +419,12 @@ impl<'a> Members<'a> {
 
 /// A member's attempt to reach a commit index within [`ROUND_POLLS`].
 #[derive(Debug, Default)]
-struct Round {
+struct CatchUpRound {
     target: u64,
     polls_left: u32,
 }
 
-impl Round {
+impl CatchUpRound {
     /// Takes the result of a poll, and returns whether the member has reached the target in time.
     fn is_complete(&mut self, commit: u64, lag: u64) -> bool {
         if self.polls_left == 0 {
@@ -430,8 +439,8 @@ impl Round {
 fn show_progress(
     roster: &Roster,
     node: &NodeId,
-    round: &mut Round,
-    progress: &mut Progress,
+    round: &mut CatchUpRound,
+    progress: &mut ProgressMeter,
 ) -> bool {
     let Some(member) = roster.member(node) else { return false };
     if member.voter {

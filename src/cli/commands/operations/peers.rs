@@ -51,12 +51,12 @@ struct Row {
     #[serde(skip_serializing_if = "Option::is_none")]
     unlinked: Option<String>,
     #[serde(flatten)]
-    route: Option<Route>,
+    route: Option<RemoteRoute>,
 }
 
 /// How a remote node is reached.
 #[derive(Debug, Serialize)]
-struct Route {
+struct RemoteRoute {
     via: NodeId,
     hops: u8,
 }
@@ -66,7 +66,7 @@ impl Row {
         let RemoteNode { node, incarnation, via, hops, labels, in_flight, .. } = remote;
         let (address, directions) = (None, Vec::new());
         let peer = Peer { node, incarnation, address, directions, labels, in_flight, queued: 0 };
-        Self { peer, unlinked: None, route: Some(Route { via, hops }) }
+        Self { peer, unlinked: None, route: Some(RemoteRoute { via, hops }) }
     }
 
     /// Builds the row for an address without a link. The peer fields get placeholder values,

@@ -19,7 +19,7 @@ use zmesh_server::serve::allow_list::PROBLEM_LABEL;
 use super::unlinked;
 use crate::cli::commands::copies::backup;
 use crate::cli::commands::data::kv::{WHEN_FULL, WHEN_OUT_OF_LEASES};
-use crate::cli::connect::client::{self, Client, Known, Place};
+use crate::cli::connect::client::{self, Client, KnownNode, NodePlace};
 use crate::cli::output::failure::Failure;
 use crate::cli::output::{Output, Record};
 use crate::cli::{Connect, Context};
@@ -79,7 +79,8 @@ async fn fetch(args: &Args, client: &Client) -> Result<Vec<Overview>, Failure> {
     if !args.all {
         return Ok(vec![first]);
     }
-    let others = Known::all(&first).into_iter().filter(|known| known.place != Place::DialOnly);
+    let others =
+        KnownNode::all(&first).into_iter().filter(|known| known.place != NodePlace::DialOnly);
     let others: Vec<_> = others.map(|known| known.node).collect();
     let mut statuses = client::overviews(&client.node, others.clone(), client.time_left()).await;
     for silent in others.iter().filter(|id| !statuses.contains_key(*id)) {
@@ -196,7 +197,7 @@ pub(crate) fn print_groups<'a>(
 ) -> Result<(), Failure> {
     let groups = statuses.flat_map(|status| {
         let groups = status.log.iter().zip(0..);
-        groups.map(|(replica, group)| Group { node: &status.node, group, replica })
+        groups.map(|(replica, group)| RaftGroupRow { node: &status.node, group, replica })
     });
     let groups: Vec<_> = groups.collect();
     if groups.is_empty() || out.is_json() {
@@ -323,7 +324,8 @@ impl Record for Row {
 
     fn cells(&self) -> Vec<String> {
         let status = &self.status;
-        let Replica { role, term, leader, commit, applied, in_sync, lag } = Replica::of(status);
+        let ReplicaCells { role, term, leader, commit, applied, in_sync, lag } =
+            ReplicaCells::of(status);
         let peers = status.peers.len().to_string();
         let drops = status.drops_total().to_string();
         let up = format!("{:.0}s", status.uptime_seconds);
@@ -334,20 +336,20 @@ impl Record for Row {
 
 /// The table row for one Raft group of the log on one node.
 #[derive(Debug, Serialize)]
-struct Group<'a> {
+struct RaftGroupRow<'a> {
     node: &'a NodeId,
     group: usize,
     #[serde(flatten)]
     replica: &'a ReplicaStatus,
 }
 
-impl Record for Group<'_> {
+impl Record for RaftGroupRow<'_> {
     const COLUMNS: &'static [&'static str] =
         &["node", "log group", "role", "term", "commit", "applied", "entries", "in sync", "lag"];
 
     fn cells(&self) -> Vec<String> {
-        let Replica { role, term, commit, applied, in_sync, lag, .. } =
-            Replica::of_replica(Some(self.replica));
+        let ReplicaCells { role, term, commit, applied, in_sync, lag, .. } =
+            ReplicaCells::of_replica(Some(self.replica));
         let entries = self.replica.running().map(|running| running.entries.to_string());
         let entries = entries.unwrap_or_else(|| "-".to_owned());
         let (node, group) = (self.node.to_string(), self.group.to_string());
@@ -356,7 +358,7 @@ impl Record for Group<'_> {
 }
 
 /// The table cells of a replica, with dashes for missing values.
-pub(crate) struct Replica {
+pub(crate) struct ReplicaCells {
     pub(crate) role: String,
     pub(crate) term: String,
     pub(crate) leader: String,
@@ -367,7 +369,7 @@ pub(crate) struct Replica {
     pub(crate) lag: String,
 }
 
-impl Replica {
+impl ReplicaCells {
     /// Returns the cells for a node's replica of the store.
     pub(crate) fn of(status: &Status) -> Self {
         Self::of_replica(status.replica.as_ref())

@@ -28,7 +28,7 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 const WAIT: ExponentialBackoff = ExponentialBackoff::from_millis(2_000, u64::MAX);
 
 /// A committed mark, and the hashes that members have reported for it.
-struct Mark<'a> {
+struct ComparedMark<'a> {
     service: &'a str,
     index: u64,
     members: Vec<NodeId>,
@@ -70,7 +70,7 @@ async fn compare(client: &Client) -> Result<Vec<Row>, Failure> {
                 let (number, admin) = (marks.len(), admin.clone());
                 polls.spawn(async move { (number, hash_at(&admin, &node, index).await, node) });
             }
-            marks.push(Mark { service, index, members, found: BTreeMap::new() });
+            marks.push(ComparedMark { service, index, members, found: BTreeMap::new() });
         }
         let left = client.time_left().saturating_sub(POLL_INTERVAL);
         let wait = WAIT.without_jitter(retries);
@@ -92,7 +92,7 @@ async fn compare(client: &Client) -> Result<Vec<Row>, Failure> {
 }
 
 /// Whether all members of a service have reported their hash for the same mark.
-fn is_complete(marks: &[Mark<'_>], service: &str) -> bool {
+fn is_complete(marks: &[ComparedMark<'_>], service: &str) -> bool {
     marks.iter().any(|it| it.service == service && it.found.len() == it.members.len())
 }
 

@@ -48,7 +48,7 @@ pub(crate) struct Args {
 }
 
 /// One data directory and its replicas, by service name.
-struct Candidate {
+struct SurvivingDirectory {
     dir: PathBuf,
     replicas: BTreeMap<String, Report>,
 }
@@ -88,7 +88,7 @@ pub(crate) fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 
 /// Fails if the directories belong to different clusters, whose terms and indexes say nothing about
 /// which is newer.
-fn require_one_cluster(candidates: &[Candidate]) -> Result<(), Failure> {
+fn require_one_cluster(candidates: &[SurvivingDirectory]) -> Result<(), Failure> {
     let mut seen = BTreeMap::new();
     for (service, report) in candidates.iter().flat_map(|candidate| &candidate.replicas) {
         let Some(cluster) = report.cluster else { continue };
@@ -186,7 +186,7 @@ fn copy_group_count(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
 
 /// Returns the log's Raft groups that are configured but have no data in the directory. They start
 /// empty.
-fn empty_groups(best: &Candidate) -> Vec<&'static str> {
+fn empty_groups(best: &SurvivingDirectory) -> Vec<&'static str> {
     let groups = fs::read_to_string(best.dir.join(GROUPS_FILE)).unwrap_or_default();
     let groups = groups.trim().parse::<u16>().unwrap_or(0).min(log::GROUPS_MAX);
     (0..groups).map(log::service).filter(|it| !best.replicas.contains_key(*it)).collect()
@@ -200,7 +200,7 @@ fn print_empty(service: &str, context: &Context) -> Result<(), Failure> {
     }
 }
 
-fn inspect(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Candidate, Failure> {
+fn inspect(disk: &Arc<dyn Disk>, dir: &Path) -> Result<SurvivingDirectory, Failure> {
     let mut replicas = BTreeMap::new();
     let reports = check::reports(disk, dir)?;
     check::require_one_node(dir, &reports)?;
@@ -217,7 +217,7 @@ fn inspect(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Candidate, Failure> {
         };
         replicas.insert(service, report);
     }
-    Ok(Candidate { dir: dir.to_path_buf(), replicas })
+    Ok(SurvivingDirectory { dir: dir.to_path_buf(), replicas })
 }
 
 /// Returns the service of a replica whose own directory was given. Only the store can be recovered
@@ -240,12 +240,12 @@ fn single_replica(dir: &Path) -> Result<&'static str, Failure> {
 }
 
 /// Returns the directory that is at least as up to date as all others for every service.
-fn choose(candidates: Vec<Candidate>) -> Result<Candidate, Failure> {
-    let last = |candidate: &Candidate, service: &str| {
+fn choose(candidates: Vec<SurvivingDirectory>) -> Result<SurvivingDirectory, Failure> {
+    let last = |candidate: &SurvivingDirectory, service: &str| {
         let report = candidate.replicas.get(service);
         report.map_or((0, 0), |report| (report.last_term, report.last_index))
     };
-    let is_most_recent = |candidate: &Candidate| {
+    let is_most_recent = |candidate: &SurvivingDirectory| {
         candidates.iter().all(|other| {
             let mut services = other.replicas.keys();
             services.all(|service| last(candidate, service) >= last(other, service))
@@ -269,7 +269,7 @@ fn choose(candidates: Vec<Candidate>) -> Result<Candidate, Failure> {
 }
 
 /// Prompts for confirmation on a terminal; otherwise requires `--yes`.
-fn confirm(args: &Args, best: &Candidate) -> Result<(), Failure> {
+fn confirm(args: &Args, best: &SurvivingDirectory) -> Result<(), Failure> {
     if args.yes {
         return Ok(());
     }

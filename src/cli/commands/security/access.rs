@@ -23,11 +23,11 @@ mod tokens;
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
     /// Add an identity, or change one.
-    Add(With<identities::Add>),
+    Add(With<identities::AddIdentityArgs>),
     /// List the identities.
     List(With<Nothing>),
     /// Revoke an identity with its keys and tokens, or one key.
-    Revoke(With<identities::Revoke>),
+    Revoke(With<identities::RevokeIdentityArgs>),
     /// Revoke an identity, and free its name for another.
     Remove(With<identities::Remove>),
     /// Issue, list and revoke bearer tokens for the HTTP, Redis and NATS ports.
@@ -38,11 +38,11 @@ pub(crate) enum Command {
     /// Remove rules.
     Withdraw(With<rules::Rules>),
     /// List the rules.
-    Rules(With<rules::List>),
+    Rules(With<rules::ListRulesArgs>),
     /// Set or remove a quota, or list the quotas.
     Quota(With<rules::SetQuota>),
     /// Explain whether an identity may do something; exit with 1 if not.
-    Check(With<rules::Check>),
+    Check(With<rules::CheckRuleArgs>),
     /// Turn the enforcement of rules and quotas on or off.
     Enforce(With<policy::Enforce>),
     /// Print the whole policy as JSON.
@@ -68,7 +68,7 @@ pub(crate) struct With<A: clap::Args> {
 pub(crate) struct Nothing {}
 
 /// A connection to the policy.
-struct Session<'a> {
+struct PolicySession<'a> {
     client: &'a Client,
     context: &'a Context,
 }
@@ -97,16 +97,16 @@ impl<A: clap::Args> With<A> {
     async fn run(
         &self,
         context: &Context,
-        command: impl AsyncFnOnce(&A, &Session<'_>) -> Result<(), Failure>,
+        command: impl AsyncFnOnce(&A, &PolicySession<'_>) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         let client = Client::connect(&self.connect).await?;
-        let done = command(&self.args, &Session { client: &client, context }).await;
+        let done = command(&self.args, &PolicySession { client: &client, context }).await;
         client.close().await;
         done
     }
 }
 
-impl Session<'_> {
+impl PolicySession<'_> {
     fn access(&self) -> access::Access {
         self.client.node.access().with_timeout(self.client.time_left())
     }
@@ -156,14 +156,14 @@ pub(crate) fn failed(error: &access::Error) -> Failure {
 
 /// When a credential expires.
 #[derive(Debug, clap::Args)]
-struct Expiry {
+struct ExpiryArgs {
     /// Expire after this time, such as 90d [default: never].
     #[arg(long, value_name = "DURATION", value_parser = crate::cli::period_above_zero)]
     ttl: Option<Period>,
 }
 
-impl Expiry {
-    fn until(&self, session: &Session<'_>) -> Option<SystemTime> {
+impl ExpiryArgs {
+    fn until(&self, session: &PolicySession<'_>) -> Option<SystemTime> {
         self.ttl.as_ref().and_then(|ttl| session.now().checked_add(ttl.0))
     }
 }

@@ -27,9 +27,9 @@ pub(crate) enum Command {
     /// Add a public key to the allow-list.
     Allow(Allow),
     /// Revoke one key, or all keys of a name.
-    Revoke(Revoke),
+    Revoke(RevokeKeyArgs),
     /// List the entries of the allow-list.
-    List(List),
+    List(ListKeysArgs),
 }
 
 /// The location of a key pair.
@@ -42,7 +42,7 @@ pub(crate) struct KeyFile {
 
 /// The location of an allow-list.
 #[derive(Debug, clap::Args)]
-struct AllowListFile {
+struct AllowListArgs {
     /// Allow-list file; a node with data directory DATA uses DATA/node.allow.
     #[arg(long, env = "ZMESH_ALLOW_LIST", value_name = "FILE")]
     allow_list: PathBuf,
@@ -62,24 +62,24 @@ pub(crate) struct Allow {
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_rfc3339_weak)]
     until: Option<SystemTime>,
     #[command(flatten)]
-    list: AllowListFile,
+    list: AllowListArgs,
 }
 
 /// Arguments of `zmesh key revoke`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Revoke {
+pub(crate) struct RevokeKeyArgs {
     /// Public key to revoke, or a name to revoke all of its keys.
     #[arg(value_name = "KEY|NAME")]
     whose: String,
     #[command(flatten)]
-    list: AllowListFile,
+    list: AllowListArgs,
 }
 
 /// Arguments of `zmesh key list`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct List {
+pub(crate) struct ListKeysArgs {
     #[command(flatten)]
-    list: AllowListFile,
+    list: AllowListArgs,
 }
 
 /// Runs `zmesh key`.
@@ -147,7 +147,7 @@ fn resembles_allow_list(content: &[u8]) -> bool {
 
 /// Revokes a key, or all keys of a name. An unlisted key is added as revoked, because a peer
 /// address may have allowed it.
-fn revoke(args: &Revoke) -> Result<(), Failure> {
+fn revoke(args: &RevokeKeyArgs) -> Result<(), Failure> {
     let path = &args.list.allow_list;
     let revoked = |node: &NodeId| Allowed { node: node.clone(), role: Role::Revoked, until: None };
     // An invalid line must never prevent a revocation.
@@ -184,7 +184,7 @@ fn revoke(args: &Revoke) -> Result<(), Failure> {
     edit(path, &lines)
 }
 
-fn list(args: &List, context: &Context) -> Result<(), Failure> {
+fn list(args: &ListKeysArgs, context: &Context) -> Result<(), Failure> {
     let list = read_allow_list(&args.list.allow_list)?;
     let rows = list.iter().map(|(key, allowed)| Row { key: *key, allowed: allowed.clone() });
     context.out.table_or_json(&rows.collect::<Vec<_>>())

@@ -25,7 +25,7 @@ use ureq::tls::{Certificate, ClientCert, PemItem, PrivateKey, RootCerts, TlsConf
 
 use zmesh::NodeId;
 
-use super::settings::Settings;
+use super::settings::ExportSettings;
 use crate::cli::output::logging::Spans;
 
 /// Time that an exiting process waits for its last spans to be sent.
@@ -39,11 +39,11 @@ impl Exporter {
     /// Starts sending the spans of `node` to `address`, such as `http://localhost:4318`, or to the
     /// collector that the environment names. Returns `None` if there is none.
     pub(crate) fn start(address: Option<&str>, node: &NodeId) -> Result<Option<Self>, String> {
-        let settings = Settings::resolve(address, |name| env::var(name).ok())?;
+        let settings = ExportSettings::resolve(address, |name| env::var(name).ok())?;
         settings.map(|settings| Self::with(&settings, node)).transpose()
     }
 
-    fn with(settings: &Settings, node: &NodeId) -> Result<Self, String> {
+    fn with(settings: &ExportSettings, node: &NodeId) -> Result<Self, String> {
         let agent = Agent::config_builder()
             .timeout_global(Some(settings.timeout))
             .http_status_as_error(false)
@@ -51,7 +51,7 @@ impl Exporter {
             .build();
         let exporter = SpanExporter::builder()
             .with_http()
-            .with_http_client(Client(agent.into()))
+            .with_http_client(CollectorClient(agent.into()))
             .with_timeout(settings.timeout)
             .with_endpoint(&settings.endpoint)
             .build()
@@ -86,7 +86,7 @@ fn resource(node: &NodeId) -> Resource {
         .build()
 }
 
-fn tls(settings: &Settings) -> Result<TlsConfig, String> {
+fn tls(settings: &ExportSettings) -> Result<TlsConfig, String> {
     #[expect(deprecated, reason = "mesh links are not post-quantum either")]
     let provider = Arc::new(default_provider());
     let mut tls = TlsConfig::builder().unversioned_rustls_crypto_provider(provider);
@@ -119,11 +119,11 @@ fn certificates(pem: &[u8]) -> Option<Vec<Certificate<'static>>> {
 
 /// An HTTP client that blocks the exporter's thread while it sends a batch.
 #[derive(Debug)]
-struct Client(Agent);
+struct CollectorClient(Agent);
 
 type Answer = Result<Response<Bytes>, HttpError>;
 
-impl HttpClient for Client {
+impl HttpClient for CollectorClient {
     fn send_bytes<'a, 'b>(
         &'a self,
         request: Request<Bytes>,

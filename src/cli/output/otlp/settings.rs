@@ -15,7 +15,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Where and how spans are sent.
 #[derive(Debug, Eq, PartialEq)]
-pub(super) struct Settings {
+pub(super) struct ExportSettings {
     pub(super) endpoint: String,
     pub(super) timeout: Duration,
     /// The PEM file of the authorities to trust instead of the public ones.
@@ -24,7 +24,7 @@ pub(super) struct Settings {
     pub(super) identity: Option<(PathBuf, PathBuf)>,
 }
 
-impl Settings {
+impl ExportSettings {
     /// Returns `None` if nothing is to be exported, or the reason why the settings are unusable.
     pub(super) fn resolve(
         address: Option<&str>,
@@ -83,9 +83,12 @@ mod tests {
 
     const BASE: (&str, &str) = ("OTEL_EXPORTER_OTLP_ENDPOINT", "https://base/otlp/");
 
-    fn resolve(address: Option<&str>, set: &[(&str, &str)]) -> Result<Option<Settings>, String> {
+    fn resolve(
+        address: Option<&str>,
+        set: &[(&str, &str)],
+    ) -> Result<Option<ExportSettings>, String> {
         let lookup = |name: &str| set.iter().find(|it| it.0 == name).map(|it| it.1.to_owned());
-        Settings::resolve(address, lookup)
+        ExportSettings::resolve(address, lookup)
     }
 
     #[test]

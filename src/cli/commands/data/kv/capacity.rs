@@ -33,7 +33,7 @@ pub(crate) struct LimitsArgs {
     history_bytes_max: Option<Size>,
     /// What a full store does with a write that needs space [default: off].
     #[arg(long, value_name = "POLICY", value_enum)]
-    eviction: Option<Policy>,
+    eviction: Option<EvictionArg>,
     #[command(flatten)]
     review: Review,
     #[command(flatten)]
@@ -42,7 +42,7 @@ pub(crate) struct LimitsArgs {
 
 /// The values of `--eviction`.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
-enum Policy {
+enum EvictionArg {
     /// Reject the write.
     Off,
     /// Delete keys that have a TTL, least recently written first.
@@ -107,8 +107,8 @@ async fn set_limits(
         return Err(Failure::new(Exit::Refused, message).next(next));
     }
     let eviction = args.eviction.map_or(usage.eviction, |policy| match policy {
-        Policy::Expiring => Eviction::Expiring,
-        Policy::Off => Eviction::Off,
+        EvictionArg::Expiring => Eviction::Expiring,
+        EvictionArg::Off => Eviction::Off,
     });
     if eviction != usage.eviction {
         store.read(store.kv().require_level()).await.map_err(unchanged)?;

@@ -20,7 +20,7 @@ pub(crate) struct ExpireArgs {
     #[arg(value_name = "DURATION", value_parser = parse_ttl)]
     ttl: Duration,
     #[command(flatten)]
-    change: Change,
+    change: TtlChangeArgs,
 }
 
 /// Arguments of `zmesh kv persist`.
@@ -29,12 +29,12 @@ pub(crate) struct PersistArgs {
     /// Key of any type.
     key: String,
     #[command(flatten)]
-    change: Change,
+    change: TtlChangeArgs,
 }
 
 /// Flags of the commands that change a TTL.
 #[derive(Debug, clap::Args)]
-struct Change {
+struct TtlChangeArgs {
     #[command(flatten)]
     coding: KeyCoding,
     #[command(flatten)]
@@ -90,7 +90,7 @@ pub(super) async fn ttl(args: &TtlArgs, context: &Context) -> Result<(), Failure
 async fn change(
     name: &str,
     ttl: Option<Duration>,
-    args: &Change,
+    args: &TtlChangeArgs,
     context: &Context,
 ) -> Result<(), Failure> {
     let key = args.coding.key(name)?;

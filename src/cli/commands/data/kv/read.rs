@@ -93,7 +93,7 @@ pub(super) async fn get(args: &GetArgs, context: &Context) -> Result<(), Failure
         store.read(read(&store, key, args)).await
     };
     store.close().await;
-    let Found { entry, attributes, index } = found?.ok_or_else(|| not_found(&args.key))?;
+    let FoundString { entry, attributes, index } = found?.ok_or_else(|| not_found(&args.key))?;
     if context.out.is_json() {
         let mut line = print::entry(&entry, &attributes);
         if let Some(index) = index {
@@ -110,31 +110,36 @@ pub(super) async fn get(args: &GetArgs, context: &Context) -> Result<(), Failure
 }
 
 /// A string that `zmesh kv get` has read.
-struct Found {
+struct FoundString {
     entry: Entry,
     attributes: Attributes,
     /// The applied index of the replica, after a stale read.
     index: Option<u64>,
 }
 
-async fn read(store: &Store, key: Bytes, args: &GetArgs) -> Result<Option<Found>, kv::Error> {
+async fn read(store: &Store, key: Bytes, args: &GetArgs) -> Result<Option<FoundString>, kv::Error> {
     let mut get = store.kv().get(key).at(args.revision.unwrap_or(0));
     if let Some(revision) = args.at_least {
         get = get.at_least(revision).on(&store.client.peer);
     }
     let Some((entry, attributes)) = get.with_attributes().await? else { return Ok(None) };
     if attributes.kind == Kind::String {
-        Ok(Some(Found { entry, attributes, index: None }))
+        Ok(Some(FoundString { entry, attributes, index: None }))
     } else {
         Err(kv::Failure::WrongType { kind: attributes.kind }.into())
     }
 }
 
-async fn read_stale(store: &Store, key: Bytes, with_ttl: bool) -> Result<Option<Found>, kv::Error> {
+async fn read_stale(
+    store: &Store,
+    key: Bytes,
+    with_ttl: bool,
+) -> Result<Option<FoundString>, kv::Error> {
     let peer = &store.client.peer;
     let stale = store.kv().get_stale(peer, key.clone()).await?;
     let Some(entry) = stale.entry else { return Ok(None) };
-    let mut found = Found { entry, attributes: Attributes::default(), index: Some(stale.index) };
+    let mut found =
+        FoundString { entry, attributes: Attributes::default(), index: Some(stale.index) };
     // The TTL takes a second query. The value is worth printing even if that one fails.
     let again = store.kv().with_timeout(STALE_TTL_TIMEOUT).get(key).at_least(0).on(peer);
     if with_ttl

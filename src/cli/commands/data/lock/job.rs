@@ -14,7 +14,7 @@ use rustix::process::{
 };
 use tokio::signal::unix::{self, SignalKind, signal};
 
-use super::members::Members;
+use super::members::JobProcesses;
 use super::terminal::Terminal;
 use super::watchdog::Watchdog;
 use crate::cli::process::{self, Process};
@@ -24,7 +24,7 @@ const SHELL_EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The running command, with its watchdog and terminal state.
 #[derive(Debug)]
-pub(super) struct Job {
+pub(super) struct LockedJob {
     command: Pid,
     pub(super) watchdog: Watchdog,
     terminal: Option<Terminal>,
@@ -37,14 +37,14 @@ pub(super) struct Job {
 
 /// A change in the command's state.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum Change {
+pub(super) enum JobChange {
     /// The command exited or was continued.
     Other,
     /// The command was suspended from the terminal.
     Paused,
 }
 
-impl Job {
+impl LockedJob {
     /// Starts the command in its watchdog's process group.
     pub(super) fn start(command: &mut Command, watchdog: Watchdog) -> io::Result<Self> {
         // Adopt the command's orphans, so that they can be found.
@@ -86,8 +86,8 @@ impl Job {
         !self.members().running().is_empty()
     }
 
-    fn members(&self) -> Members {
-        Members {
+    fn members(&self) -> JobProcesses {
+        JobProcesses {
             group: self.watchdog.pid(),
             session: session(),
             ancestors: vec![getpid()],
@@ -137,7 +137,7 @@ impl Job {
     }
 
     /// Waits until the command exits, stops or continues.
-    pub(super) async fn changed(&mut self) -> Change {
+    pub(super) async fn changed(&mut self) -> JobChange {
         loop {
             let options = WaitOptions::NOHANG | WaitOptions::UNTRACED | WaitOptions::CONTINUED;
             match wait(options) {
@@ -147,10 +147,10 @@ impl Job {
                         if !status.continued() {
                             self.status = Some(ExitStatus::from_raw(status.as_raw()));
                         }
-                        return Change::Other;
+                        return JobChange::Other;
                     };
                     if self.stopped(signal) {
-                        return Change::Paused;
+                        return JobChange::Paused;
                     }
                 }
                 // An adopted orphan of the command.

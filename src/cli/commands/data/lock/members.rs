@@ -19,7 +19,7 @@ pub(super) const MARK: &str = "ZMESH_LOCK_JOB";
 
 /// Selects the processes that belong to the command.
 #[derive(Clone, Debug)]
-pub(super) struct Members {
+pub(super) struct JobProcesses {
     /// The command's process group.
     pub(super) group: Pid,
     pub(super) session: Option<Pid>,
@@ -31,7 +31,7 @@ pub(super) struct Members {
     pub(super) supervisors: Vec<Pid>,
 }
 
-impl Members {
+impl JobProcesses {
     /// Returns the running processes.
     pub(super) fn running(&self) -> Vec<Listed> {
         let mark = self.mark.as_deref();
@@ -116,7 +116,7 @@ mod tests {
             group: Some(pid(group)),
             session: Some(pid(session)),
         };
-        let members = Members {
+        let members = JobProcesses {
             group: pid(20),
             session: Some(pid(5)),
             ancestors: vec![pid(10)],

@@ -9,7 +9,7 @@
 //! When the command is suspended at a terminal (Ctrl-Z), `zmesh lock` suspends too, and the
 //! watchdog renews the lock in its place.
 //!
-//! The watchdog reads one [`Message`] per line from standard input. It writes one line for each
+//! The watchdog reads one [`WatchdogMessage`] per line from standard input. It writes one line for each
 //! signal that it receives and one for each completed request. EOF on its input means that
 //! `zmesh lock` has exited.
 
@@ -30,7 +30,7 @@ use tokio::task::JoinSet;
 use uuid::Uuid;
 use zmesh::config::Period;
 
-use super::members::{MARK, Members};
+use super::members::{JobProcesses, MARK};
 use super::terminal::Terminal;
 use crate::cli::Connect;
 use crate::cli::commands::data::kv::Store;
@@ -80,7 +80,7 @@ pub(crate) struct Args {
 
 /// A message from `zmesh lock` to its watchdog.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum Message {
+enum WatchdogMessage {
     /// The PID of the command.
     Command(u32),
     /// The lock is held until this time, in milliseconds of the monotonic clock.
@@ -132,23 +132,23 @@ impl Watchdog {
     }
 
     pub(super) fn notify_command(&self, pid: u32) {
-        self.send(Message::Command(pid));
+        self.send(WatchdogMessage::Command(pid));
     }
 
     /// Tells the watchdog that the lock expires in `time_left`, unless a later message extends it.
     pub(super) fn notify_held(&self, time_left: Duration) {
-        self.send(Message::Held(now_ms().saturating_add(millis(time_left))));
+        self.send(WatchdogMessage::Held(now_ms().saturating_add(millis(time_left))));
     }
 
     /// Reports that this process is suspending, so that the watchdog renews the lock.
     pub(super) fn notify_pause(&self) {
-        self.send(Message::Pause);
+        self.send(WatchdogMessage::Pause);
     }
 
     /// Asks the watchdog to hand the terminal to `group`. Only the watchdog can do so, because it
     /// is in the foreground process group.
     pub(super) async fn give_terminal(&mut self, group: Pid) {
-        self.send(Message::Terminal(group.as_raw_pid()));
+        self.send(WatchdogMessage::Terminal(group.as_raw_pid()));
         self.answer(REPLY_TIMEOUT).await;
     }
 
@@ -174,7 +174,7 @@ impl Watchdog {
 
     /// Sends a message to the watchdog. Errors are ignored, because `zmesh lock` can still
     /// terminate its command without a watchdog.
-    fn send(&self, message: Message) {
+    fn send(&self, message: WatchdogMessage) {
         let _ignored = self.input.try_write(message.to_string().as_bytes());
     }
 
@@ -193,7 +193,7 @@ impl Watchdog {
     }
 }
 
-impl std::fmt::Display for Message {
+impl std::fmt::Display for WatchdogMessage {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Command(pid) => writeln!(f, "command {pid}"),
@@ -204,7 +204,7 @@ impl std::fmt::Display for Message {
     }
 }
 
-impl Message {
+impl WatchdogMessage {
     fn parse(line: &str) -> Option<Self> {
         if line == "pause" {
             return Some(Self::Pause);
@@ -236,7 +236,7 @@ async fn watch(args: &Args) -> io::Result<()> {
     let input = io::stdin().as_fd().try_clone_to_owned()?;
     let mut input = BufReader::new(pipe::Receiver::from_owned_fd(input)?).lines();
     let (lock, mut command) = (getppid(), None);
-    let (until, mut renewal) = (Arc::new(Expiry::default()), JoinSet::new());
+    let (until, mut renewal) = (Arc::new(LockExpiry::default()), JoinSet::new());
     write_line("");
     loop {
         let line = tokio::select! {
@@ -249,16 +249,16 @@ async fn watch(args: &Args) -> io::Result<()> {
                 continue;
             }
         };
-        match line.as_deref().map(Message::parse) {
-            Some(Some(Message::Command(pid))) => command = Process::of(pid),
-            Some(Some(Message::Held(held))) => {
+        match line.as_deref().map(WatchdogMessage::parse) {
+            Some(Some(WatchdogMessage::Command(pid))) => command = Process::of(pid),
+            Some(Some(WatchdogMessage::Held(held))) => {
                 renewal.abort_all();
                 until.set(held);
             }
-            Some(Some(Message::Pause)) => {
+            Some(Some(WatchdogMessage::Pause)) => {
                 renewal.spawn(renew(args.clone(), Arc::clone(&until)));
             }
-            Some(Some(Message::Terminal(group))) => {
+            Some(Some(WatchdogMessage::Terminal(group))) => {
                 if let (Some(terminal), Some(group)) = (Terminal::open(), Pid::from_raw(group)) {
                     terminal.give(group);
                 }
@@ -279,15 +279,15 @@ async fn watch(args: &Args) -> io::Result<()> {
 
 /// The expiry time of the lock, in milliseconds of [`now_ms`].
 #[derive(Debug)]
-struct Expiry(AtomicU64);
+struct LockExpiry(AtomicU64);
 
-impl Default for Expiry {
+impl Default for LockExpiry {
     fn default() -> Self {
         Self(AtomicU64::new(u64::MAX))
     }
 }
 
-impl Expiry {
+impl LockExpiry {
     fn set(&self, until: u64) {
         self.0.store(until, Ordering::Relaxed);
     }
@@ -305,7 +305,7 @@ impl Expiry {
 }
 
 /// Renews the lock in place of `zmesh lock`.
-async fn renew(args: Args, until: Arc<Expiry>) {
+async fn renew(args: Args, until: Arc<LockExpiry>) {
     loop {
         if let Ok(store) = Store::connect(&args.connect).await {
             let kv = store.kv().with_timeout(args.connect.timeout.0);
@@ -327,7 +327,7 @@ async fn terminate(lock: Option<Pid>, command: Option<&Process>, grace: Duration
     let own = getpid();
     let command = command.filter(|command| command.is_running());
     let command = command.and_then(|it| Pid::from_raw(i32::try_from(it.pid).ok()?));
-    let members = Members {
+    let members = JobProcesses {
         group: own,
         session: process::find(own).and_then(|own| own.session),
         ancestors: lock.into_iter().chain(command).collect(),
@@ -375,13 +375,16 @@ mod tests {
     /// A misparsed line would leave the command unsupervised.
     #[test]
     fn messages_round_trip() {
-        for message in
-            [Message::Command(7), Message::Held(u64::MAX), Message::Pause, Message::Terminal(7)]
-        {
+        for message in [
+            WatchdogMessage::Command(7),
+            WatchdogMessage::Held(u64::MAX),
+            WatchdogMessage::Pause,
+            WatchdogMessage::Terminal(7),
+        ] {
             let line = message.to_string();
-            assert_eq!(Message::parse(line.trim_end()), Some(message));
+            assert_eq!(WatchdogMessage::parse(line.trim_end()), Some(message));
         }
-        assert_eq!(Message::parse("held"), None);
-        assert_eq!(Message::parse("held x"), None);
+        assert_eq!(WatchdogMessage::parse("held"), None);
+        assert_eq!(WatchdogMessage::parse("held x"), None);
     }
 }

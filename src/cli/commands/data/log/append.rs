@@ -14,9 +14,9 @@ use zmesh::log::{
 };
 use zmesh::replica::Acks;
 
-use super::input::{Format, Found, Reader};
-use super::scheduled::{self, When};
-use super::{LogError, Session, change_interrupted};
+use super::input::{InputFormat, InputReader, InputRecord};
+use super::scheduled::{self, DueArgs};
+use super::{LogError, LogSession, change_interrupted};
 use crate::cli::arguments::headers::HeaderArgs;
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::{Connect, Context, interrupted};
@@ -56,9 +56,9 @@ pub(crate) struct Args {
     #[arg(long, value_name = "LEVEL", conflicts_with = "expected")]
     acks: Option<Acks>,
     #[command(flatten)]
-    when: When,
+    when: DueArgs,
     #[command(flatten)]
-    format: Format,
+    format: InputFormat,
     #[command(flatten)]
     connect: Connect,
 }
@@ -71,15 +71,15 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         return Err(Failure::new(Exit::Usage, message));
     }
     let headers = args.headers.headers()?;
-    let session = Session::open(&args.connect).await?;
+    let session = LogSession::open(&args.connect).await?;
     // The command's timeout does not limit how long standard input stays open.
     let log = if is_stdin { session.long_running() } else { session.log.clone() };
     let topic = log.topic(args.topic.clone());
     let topic = if args.existing { topic.existing() } else { topic };
     let within = session.client.timeout();
-    let mut writer = Writer { topic, args, context, headers, within, count: 0, ends: None };
+    let mut writer = BatchAppender { topic, args, context, headers, within, count: 0, ends: None };
     let result = if is_stdin { writer.append_input().await } else { writer.append_values().await };
-    let Writer { count, ends, .. } = writer;
+    let BatchAppender { count, ends, .. } = writer;
     session.client.close().await;
     match result {
         // Scheduled records were printed batch by batch.
@@ -94,7 +94,7 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 }
 
 /// Appends batches to a topic sequentially.
-struct Writer<'a> {
+struct BatchAppender<'a> {
     topic: Topic,
     args: &'a Args,
     context: &'a Context,
@@ -107,7 +107,7 @@ struct Writer<'a> {
     ends: Option<(Accepted, Accepted)>,
 }
 
-impl Writer<'_> {
+impl BatchAppender<'_> {
     async fn append_values(&mut self) -> Result<(), Failure> {
         let records = self.args.values.iter().map(|value| {
             let record = match &self.args.key {
@@ -139,7 +139,7 @@ impl Writer<'_> {
                 },
             };
             let Some(first) = first else { return Ok(()) };
-            let Ahead { found, _permit } = first?;
+            let ReadAheadRecord { found, _permit } = first?;
             let (mut batch, mut bytes) = (vec![found], 0);
             while batch.len() < BATCH_RECORDS
                 && let Ok(next) = input.try_recv()
@@ -162,7 +162,7 @@ impl Writer<'_> {
 
     /// Appends records from standard input. If one is rejected, the records before it are still
     /// appended.
-    async fn append_batch(&mut self, batch: &[Found]) -> Result<(), Failure> {
+    async fn append_batch(&mut self, batch: &[InputRecord]) -> Result<(), Failure> {
         let records: Vec<WithHeaders> = batch.iter().map(|found| found.record.clone()).collect();
         let Err(error) = self.append(&records).await? else { return Ok(()) };
         let Some((at, reason)) = culprit(&error, &records) else { return Err(self.failed(error)) };
@@ -255,23 +255,23 @@ fn culprit(error: &Error, records: &[WithHeaders]) -> Option<(usize, String)> {
 }
 
 /// A record that was read ahead, with its share of the read-ahead budget.
-struct Ahead {
-    found: Found,
+struct ReadAheadRecord {
+    found: InputRecord,
     _permit: Option<OwnedSemaphorePermit>,
 }
 
 /// Reads standard input on a detached thread, because a blocking read cannot be interrupted.
-fn read_ahead(args: &Args, headers: Headers) -> mpsc::Receiver<Result<Ahead, Failure>> {
+fn read_ahead(args: &Args, headers: Headers) -> mpsc::Receiver<Result<ReadAheadRecord, Failure>> {
     let (sender, ahead) = mpsc::channel(BATCH_RECORDS);
     let (format, key, runtime) = (args.format.clone(), args.key.clone(), Handle::current());
     let budget = Arc::new(Semaphore::new(READ_AHEAD_BYTES));
     std::thread::spawn(move || {
-        let mut reader = Reader::new(io::stdin().lock(), format, key, headers);
+        let mut reader = InputReader::new(io::stdin().lock(), format, key, headers);
         while let Some(next) = reader.read().transpose() {
             let next = next.map(|found| {
                 let bytes = u32::try_from(found.record.bytes().min(READ_AHEAD_BYTES)).unwrap_or(0);
                 let permit = runtime.block_on(Arc::clone(&budget).acquire_many_owned(bytes));
-                Ahead { found, _permit: permit.ok() }
+                ReadAheadRecord { found, _permit: permit.ok() }
             });
             let is_last = next.is_err();
             if sender.blocking_send(next).is_err() || is_last {

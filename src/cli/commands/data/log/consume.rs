@@ -20,7 +20,7 @@ use zmesh::kv::{Kv, OutboxTxn};
 use zmesh::log::Stored;
 use zmesh::log::groups::{Delivery, Group, GroupError, Job, JobError, Worker};
 
-use super::{Effect, LogError, Session, print};
+use super::{Effect, LogError, LogSession, print};
 use crate::cli::output::Output;
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::process::interrupt;
@@ -76,13 +76,13 @@ pub(crate) struct Args {
 
 /// Consumes until interrupted or until the stop condition is met. In-flight records are finished.
 pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
-    let session = Session::open(&args.connect).await?;
+    let session = LogSession::open(&args.connect).await?;
     let consumed = consume(args, &session, context.out).await;
     session.client.close().await;
     consumed
 }
 
-async fn consume(args: &Args, session: &Session, out: Output) -> Result<(), Failure> {
+async fn consume(args: &Args, session: &LogSession, out: Output) -> Result<(), Failure> {
     let within = session.client.timeout();
     let failed = |error: GroupError| {
         let is_replaced = [ErrorCode::OtherCluster, ErrorCode::TopicRemade].contains(&error.code());
@@ -96,7 +96,7 @@ async fn consume(args: &Args, session: &Session, out: Output) -> Result<(), Fail
     let group = session.long_running().topic(args.topic.clone()).group(args.group.clone());
     let name = args.member.clone().unwrap_or_else(|| session.client.node.id().to_string());
     let (fatal, mut failures) = mpsc::channel(1);
-    let handler = Arc::new(Handler {
+    let handler = Arc::new(RecordHandler {
         kv: Kv::new(&session.client.node).with_timeout(within),
         topic: args.topic.clone(),
         command: args.command.clone(),
@@ -185,7 +185,7 @@ fn killed() -> Failure {
 
 /// Processes records.
 #[derive(Debug)]
-struct Handler {
+struct RecordHandler {
     kv: Kv,
     topic: String,
     command: Vec<OsString>,
@@ -198,7 +198,7 @@ struct Handler {
     fatal: mpsc::Sender<Failure>,
 }
 
-impl Handler {
+impl RecordHandler {
     /// Processes a record. Settles it before returning, so that the next one cannot overtake it.
     async fn handle(self: Arc<Self>, job: Job) -> Result<(), JobError> {
         self.started.fetch_add(1, Ordering::Relaxed);

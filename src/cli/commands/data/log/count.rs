@@ -15,20 +15,20 @@ const PAGE_BYTES: u32 = 4 * 1024 * 1024;
 
 /// A number of records.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) struct Count {
+pub(super) struct RecordCount {
     pub(super) records: u64,
     /// Whether the count is only an upper bound.
     pub(super) is_limit: bool,
 }
 
-impl fmt::Display for Count {
+impl fmt::Display for RecordCount {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}{}", if self.is_limit { "<=" } else { "" }, self.records)
     }
 }
 
 /// Serializes the count as `lag`, adding `lag_is_limit` only if it is an upper bound.
-pub(super) fn as_lag<S: Serializer>(count: &Count, to: S) -> Result<S::Ok, S::Error> {
+pub(super) fn as_lag<S: Serializer>(count: &RecordCount, to: S) -> Result<S::Ok, S::Error> {
     let mut fields = to.serialize_map(None)?;
     fields.serialize_entry("lag", &count.records)?;
     if count.is_limit {
@@ -44,15 +44,18 @@ pub(super) async fn from_each(
     view: &TopicView,
     offsets: &[u64],
     within: Duration,
-) -> Vec<Count> {
+) -> Vec<RecordCount> {
     let offsets: Vec<u64> =
         offsets.iter().map(|offset| (*offset).clamp(view.first, view.next)).collect();
     let counted = tokio::time::timeout(within, count(topic, view.next, &offsets)).await;
     if let Ok(Ok(counts)) = counted {
-        return counts.into_iter().map(|records| Count { records, is_limit: false }).collect();
+        return counts
+            .into_iter()
+            .map(|records| RecordCount { records, is_limit: false })
+            .collect();
     }
     let most = offsets.iter().map(|offset| view.next - offset);
-    most.map(|records| Count { records, is_limit: records > 0 }).collect()
+    most.map(|records| RecordCount { records, is_limit: records > 0 }).collect()
 }
 
 async fn count(topic: &Topic, end: u64, offsets: &[u64]) -> Result<Vec<u64>, Error> {

@@ -6,8 +6,8 @@ use serde::Serialize;
 use serde_json::json;
 use zmesh::log::Topic;
 
-use super::Session;
-use super::count::{self, Count};
+use super::LogSession;
+use super::count::{self, RecordCount};
 use crate::cli::output::Record;
 use crate::cli::output::failure::Failure;
 use crate::cli::{Connect, Context};
@@ -63,20 +63,20 @@ pub(crate) struct ClearArgs {
 pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Failure> {
     match command {
         Command::Clear(args) => {
-            let session = Session::open(&args.connect).await?;
+            let session = LogSession::open(&args.connect).await?;
             let cursor = session.log.topic(args.topic.clone()).cursor(args.cursor.clone());
             session.change(cursor.clear()).await?;
             print_done(&args.cursor, None, context)
         }
         Command::List(args) => {
-            let session = Session::open(&args.connect).await?;
+            let session = LogSession::open(&args.connect).await?;
             let topic = session.log.topic(args.topic.clone());
             let within = session.client.time_left() / 2;
             let rows = session.read(all(&topic, within)).await?;
             context.out.table_or_json(&rows)
         }
         Command::Set(args) => {
-            let session = Session::open(&args.connect).await?;
+            let session = LogSession::open(&args.connect).await?;
             let topic = session.log.topic(args.topic.clone());
             let (session, view) = session.check(topic.view()).await?;
             session.change(topic.cursor(args.cursor.clone()).store(args.offset)).await?;
@@ -120,7 +120,7 @@ struct Row {
     cursor: String,
     offset: u64,
     #[serde(flatten, serialize_with = "count::as_lag")]
-    lag: Count,
+    lag: RecordCount,
 }
 
 impl Record for Row {

@@ -4,7 +4,7 @@ use serde::Serialize;
 use serde_json::json;
 use zmesh::log::groups::{BATCH_MAX, DeadLetter, DeadRecord, Group, GroupError, Outcome};
 
-use super::{Effect, ErrorCode, LogError, Session};
+use super::{Effect, ErrorCode, LogError, LogSession};
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::output::terminal::one_line;
 use crate::cli::output::{Output, Record};
@@ -41,7 +41,7 @@ pub(super) fn print(letters: Vec<DeadLetter>, context: &Context) -> Result<(), F
 
 /// Prints the selected dead letters with their records.
 pub(super) async fn inspect(args: &OffsetArgs, context: &Context) -> Result<(), Failure> {
-    let session = Session::open(&args.connect).await?;
+    let session = LogSession::open(&args.connect).await?;
     let within = session.client.timeout();
     let failed = |error: GroupError| LogError::from(error).failure(Effect::None, within);
     let group = session.long_running().topic(args.topic.clone()).group(args.group.clone());
@@ -91,11 +91,11 @@ pub(super) async fn settle(
     settle: Settle,
     context: &Context,
 ) -> Result<(), Failure> {
-    let session = Session::open(&args.connect).await?;
+    let session = LogSession::open(&args.connect).await?;
     let group = session.log.topic(args.topic.clone()).group(args.group.clone());
     let outcomes = session.change(settle.apply(&group, args)).await?;
     let rows: Vec<_> =
-        outcomes.into_iter().map(|(offset, outcome)| Settled { offset, outcome }).collect();
+        outcomes.into_iter().map(|(offset, outcome)| SettledRow { offset, outcome }).collect();
     let done = rows.iter().filter(|row| row.outcome == Outcome::Done).count();
     if context.out.is_json() {
         context.out.table_or_json(&rows)?;
@@ -146,12 +146,12 @@ impl Record for Dead {
 }
 
 #[derive(Debug, Serialize)]
-struct Settled {
+struct SettledRow {
     offset: u64,
     outcome: Outcome,
 }
 
-impl Record for Settled {
+impl Record for SettledRow {
     const COLUMNS: &'static [&'static str] = &["offset", "outcome"];
 
     fn cells(&self) -> Vec<String> {

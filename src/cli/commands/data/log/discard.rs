@@ -11,7 +11,7 @@ use zmesh::ErrorCode;
 use zmesh::config::{Period, Size};
 use zmesh::log::{Error, Topic, TopicOptions, TopicView};
 
-use super::{Session, topics};
+use super::{LogSession, topics};
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::output::terminal;
 use crate::cli::{Connect, Context};
@@ -63,10 +63,10 @@ fn offset_or_end(text: &str) -> Result<u64, std::num::ParseIntError> {
 /// Replaces the options of a topic.
 pub(super) async fn configure(args: &ConfigureArgs, context: &Context) -> Result<(), Failure> {
     let (name, options) = (&args.options.topic, topics::options(&args.options)?);
-    let session = Session::open(&args.options.connect).await?;
+    let session = LogSession::open(&args.options.connect).await?;
     let topic = session.log.topic(name.clone());
     let (session, view) = session.check(topic.view()).await?;
-    let loss = Loss { topic: name, parts: by_options(&view, &options) };
+    let loss = TopicLoss { topic: name, parts: by_options(&view, &options) };
     if args.dry_run {
         return loss.preview(session, context).await;
     }
@@ -81,11 +81,11 @@ pub(super) async fn configure(args: &ConfigureArgs, context: &Context) -> Result
 
 /// Deletes a topic.
 pub(super) async fn delete(args: &DeleteArgs, context: &Context) -> Result<(), Failure> {
-    let session = Session::open(&args.connect).await?;
+    let session = LogSession::open(&args.connect).await?;
     let topic = session.log.topic(args.topic.clone());
     let (session, found) = session.check(find(&topic)).await?;
     let parts = found.map(|(view, scheduled)| whole(&view, scheduled)).unwrap_or_default();
-    let loss = Loss { topic: &args.topic, parts };
+    let loss = TopicLoss { topic: &args.topic, parts };
     if args.dry_run {
         return loss.preview(session, context).await;
     }
@@ -100,7 +100,7 @@ pub(super) async fn delete(args: &DeleteArgs, context: &Context) -> Result<(), F
 
 /// Removes old records.
 pub(super) async fn trim(args: &TrimArgs, context: &Context) -> Result<(), Failure> {
-    let session = Session::open(&args.connect).await?;
+    let session = LogSession::open(&args.connect).await?;
     let topic = session.log.topic(args.topic.clone());
     let (session, view) = session.check(topic.view()).await?;
     let before = if args.before == END { view.next } else { args.before };
@@ -113,7 +113,8 @@ pub(super) async fn trim(args: &TrimArgs, context: &Context) -> Result<(), Failu
             .adding("nothing was changed")
             .next("check the topic, the offset and the cluster: zmesh log topics"));
     }
-    let loss = Loss { topic: &args.topic, parts: records(&view, before).into_iter().collect() };
+    let loss =
+        TopicLoss { topic: &args.topic, parts: records(&view, before).into_iter().collect() };
     if args.dry_run {
         return loss.preview(session, context).await;
     }
@@ -135,14 +136,14 @@ async fn find(topic: &Topic) -> Result<Option<(TopicView, u64)>, Error> {
 }
 
 /// What a change discards from a topic.
-struct Loss<'a> {
+struct TopicLoss<'a> {
     topic: &'a str,
     parts: Vec<String>,
 }
 
-impl Loss<'_> {
+impl TopicLoss<'_> {
     /// Ends a dry run.
-    async fn preview(&self, session: Session, context: &Context) -> Result<(), Failure> {
+    async fn preview(&self, session: LogSession, context: &Context) -> Result<(), Failure> {
         session.client.close().await;
         let Self { topic, parts } = self;
         if context.out.is_json() {

@@ -12,7 +12,7 @@ use super::count;
 
 /// A start position in a topic.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(crate) enum Position {
+pub(crate) enum StartPosition {
     /// A position that a reader saved earlier in the same topic.
     Bookmark(Bookmark),
     /// The next record to be appended.
@@ -27,7 +27,7 @@ pub(crate) enum Position {
     Time(u64),
 }
 
-impl Position {
+impl StartPosition {
     /// Resolves the position against a topic.
     pub(super) async fn resolve(self, topic: &Topic) -> Result<Start, Error> {
         match self {
@@ -48,7 +48,7 @@ impl Position {
     }
 }
 
-impl FromStr for Position {
+impl FromStr for StartPosition {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -101,26 +101,26 @@ mod tests {
     /// A plain number is an offset; a number with a unit is an age.
     #[test]
     fn start_positions_are_parsed() {
-        assert_eq!("first".parse(), Ok(Position::First));
-        assert_eq!("end".parse(), Ok(Position::End));
-        assert_eq!("17".parse(), Ok(Position::Offset(17)));
-        assert_eq!("1970-01-01T00:00:01Z".parse(), Ok(Position::Time(1_000)));
-        assert_eq!("1970-01-01 00:00:02".parse(), Ok(Position::Time(2_000)));
-        assert_eq!("-10".parse(), Ok(Position::Last(10)));
+        assert_eq!("first".parse(), Ok(StartPosition::First));
+        assert_eq!("end".parse(), Ok(StartPosition::End));
+        assert_eq!("17".parse(), Ok(StartPosition::Offset(17)));
+        assert_eq!("1970-01-01T00:00:01Z".parse(), Ok(StartPosition::Time(1_000)));
+        assert_eq!("1970-01-01 00:00:02".parse(), Ok(StartPosition::Time(2_000)));
+        assert_eq!("-10".parse(), Ok(StartPosition::Last(10)));
         let bookmark = "42@17.0b5e7a52-5a7c-4d0c-9b0e-6d1f2c3a4b5c";
-        assert_eq!(bookmark.parse(), Ok(Position::Bookmark(bookmark.parse().unwrap())));
+        assert_eq!(bookmark.parse(), Ok(StartPosition::Bookmark(bookmark.parse().unwrap())));
         for hour in [
             "1970-01-02",
             "1970-01-02T02:00:00+02:00",
             "1970-01-01 19:00:00-0500",
             "1970-01-02T00:00:00.000Z",
         ] {
-            assert_eq!(hour.parse(), Ok(Position::Time(24 * 3_600_000)), "{hour}");
+            assert_eq!(hour.parse(), Ok(StartPosition::Time(24 * 3_600_000)), "{hour}");
         }
-        assert!(matches!("10m".parse(), Ok(Position::Time(1..))));
-        assert!("10M".parse::<Position>().unwrap_err().contains("`10min`"));
+        assert!(matches!("10m".parse(), Ok(StartPosition::Time(1..))));
+        assert!("10M".parse::<StartPosition>().unwrap_err().contains("`10min`"));
         for bad in ["", "-", "-1h", "last", "1.5", "2026-13-01T00:00:00Z", "2026-02-30"] {
-            assert!(bad.parse::<Position>().is_err(), "{bad}");
+            assert!(bad.parse::<StartPosition>().is_err(), "{bad}");
         }
     }
 }

@@ -10,8 +10,8 @@ use zmesh::log::groups::{Backoff, GroupPolicy, PolicyStatus};
 use zmesh::log::groups::{GroupError, GroupOptions, GroupStatus, MemberStatus, PENDING_MAX};
 
 use super::dead_letters::{self, OffsetArgs, Settle};
-use super::from::Position;
-use super::{Session, count, out_of_limits};
+use super::from::StartPosition;
+use super::{LogSession, count, out_of_limits};
 use crate::cli::output::Record;
 use crate::cli::output::failure::Failure;
 use crate::cli::{Connect, Context};
@@ -68,7 +68,7 @@ pub(crate) struct CreateArgs {
     /// Start position: an offset, `first`, `end`, `-10` for the last ten, a timestamp, an age such
     /// as `10min`, or a bookmark.
     #[arg(long, value_name = "WHERE", default_value = "first", allow_hyphen_values = true)]
-    from: Position,
+    from: StartPosition,
     /// Time a consumer has to acknowledge a record before it is redelivered [default: 30s].
     #[arg(long, value_name = "DURATION")]
     ack_timeout: Option<Period>,
@@ -140,12 +140,12 @@ pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Fail
     match command {
         Command::Create(args) => create(args, context).await,
         Command::Dead(args) => {
-            let session = Session::open(&args.connect).await?;
+            let session = LogSession::open(&args.connect).await?;
             let group = session.log.topic(args.topic.clone()).group(args.group.clone());
             dead_letters::print(session.read(group.all_dead_letters()).await?, context)
         }
         Command::Delete(args) => {
-            let session = Session::open(&args.connect).await?;
+            let session = LogSession::open(&args.connect).await?;
             let group = session.log.topic(args.topic.clone()).group(args.group.clone());
             session.change(group.delete()).await?;
             print_done(&args.group, context)
@@ -153,7 +153,7 @@ pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Fail
         Command::Drop(args) => dead_letters::settle(args, Settle::Drop, context).await,
         Command::Inspect(args) => dead_letters::inspect(args, context).await,
         Command::List(args) => {
-            let session = Session::open(&args.connect).await?;
+            let session = LogSession::open(&args.connect).await?;
             let topic = session.log.topic(args.topic.clone());
             let within = session.client.time_left() / 2;
             let rows = session.read(async {
@@ -165,7 +165,7 @@ pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Fail
         }
         Command::Requeue(args) => dead_letters::settle(args, Settle::Requeue, context).await,
         Command::Show(args) => {
-            let session = Session::open(&args.connect).await?;
+            let session = LogSession::open(&args.connect).await?;
             let topic = session.log.topic(args.topic.clone());
             let group = topic.group(args.group.clone());
             let within = session.client.time_left() / 2;
@@ -249,7 +249,7 @@ async fn create(args: &CreateArgs, context: &Context) -> Result<(), Failure> {
         dead_max: args.dead_max.unwrap_or(defaults.dead_max),
     };
     let policy = args.policy.resolve()?;
-    let session = Session::open(&args.connect).await?;
+    let session = LogSession::open(&args.connect).await?;
     let topic = session.log.topic(args.topic.clone());
     let group = topic.group(args.group.clone());
     let creating = async {

@@ -25,7 +25,7 @@ const JSON_OVERHEAD_BYTES: usize = 64 * 1024;
 /// How standard input is split into records.
 #[derive(Clone, Debug, Default, clap::Args)]
 #[command(next_help_heading = "Standard input")]
-pub(super) struct Format {
+pub(super) struct InputFormat {
     /// Record separator to use instead of a newline; accepts `\0` (for `find -print0`), `\t`, `\n`,
     /// `\r` and `\xFF`. All other bytes are preserved.
     #[arg(long, value_name = "TEXT", conflicts_with = "json_lines")]
@@ -45,7 +45,7 @@ pub(super) struct Format {
     raw: bool,
 }
 
-impl Format {
+impl InputFormat {
     /// Whether any of these options is set, which implies reading from standard input.
     pub(super) fn is_given(&self) -> bool {
         self.delimiter.is_some() || self.key_delimiter.is_some() || self.json_lines || self.raw
@@ -87,7 +87,7 @@ impl FromStr for Delimiter {
 
 /// A record and its position in the input.
 #[derive(Clone, Debug)]
-pub(super) struct Found {
+pub(super) struct InputRecord {
     /// The line number, starting at 1.
     pub(super) line: u64,
     pub(super) record: WithHeaders,
@@ -95,9 +95,9 @@ pub(super) struct Found {
 
 /// Reads records sequentially.
 #[derive(Debug)]
-pub(super) struct Reader<R> {
+pub(super) struct InputReader<R> {
     input: R,
-    format: Format,
+    format: InputFormat,
     /// The key of all records.
     key: Option<String>,
     /// The headers for records that have none.
@@ -112,15 +112,20 @@ pub(super) struct Reader<R> {
     line: u64,
 }
 
-impl<R: BufRead> Reader<R> {
-    pub(super) fn new(input: R, format: Format, key: Option<String>, headers: Headers) -> Self {
+impl<R: BufRead> InputReader<R> {
+    pub(super) fn new(
+        input: R,
+        format: InputFormat,
+        key: Option<String>,
+        headers: Headers,
+    ) -> Self {
         let end = format.delimiter.clone().map_or_else(|| vec![b'\n'], |Delimiter(end)| end);
         let (encoding, returns, line) = (None, Some(false), 0);
         Self { input, format, key, headers, end, encoding, returns, line }
     }
 
     /// Returns the next record, or `None` at the end of the input.
-    pub(super) fn read(&mut self) -> Result<Option<Found>, Failure> {
+    pub(super) fn read(&mut self) -> Result<Option<InputRecord>, Failure> {
         loop {
             self.line += 1;
             let Some(bytes) = self.piece()? else { return Ok(None) };
@@ -131,7 +136,7 @@ impl<R: BufRead> Reader<R> {
             if record.headers.is_empty() {
                 record.headers = self.headers.clone();
             }
-            return Ok(Some(Found { line: self.line, record }));
+            return Ok(Some(InputRecord { line: self.line, record }));
         }
     }
 
@@ -290,14 +295,14 @@ fn from_json(line: &[u8]) -> Result<WithHeaders, String> {
 mod tests {
     use super::*;
 
-    fn all(input: &[u8], format: &Format) -> Result<Vec<Record>, Failure> {
-        let mut reader = Reader::new(input, format.clone(), None, Headers::new());
+    fn all(input: &[u8], format: &InputFormat) -> Result<Vec<Record>, Failure> {
+        let mut reader = InputReader::new(input, format.clone(), None, Headers::new());
         let found = std::iter::from_fn(|| reader.read().transpose());
         found.map(|found| Ok(found?.record.record)).collect()
     }
 
     fn values(input: &[u8]) -> Vec<Vec<u8>> {
-        let records = all(input, &Format::default()).unwrap();
+        let records = all(input, &InputFormat::default()).unwrap();
         records.into_iter().map(|record| record.value.to_vec()).collect()
     }
 
@@ -308,7 +313,7 @@ mod tests {
         assert_eq!(values(b""), [&b""[..]; 0]);
         assert_eq!(values(&vec![b'x'; RECORD_BYTES_MAX])[0].len(), RECORD_BYTES_MAX);
         let too_long = vec![b'x'; RECORD_BYTES_MAX + KEY_BYTES_MAX + 1];
-        assert_eq!(all(&too_long, &Format::default()).unwrap_err().exit(), Exit::Usage);
+        assert_eq!(all(&too_long, &InputFormat::default()).unwrap_err().exit(), Exit::Usage);
     }
 
     /// Files saved by Notepad and PowerShell yield the same records.
@@ -329,17 +334,17 @@ mod tests {
     fn other_bytes_are_kept() {
         assert_eq!(values(b"\x01a\r\nb\r\n"), [b"\x01a\r", &b"b\r"[..]]);
         assert_eq!(values(b"a\nb\r\n"), [b"a", &b"b\r"[..]]);
-        let raw = Format { raw: true, ..Format::default() };
+        let raw = InputFormat { raw: true, ..InputFormat::default() };
         let kept = all(b"\xef\xbb\xbfa\r\n", &raw).unwrap();
         assert_eq!(kept, [Record::new(&b"\xef\xbb\xbfa\r"[..])]);
     }
 
     #[test]
     fn delimiters_cut_records_and_keys() {
-        let format = |end: &str, key: Option<&str>| Format {
+        let format = |end: &str, key: Option<&str>| InputFormat {
             delimiter: Some(end.parse().unwrap()),
             key_delimiter: key.map(|key| key.parse().unwrap()),
-            ..Format::default()
+            ..InputFormat::default()
         };
         let pairs = all(b"a=1\n\0b==\r\0c=", &format("\\0", Some("="))).unwrap();
         let pair = |key: &'static str, value: &'static str| Record::with_key(key, value);
@@ -356,7 +361,7 @@ mod tests {
     /// JSON errors report their line number.
     #[test]
     fn lines_of_json_are_records_or_refused() {
-        let json = Format { json_lines: true, ..Format::default() };
+        let json = InputFormat { json_lines: true, ..InputFormat::default() };
         let text = "\u{feff}{\"offset\":7,\"value\":\"a\\nb\"}\r\n\r\n\
             {\"key\":\"/w==\",\"key_encoding\":\"base64\",\"value\":\"gA==\",\"encoding\":\"base64\"}\n";
         let records = all(text.as_bytes(), &json).unwrap();

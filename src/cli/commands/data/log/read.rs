@@ -6,8 +6,8 @@ use zmesh::Headers;
 use zmesh::config::Period;
 use zmesh::log::{Cursor, Error, Lag, OnLag, ReadLimits, Refusal, Start, Stored, Tail, Topic};
 
-use super::from::Position;
-use super::{Effect, LogError, Session, exit, print};
+use super::from::StartPosition;
+use super::{Effect, LogError, LogSession, exit, print};
 use crate::cli::output::Output;
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::{Connect, Context, interrupted};
@@ -27,7 +27,7 @@ pub(crate) struct ReadArgs {
     /// Start position: an offset, `first`, `end`, `-10` for the last ten, a timestamp, an age such
     /// as `10min`, or a bookmark.
     #[arg(long, value_name = "WHERE", default_value = "first", allow_hyphen_values = true)]
-    from: Position,
+    from: StartPosition,
     /// Maximum number of records to print.
     #[arg(long, value_name = "N")]
     count: Option<u64>,
@@ -48,7 +48,7 @@ pub(crate) struct TailArgs {
     /// Start position: an offset, `first`, `end`, `-10` for the last ten, a timestamp, an age such
     /// as `10min`, or a bookmark.
     #[arg(long, value_name = "WHERE", default_value = "end", allow_hyphen_values = true)]
-    from: Position,
+    from: StartPosition,
     /// Exit after this many records.
     #[arg(long, value_name = "N")]
     count: Option<u64>,
@@ -70,7 +70,7 @@ struct Following {
     /// What to do when the output falls behind the topic; drop-oldest and fail require
     /// --lag-records or --lag-age.
     #[arg(long, value_name = "POLICY", default_value = "block")]
-    policy: Policy,
+    policy: ReadPolicyArg,
     /// Maximum number of records that the output may fall behind.
     #[arg(long, value_name = "N")]
     lag_records: Option<u64>,
@@ -81,7 +81,7 @@ struct Following {
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq, clap::ValueEnum)]
-enum Policy {
+enum ReadPolicyArg {
     /// Print every record, however late.
     Block,
     /// Skip records that exceed the lag limit.
@@ -95,17 +95,17 @@ impl Following {
         let lag = Lag { records: self.lag_records, age: self.lag_age.map(|period| period.0) };
         let has_limit = lag != Lag::default();
         match self.policy {
-            Policy::Block if has_limit => {
+            ReadPolicyArg::Block if has_limit => {
                 let message = "--lag-records and --lag-age require --policy drop-oldest or fail";
                 Err(Failure::new(Exit::Usage, message))
             }
-            Policy::Block => Ok(OnLag::Block),
+            ReadPolicyArg::Block => Ok(OnLag::Block),
             _ if !has_limit => {
                 let message = "--policy drop-oldest and fail need --lag-records or --lag-age";
                 Err(Failure::new(Exit::Usage, message))
             }
-            Policy::DropOldest => Ok(OnLag::DropOldest(lag)),
-            Policy::Fail => Ok(OnLag::Fail(lag)),
+            ReadPolicyArg::DropOldest => Ok(OnLag::DropOldest(lag)),
+            ReadPolicyArg::Fail => Ok(OnLag::Fail(lag)),
         }
     }
 }
@@ -120,8 +120,8 @@ pub(super) async fn read(args: &ReadArgs, context: &Context) -> Result<(), Failu
     if on_lag != OnLag::Block {
         return Err(Failure::new(Exit::Usage, "--policy requires --follow"));
     }
-    let session = Session::open(&args.connect).await?;
-    let reader = Reader::new(&session, &args.topic, &args.following, context.out);
+    let session = LogSession::open(&args.connect).await?;
+    let reader = TopicPrinter::new(&session, &args.topic, &args.following, context.out);
     let result = async {
         let start = reader.begin(args.from).await.map_err(|error| reader.failed(error))?;
         reader.print_all(start, args.count).await
@@ -138,15 +138,15 @@ pub(super) async fn tail(args: &TailArgs, context: &Context) -> Result<(), Failu
 
 async fn follow(
     topic: &str,
-    from: Position,
+    from: StartPosition,
     count: Option<u64>,
     following: &Following,
     connect: &Connect,
     context: &Context,
 ) -> Result<(), Failure> {
     let on_lag = following.on_lag()?;
-    let session = Session::open(connect).await?;
-    let reader = Reader::new(&session, topic, following, context.out);
+    let session = LogSession::open(connect).await?;
+    let reader = TopicPrinter::new(&session, topic, following, context.out);
     let result = match reader.begin_with_retry(from).await {
         Ok(start) => reader.follow(start, count, on_lag).await,
         Err(failure) => Err(failure),
@@ -156,7 +156,7 @@ async fn follow(
 }
 
 /// Prints a topic.
-struct Reader {
+struct TopicPrinter {
     topic: Topic,
     /// The cursor and its name.
     cursor: Option<(Cursor, String)>,
@@ -166,15 +166,15 @@ struct Reader {
 }
 
 /// The progress of a tail.
-struct Progress {
+struct TailProgress {
     /// Records left to print; `None` means unlimited.
     left: Option<u64>,
     /// The offset of a record that was received but could not be printed.
     unprinted: Option<u64>,
 }
 
-impl Reader {
-    fn new(session: &Session, topic: &str, following: &Following, out: Output) -> Self {
+impl TopicPrinter {
+    fn new(session: &LogSession, topic: &str, following: &Following, out: Output) -> Self {
         let topic = session.long_running().topic(topic);
         let cursor = following.cursor.clone().map(|name| (topic.cursor(name.clone()), name));
         let within = session.client.timeout();
@@ -182,7 +182,7 @@ impl Reader {
     }
 
     /// Resolves the start position, preferring the cursor if it exists.
-    async fn begin(&self, from: Position) -> Result<Start, Error> {
+    async fn begin(&self, from: StartPosition) -> Result<Start, Error> {
         match self.load().await {
             Ok(Some(offset)) => return Ok(Start::Offset(offset)),
             Ok(None) => {}
@@ -194,7 +194,7 @@ impl Reader {
     }
 
     /// Like [`begin`](Self::begin), but retries transient errors until interrupted.
-    async fn begin_with_retry(&self, from: Position) -> Result<Start, Failure> {
+    async fn begin_with_retry(&self, from: StartPosition) -> Result<Start, Failure> {
         let beginning = async {
             loop {
                 match self.begin(from).await {
@@ -273,7 +273,7 @@ impl Reader {
     async fn follow(&self, start: Start, count: Option<u64>, on_lag: OnLag) -> Result<(), Failure> {
         let limits = ReadLimits { records: PAGE, ..ReadLimits::default() };
         let mut tail = self.topic.tail(start).on_lag(on_lag).with_limits(limits);
-        let mut progress = Progress { left: count, unprinted: None };
+        let mut progress = TailProgress { left: count, unprinted: None };
         let result = self.print_tail(&mut tail, &mut progress).await;
         // However the tail ended, store the cursor after the last printed record and before any
         // unprinted one.
@@ -290,7 +290,11 @@ impl Reader {
         result.and(stored)
     }
 
-    async fn print_tail(&self, tail: &mut Tail, progress: &mut Progress) -> Result<(), Failure> {
+    async fn print_tail(
+        &self,
+        tail: &mut Tail,
+        progress: &mut TailProgress,
+    ) -> Result<(), Failure> {
         let mut signal = std::pin::pin!(interrupted());
         let mut store = tokio::time::interval(STORE_INTERVAL);
         store.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);

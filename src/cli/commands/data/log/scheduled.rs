@@ -10,14 +10,14 @@ use zmesh::log::{
 };
 use zmesh_base::timestamp::parse_due;
 
-use super::Session;
+use super::LogSession;
 use crate::cli::output::Record;
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::{Connect, Context};
 
 /// The options that make an append wait for a time.
 #[derive(Debug, clap::Args)]
-pub(super) struct When {
+pub(super) struct DueArgs {
     /// Schedule the records for this time, such as 2030-01-31T12:00:00Z or milliseconds since the
     /// Unix epoch. Prints ids instead of offsets. Acknowledgement levels below quorum are raised.
     #[arg(long, value_name = "TIME", value_parser = parse_due, conflicts_with = "expected")]
@@ -65,7 +65,7 @@ pub(crate) struct CancelArgs {
     connect: Connect,
 }
 
-impl When {
+impl DueArgs {
     /// Schedules an append, if one of the options is given.
     pub(super) fn apply<'a, F>(
         &self,
@@ -102,7 +102,7 @@ pub(super) fn print(topic: &str, batch: &Scheduled, context: &Context) -> Result
 
 async fn cancel(args: &CancelArgs, context: &Context) -> Result<(), Failure> {
     let CancelArgs { topic: name, id, connect } = args;
-    let session = Session::open(connect).await?;
+    let session = LogSession::open(connect).await?;
     let topic = session.log.topic(name.clone());
     if !session.change(topic.cancel_scheduled(*id)).await? {
         let message =
@@ -118,7 +118,7 @@ async fn cancel(args: &CancelArgs, context: &Context) -> Result<(), Failure> {
 }
 
 async fn list(args: &ListArgs, context: &Context) -> Result<(), Failure> {
-    let session = Session::open(&args.connect).await?;
+    let session = LogSession::open(&args.connect).await?;
     let topic = session.long_running().topic(args.topic.clone());
     let (rows, has_more) = session.read(rows(&topic, args)).await?;
     context.out.table_or_json(&rows)?;

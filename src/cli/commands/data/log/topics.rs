@@ -6,8 +6,8 @@ use serde::Serialize;
 use zmesh::config::{Period, Size};
 use zmesh::log::{Compaction, TopicOptions, TopicView};
 
-use super::count::{self, Count};
-use super::{Log, Session, out_of_limits};
+use super::count::{self, RecordCount};
+use super::{Log, LogSession, out_of_limits};
 use crate::cli::output::Record;
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::{Connect, Context};
@@ -64,7 +64,7 @@ pub(crate) struct CreateArgs {
 
 /// Lists topics by name.
 pub(super) async fn list(args: &ListArgs, context: &Context) -> Result<(), Failure> {
-    let session = Session::open(&args.connect).await?;
+    let session = LogSession::open(&args.connect).await?;
     let log = session.log.clone();
     let within = session.client.time_left().min(COUNT_TIMEOUT);
     let rows = session.read(all(&log, &args.prefix, within)).await?;
@@ -112,7 +112,7 @@ async fn all_rows(log: &Log, prefix: &str) -> Result<Vec<Row>, zmesh::log::Error
 /// Creates a topic.
 pub(super) async fn create(args: &CreateArgs, context: &Context) -> Result<(), Failure> {
     let options = options(args)?;
-    let session = Session::open(&args.connect).await?;
+    let session = LogSession::open(&args.connect).await?;
     let topic = session.log.topic(args.topic.clone());
     let view = session.change(topic.create(options)).await?;
     if context.out.is_json() {
@@ -192,7 +192,7 @@ pub(super) struct Row {
     view: TopicView,
     /// The number of records; in a compacted topic, fewer than the number of offsets.
     #[serde(skip)]
-    records: Count,
+    records: RecordCount,
     /// The number of pending scheduled records, if it was read.
     #[serde(skip_serializing_if = "Option::is_none")]
     scheduled: Option<u64>,
@@ -203,7 +203,7 @@ impl Row {
         Self {
             topic,
             view,
-            records: Count { records: view.next - view.first, is_limit: false },
+            records: RecordCount { records: view.next - view.first, is_limit: false },
             scheduled: None,
         }
     }

@@ -18,7 +18,7 @@ const ROWS_MAX: usize = 36_000;
 
 /// Collects the latencies, timeline and errors of one measurement.
 #[derive(Debug)]
-pub(super) struct Recorder {
+pub(super) struct LatencyRecorder {
     latencies: Histogram<u64>,
     /// Latencies since the last progress update.
     recent: Histogram<u64>,
@@ -56,7 +56,7 @@ fn histogram() -> Histogram<u64> {
     Histogram::new_with_bounds(1, NANOS_MAX, DIGITS).expect("the bounds are valid")
 }
 
-impl Recorder {
+impl LatencyRecorder {
     pub(super) fn new() -> Self {
         Self {
             latencies: histogram(),
@@ -153,7 +153,7 @@ mod tests {
     /// scheduled start.
     #[test]
     fn stall_shows_in_the_quantiles() {
-        let mut recorder = Recorder::new();
+        let mut recorder = LatencyRecorder::new();
         // One operation per millisecond; none completes between 500 and 700 ms.
         for scheduled in 0..1_000_u32 {
             let ended = if (500..700).contains(&scheduled) { 700 } else { scheduled } * MS + MS;
@@ -171,7 +171,7 @@ mod tests {
     /// call.
     #[test]
     fn errors_are_counted_by_kind() {
-        let mut recorder = Recorder::new();
+        let mut recorder = LatencyRecorder::new();
         recorder.failed(MS, "TIMEOUT");
         recorder.failed(MS, "TIMEOUT");
         recorder.failed(MS, "NO_QUORUM");
@@ -188,7 +188,7 @@ mod tests {
     /// Memory use does not grow with the length of the run.
     #[test]
     fn timeline_is_bounded() {
-        let mut recorder = Recorder::new();
+        let mut recorder = LatencyRecorder::new();
         recorder.done(Duration::MAX, MS);
         recorder.done(ROW * 35_999, MS);
         assert_eq!(recorder.rows().len(), ROWS_MAX);

@@ -10,14 +10,14 @@ use zmesh::transport::Kind;
 use super::baseline::Baseline;
 use super::plot::{self, Panel};
 use super::recorder::Figures;
-use super::{Args, OWN_PROCESS, Scenario, Sweep};
+use super::{Args, OWN_PROCESS, ParameterSweep, Scenario};
 use crate::cli::Context;
 use crate::cli::output::Record;
 use crate::cli::output::failure::{Exit, Failure};
 
 /// The result of one measurement.
 #[derive(Debug, Serialize)]
-pub(super) struct Report {
+pub(super) struct BenchReport {
     pub(super) scenario: Scenario,
     pub(super) peer: &'static str,
     pub(super) clients: u16,
@@ -46,7 +46,7 @@ pub(super) struct Report {
     pub(super) machine: Machine,
 }
 
-impl Record for Report {
+impl Record for BenchReport {
     const COLUMNS: &'static [&'static str] = &[
         "scenario",
         "at once",
@@ -111,7 +111,7 @@ pub(super) fn check_plot(file: &std::path::Path) -> Result<(), Failure> {
 pub(super) fn finish(
     args: &Args,
     context: &Context,
-    reports: &[Report],
+    reports: &[BenchReport],
     panels: &[Panel],
 ) -> Result<(), Failure> {
     if let Some(file) = &args.plot {
@@ -143,12 +143,13 @@ pub(super) fn finish(
 }
 
 /// Returns one curve per scenario over the swept parameter.
-fn curves(args: &Args, sweep: &Sweep, reports: &[Report]) -> Vec<Curve> {
+fn curves(args: &Args, sweep: &ParameterSweep, reports: &[BenchReport]) -> Vec<Curve> {
     let curve = |scenario: &Scenario| {
         let of = reports.iter().filter(|report| report.scenario == *scenario);
         let points: Vec<_> = sweep.values.iter().zip(of).collect();
         let line = |of: fn(&Figures) -> f64| {
-            let point = |(value, report): &(&u64, &Report)| (**value as f64, of(&report.figures));
+            let point =
+                |(value, report): &(&u64, &BenchReport)| (**value as f64, of(&report.figures));
             points.iter().map(point).collect()
         };
         Curve {
@@ -170,7 +171,7 @@ fn curves(args: &Args, sweep: &Sweep, reports: &[Report]) -> Vec<Curve> {
 }
 
 /// Describes the results that have no table column.
-fn details(report: &Report) -> String {
+fn details(report: &BenchReport) -> String {
     let mut words = vec![format!("{}:", report.scenario.name())];
     if let (Some(baseline), Some(us)) = (report.baseline, report.baseline_us) {
         let of = match baseline {

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// The rate and time window of a run.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Schedule {
+pub(super) struct BenchSchedule {
     /// Operations started per second; `None` for a closed loop.
     pub(super) rate: Option<u32>,
     /// Operations before this time are not counted.
@@ -21,7 +21,7 @@ pub(super) struct Schedule {
     pub(super) end: Duration,
 }
 
-impl Schedule {
+impl BenchSchedule {
     /// Returns the scheduled start of operation `number`, counted from 0, or `None` if the run is
     /// over. In a closed loop, the start is `now`.
     pub(super) fn intended(&self, number: u64, now: Duration) -> Option<Duration> {
@@ -68,7 +68,7 @@ mod tests {
     /// operation immediately.
     #[test]
     fn open_loop_keeps_its_times() {
-        let open = Schedule { rate: Some(1_000), warm_up: SECOND, end: 3 * SECOND };
+        let open = BenchSchedule { rate: Some(1_000), warm_up: SECOND, end: 3 * SECOND };
         let times = (0..).map_while(|number| open.intended(number, 9 * SECOND));
         let times: Vec<_> = times.collect();
         assert_eq!(times.len(), 3_000);
@@ -79,7 +79,7 @@ mod tests {
         assert_eq!(open.not_begun(10, 9 * SECOND), 2_000, "the warm-up is not counted");
         assert_eq!(open.not_begun(1_500, SECOND + SECOND / 2), 0);
 
-        let closed = Schedule { rate: None, ..open };
+        let closed = BenchSchedule { rate: None, ..open };
         assert_eq!(closed.not_begun(0, 9 * SECOND), 0);
         assert_eq!(closed.intended(7, SECOND), Some(SECOND));
         assert_eq!(closed.intended(7, 3 * SECOND), None);

@@ -16,8 +16,8 @@ use zmesh::replica::Acks;
 use zmesh::transport::Kind;
 use zmesh::{Call, Clock, Node, NodeId, Time};
 
-use super::recorder::Recorder;
-use super::schedule::Schedule;
+use super::recorder::LatencyRecorder;
+use super::schedule::BenchSchedule;
 use super::{Scenario, Stop};
 use crate::cli::connect::client;
 use crate::cli::output::failure::{Exit, Failure};
@@ -39,7 +39,7 @@ pub(super) const STAMP_BYTES: usize = 8;
 
 /// The parameters of one measurement.
 #[derive(Clone, Debug)]
-pub(super) struct Plan {
+pub(super) struct BenchPlan {
     pub(super) scenario: Scenario,
     pub(super) clients: u16,
     pub(super) outstanding: u16,
@@ -52,20 +52,20 @@ pub(super) struct Plan {
     pub(super) seed: u64,
     /// The clients' transport.
     pub(super) transport: Kind,
-    pub(super) schedule: Schedule,
+    pub(super) schedule: BenchSchedule,
 }
 
 /// State shared by all tasks.
 #[derive(Debug)]
-pub(super) struct Shared {
-    plan: Plan,
+pub(super) struct BenchState {
+    plan: BenchPlan,
     /// The key prefix and topic name.
     name: String,
     clock: Clock,
     began: Time,
     next: AtomicU64,
     stops: AtomicBool,
-    pub(super) recorder: Mutex<Recorder>,
+    pub(super) recorder: Mutex<LatencyRecorder>,
     /// Numbers of the acknowledged writes, in scenarios that verify them.
     acknowledged: Mutex<Vec<u64>>,
     /// Messages sent whose latency is recorded by the receiver.
@@ -74,8 +74,8 @@ pub(super) struct Shared {
 }
 
 /// A running workload.
-pub(super) struct Work {
-    pub(super) shared: Arc<Shared>,
+pub(super) struct RunningLoad {
+    pub(super) shared: Arc<BenchState>,
     nodes: Vec<Node>,
     tasks: JoinSet<()>,
     followers: JoinSet<()>,
@@ -83,8 +83,8 @@ pub(super) struct Work {
 
 /// The state of one task.
 #[derive(Clone)]
-struct Client {
-    shared: Arc<Shared>,
+struct BenchTask {
+    shared: Arc<BenchState>,
     node: Node,
     peer: NodeId,
     kv: Kv,
@@ -93,10 +93,10 @@ struct Client {
     sink: NodeId,
 }
 
-impl Work {
+impl RunningLoad {
     /// Connects the clients, preloads the keys to be read, and starts the workload.
     pub(super) async fn start(
-        plan: Plan,
+        plan: BenchPlan,
         name: String,
         client: impl Fn(Kind) -> Result<Node, Failure>,
         peer: &NodeId,
@@ -127,14 +127,14 @@ impl Work {
             let created = topic.create(TopicOptions { record_bytes_max, ..defaults }).await;
             created.map_err(|error| Failure::from_error(Exit::Refused, &error))?;
         }
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(BenchState {
             plan,
             name,
             clock,
             began: clock.now(),
             next: AtomicU64::new(0),
             stops: AtomicBool::new(false),
-            recorder: Mutex::new(Recorder::new()),
+            recorder: Mutex::new(LatencyRecorder::new()),
             acknowledged: Mutex::new(Vec::new()),
             sent: AtomicU64::new(0),
             received: AtomicU64::new(0),
@@ -156,7 +156,7 @@ impl Work {
         let plan = self.shared.plan.clone();
         for (number, node) in self.nodes.iter().take(usize::from(plan.clients)).enumerate() {
             let log = Log::new(node).with_timeout(OPERATION_TIMEOUT);
-            let client = Client {
+            let client = BenchTask {
                 shared: Arc::clone(&self.shared),
                 node: node.clone(),
                 peer: peer.clone(),
@@ -300,7 +300,7 @@ async fn clear(kv: &Kv, name: &str) {
     }
 }
 
-async fn fill(kv: &Kv, plan: &Plan, name: &str, stop: &Stop) -> Result<(), Failure> {
+async fn fill(kv: &Kv, plan: &BenchPlan, name: &str, stop: &Stop) -> Result<(), Failure> {
     let value = Bytes::from(vec![0xA5; plan.payload]);
     // One Raft entry holds a few hundred KiB.
     let batch = (256 * 1024 / (plan.payload as u64 + 64)).clamp(1, FILL);
@@ -321,7 +321,7 @@ fn key(name: &str, number: u64) -> String {
     format!("{name}/{number}")
 }
 
-impl Shared {
+impl BenchState {
     /// Returns the time since the start of the run.
     pub(super) fn elapsed(&self) -> Duration {
         self.clock.now() - self.began
@@ -372,7 +372,7 @@ impl Shared {
 }
 
 /// Receives every record of the topic.
-async fn follow(shared: Arc<Shared>, mut tail: Tail) {
+async fn follow(shared: Arc<BenchState>, mut tail: Tail) {
     loop {
         match tail.next().await {
             Ok(stored) => shared.record_arrival(stored.value()),
@@ -384,7 +384,7 @@ async fn follow(shared: Arc<Shared>, mut tail: Tail) {
     }
 }
 
-impl Client {
+impl BenchTask {
     async fn run(self, mut rng: fastrand::Rng) {
         let (shared, schedule) = (Arc::clone(&self.shared), self.shared.plan.schedule);
         while !shared.stops.load(Ordering::Relaxed) {

@@ -27,7 +27,7 @@ const READS_MAX: usize = 64;
 
 /// The parameters of the load.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Plan {
+pub(super) struct LoadPlan {
     /// Number of concurrent writers.
     pub(super) writers: u16,
     /// Minimum interval between one writer's writes.
@@ -39,21 +39,21 @@ pub(super) struct Plan {
 /// Writers that run until they are [stopped](Self::stop).
 #[derive(Debug)]
 pub(super) struct Load {
-    shared: Arc<Shared>,
+    shared: Arc<SharedLoad>,
     writers: JoinSet<()>,
 }
 
 #[derive(Debug)]
-struct Shared {
-    plan: Plan,
+struct SharedLoad {
+    plan: LoadPlan,
     clock: Clock,
-    state: Mutex<State>,
+    state: Mutex<LoadState>,
     acknowledged: Notify,
 }
 
 /// The acknowledged writes and the failed attempts.
 #[derive(Clone, Debug)]
-struct State {
+struct LoadState {
     stopping: bool,
     /// The number of acknowledged keys per writer. Keys are numbered consecutively from 0.
     acknowledged: Vec<u64>,
@@ -68,8 +68,8 @@ struct State {
 
 /// The results of the load.
 #[derive(Clone, Debug)]
-pub(super) struct Record {
-    plan: Plan,
+pub(super) struct LoadResults {
+    plan: LoadPlan,
     acknowledged: Vec<u64>,
     /// Attempts whose outcome was unknown; each was retried with the same key and value.
     pub(super) unknown: u64,
@@ -81,10 +81,10 @@ pub(super) struct Record {
 
 impl Load {
     /// Starts the writers.
-    pub(super) fn start(node: &Node, clock: Clock, plan: Plan) -> Self {
+    pub(super) fn start(node: &Node, clock: Clock, plan: LoadPlan) -> Self {
         let latencies = Histogram::new_with_bounds(1, LATENCY_US_MAX, LATENCY_DIGITS)
             .expect("the bounds and precision are valid");
-        let state = State {
+        let state = LoadState {
             stopping: false,
             acknowledged: vec![0; usize::from(plan.writers)],
             unknown: 0,
@@ -93,7 +93,8 @@ impl Load {
             since: None,
             first_after: None,
         };
-        let shared = Shared { plan, clock, state: Mutex::new(state), acknowledged: Notify::new() };
+        let shared =
+            SharedLoad { plan, clock, state: Mutex::new(state), acknowledged: Notify::new() };
         let shared = Arc::new(shared);
         let mut writers = JoinSet::new();
         for writer in 0..usize::from(plan.writers) {
@@ -127,11 +128,11 @@ impl Load {
     }
 
     /// Lets each writer finish its current write.
-    pub(super) async fn stop(mut self) -> Record {
+    pub(super) async fn stop(mut self) -> LoadResults {
         self.shared.state.lock().stopping = true;
         while self.writers.join_next().await.is_some() {}
         let state = self.shared.state.lock().clone();
-        Record {
+        LoadResults {
             plan: self.shared.plan,
             acknowledged: state.acknowledged,
             unknown: state.unknown,
@@ -142,7 +143,7 @@ impl Load {
 }
 
 /// Runs one writer.
-async fn write(shared: Arc<Shared>, kv: Kv, writer: usize) {
+async fn write(shared: Arc<SharedLoad>, kv: Kv, writer: usize) {
     let mut beat = tokio::time::interval(shared.plan.interval);
     beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
     for number in 0.. {
@@ -173,7 +174,7 @@ async fn write(shared: Arc<Shared>, kv: Kv, writer: usize) {
     }
 }
 
-impl Shared {
+impl SharedLoad {
     fn note(&self, writer: usize, began: Time, attempt: Time) {
         let now = self.clock.now();
         let mut state = self.state.lock();
@@ -187,7 +188,7 @@ impl Shared {
     }
 }
 
-impl Record {
+impl LoadResults {
     /// Returns the number of acknowledged writes.
     pub(super) fn acknowledged(&self) -> u64 {
         self.acknowledged.iter().sum()

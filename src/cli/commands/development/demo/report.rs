@@ -42,14 +42,14 @@ impl Reporter {
     }
 
     /// Prints the summary as a table or as the last JSON line.
-    pub(super) fn result(&self, result: &Summary) -> Result<(), Failure> {
+    pub(super) fn result(&self, result: &DemoSummary) -> Result<(), Failure> {
         if self.out.is_json() { self.out.json(result) } else { self.out.text(&result.table()) }
     }
 }
 
 /// The results of the demo. Times are in milliseconds.
 #[derive(Clone, Debug, Serialize)]
-pub(super) struct Summary {
+pub(super) struct DemoSummary {
     event: &'static str,
     /// Writes that were acknowledged.
     pub(super) acknowledged: u64,
@@ -72,9 +72,9 @@ pub(super) struct Summary {
     pub(super) latency_max_ms: f64,
 }
 
-impl Summary {
+impl DemoSummary {
     pub(super) fn new(
-        record: &super::load::Record,
+        record: &super::load::LoadResults,
         loaded: Duration,
         lost: u64,
         failovers: &[Duration],

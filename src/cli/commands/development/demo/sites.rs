@@ -18,7 +18,7 @@ use zmesh::{Address, Clock, HandlerError, Node, Peer, RequestError};
 use super::report::{Reporter, millis};
 use super::{LocalCluster, POLL_INTERVAL, Plan, STEP_TIMEOUT, timed_out};
 use crate::cli::Context;
-use crate::cli::commands::development::local::Site;
+use crate::cli::commands::development::local::SitePlan;
 use crate::cli::output::failure::{Exit, Failure};
 
 const MESH: &str = "demo";
@@ -39,20 +39,24 @@ pub(super) async fn demonstrate(dir: &Path, nodes: u16, context: &Context) -> Re
     };
     let mut cloud = {
         // With more hubs, the shop would find another route when the link is cut.
-        let site = Site { name_prefix: "cloud-", uplinks: &[], hubs_max: Some(1) };
+        let site = SitePlan { name_prefix: "cloud-", uplinks: &[], hubs_max: Some(1) };
         LocalCluster::create_site(&dir.join("cloud"), &plan, &site, true)?
     };
-    let link = Link::to(&cloud.nodes()[0].address).await?;
+    let link = SiteProxy::to(&cloud.nodes()[0].address).await?;
     let uplink = [link.address.clone()];
-    let site = Site { name_prefix: "shop-", uplinks: &uplink, hubs_max: None };
+    let site = SitePlan { name_prefix: "shop-", uplinks: &uplink, hubs_max: None };
     let mut shop = LocalCluster::create_site(&dir.join("shop"), &plan, &site, true)?;
     let text =
         format!("starting two sites of {nodes} nodes each: a cloud, and a shop that dials it");
     report.event("start", &text, json!({ "nodes": nodes }))?;
     cloud.start(STEP_TIMEOUT).await?;
     shop.start(STEP_TIMEOUT).await?;
-    let demo =
-        Demo { office: program("office", &cloud)?, till: program("till", &shop)?, link, report };
+    let demo = SitesDemo {
+        office: program("office", &cloud)?,
+        till: program("till", &shop)?,
+        link,
+        report,
+    };
     demo.office
         .serve("price", price)
         .map_err(|error| Failure::from_error(Exit::Refused, &error))?;
@@ -76,14 +80,14 @@ async fn price(_from: Peer, _what: String) -> Result<u32, HandlerError> {
     Ok(3)
 }
 
-struct Demo {
+struct SitesDemo {
     office: Node,
     till: Node,
-    link: Link,
+    link: SiteProxy,
     report: Reporter,
 }
 
-impl Demo {
+impl SitesDemo {
     async fn run(&self) -> Result<(), Failure> {
         let took = self.connected().await?;
         let text = format!("the till asks the office for a price, through two hubs: {took:.1} ms");
@@ -197,12 +201,12 @@ impl Demo {
 }
 
 /// A TCP proxy between the sites that can be cut.
-struct Link {
+struct SiteProxy {
     address: Address,
     is_cut: watch::Sender<bool>,
 }
 
-impl Link {
+impl SiteProxy {
     async fn to(address: &Address) -> Result<Self, Failure> {
         let io = |error: std::io::Error| {
             Failure::new(

@@ -14,7 +14,7 @@ const FAILING: &str = "echo disk on fire >&2; exit 3";
 fn cluster(dir: &Path, attached: bool, scripts: &[&str]) -> LocalCluster {
     let nodes = u16::try_from(scripts.len()).unwrap();
     let (cluster, preset) = ("test".to_owned(), Preset::LowLatency);
-    let plan = Plan {
+    let plan = ClusterPlan {
         cluster,
         nodes,
         preset,

@@ -7,7 +7,7 @@ use zmesh::Effect;
 use zmesh::access::{AUDIT_TOPIC, AuditEvent};
 use zmesh::log::{self, Log, Refusal, Start, Stored};
 
-use super::{Session, with_quorum_hint};
+use super::{PolicySession, with_quorum_hint};
 use crate::cli::interrupted;
 use crate::cli::output::Output;
 use crate::cli::output::failure::Failure;
@@ -23,7 +23,7 @@ pub(crate) struct Args {
     follow: bool,
 }
 
-pub(super) async fn run(args: &Args, session: &Session<'_>) -> Result<(), Failure> {
+pub(super) async fn run(args: &Args, session: &PolicySession<'_>) -> Result<(), Failure> {
     let failed = |error: log::Error| {
         with_quorum_hint(Failure::from_code(error.code(), Effect::None, &error))
     };

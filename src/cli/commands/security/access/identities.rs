@@ -5,13 +5,13 @@ use zmesh::NodeId;
 use zmesh::access::{Account, Change, Quota, Scope, Who};
 use zmesh::keys::{PublicKey, Role};
 
-use super::{Expiry, Nothing, Session, time};
+use super::{ExpiryArgs, Nothing, PolicySession, time};
 use crate::cli::output::Record;
 use crate::cli::output::failure::{Exit, Failure};
 
 /// Arguments of `zmesh access add`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Add {
+pub(crate) struct AddIdentityArgs {
     /// Name of the identity. For a peer, the name of its node.
     name: NodeId,
     /// Role of the identity [default: client, or the role that it has].
@@ -33,12 +33,12 @@ pub(crate) struct Add {
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     speaks_for: Vec<Who>,
     #[command(flatten)]
-    expiry: Expiry,
+    expiry: ExpiryArgs,
 }
 
 /// Arguments of `zmesh access revoke`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Revoke {
+pub(crate) struct RevokeIdentityArgs {
     /// Name of an identity, or a public key.
     #[arg(value_name = "NAME|KEY")]
     whose: NodeId,
@@ -76,7 +76,10 @@ impl Record for Row {
     }
 }
 
-pub(super) async fn add(args: &Add, session: &Session<'_>) -> Result<(), Failure> {
+pub(super) async fn add(
+    args: &AddIdentityArgs,
+    session: &PolicySession<'_>,
+) -> Result<(), Failure> {
     if args.role == Some(Role::Revoked) {
         let failure = Failure::new(Exit::Usage, "an identity cannot be added as revoked");
         return Err(failure.next(format!("zmesh access revoke {}", args.name)));
@@ -97,7 +100,7 @@ pub(super) async fn add(args: &Add, session: &Session<'_>) -> Result<(), Failure
     session.change(changes).await
 }
 
-pub(super) async fn list(_: &Nothing, session: &Session<'_>) -> Result<(), Failure> {
+pub(super) async fn list(_: &Nothing, session: &PolicySession<'_>) -> Result<(), Failure> {
     let now = session.now();
     let row = |(name, account): (NodeId, Account)| Row {
         name,
@@ -111,7 +114,10 @@ pub(super) async fn list(_: &Nothing, session: &Session<'_>) -> Result<(), Failu
     session.context.out.table_or_json(&rows)
 }
 
-pub(super) async fn revoke(args: &Revoke, session: &Session<'_>) -> Result<(), Failure> {
+pub(super) async fn revoke(
+    args: &RevokeIdentityArgs,
+    session: &PolicySession<'_>,
+) -> Result<(), Failure> {
     let change = match args.whose.as_str().parse() {
         Ok(key) => Change::RevokeKey(key),
         Err(_) => Change::RevokeIdentity(args.whose.clone()),
@@ -119,7 +125,7 @@ pub(super) async fn revoke(args: &Revoke, session: &Session<'_>) -> Result<(), F
     session.change(vec![change]).await
 }
 
-pub(super) async fn remove(args: &Remove, session: &Session<'_>) -> Result<(), Failure> {
+pub(super) async fn remove(args: &Remove, session: &PolicySession<'_>) -> Result<(), Failure> {
     let policy = session.read().await?;
     let is_it = |who: &Who| who.as_str() == args.name.as_str();
     let rules = policy.rules.into_iter().filter(|rule| is_it(rule.who()));

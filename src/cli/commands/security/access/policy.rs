@@ -9,7 +9,7 @@ use zmesh::access::{Change, Definition};
 use zmesh::{ErrorCode, status};
 
 use super::status::outdated;
-use super::{Nothing, Session, failed};
+use super::{Nothing, PolicySession, failed};
 use crate::cli::connect::client;
 use crate::cli::output::failure::{Exit, Failure};
 
@@ -18,14 +18,14 @@ use crate::cli::output::failure::{Exit, Failure};
 pub(crate) struct Enforce {
     /// Whether clients are limited to what the rules allow.
     #[arg(value_enum)]
-    state: State,
+    state: PolicyState,
     /// Turn it on although nodes of an earlier release would not check anything.
     #[arg(long)]
     force: bool,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq, clap::ValueEnum)]
-enum State {
+enum PolicyState {
     On,
     Off,
 }
@@ -45,14 +45,14 @@ pub(crate) struct Apply {
     force: bool,
 }
 
-pub(super) async fn enforce(args: &Enforce, session: &Session<'_>) -> Result<(), Failure> {
-    if args.state == State::On && !args.force {
+pub(super) async fn enforce(args: &Enforce, session: &PolicySession<'_>) -> Result<(), Failure> {
+    if args.state == PolicyState::On && !args.force {
         require_current_nodes(session).await?;
     }
-    session.change(vec![Change::Enforce(args.state == State::On)]).await
+    session.change(vec![Change::Enforce(args.state == PolicyState::On)]).await
 }
 
-pub(super) async fn show(_: &Nothing, session: &Session<'_>) -> Result<(), Failure> {
+pub(super) async fn show(_: &Nothing, session: &PolicySession<'_>) -> Result<(), Failure> {
     let (policy, out) = (session.read().await?, session.context.out);
     if out.is_json() {
         out.json(&policy)
@@ -61,7 +61,7 @@ pub(super) async fn show(_: &Nothing, session: &Session<'_>) -> Result<(), Failu
     }
 }
 
-pub(super) async fn apply(args: &Apply, session: &Session<'_>) -> Result<(), Failure> {
+pub(super) async fn apply(args: &Apply, session: &PolicySession<'_>) -> Result<(), Failure> {
     let (wanted, current, out) = (load(&args.file)?, session.read().await?, session.context.out);
     let revision = if args.force { current.revision } else { wanted.revision };
     let changes = vec![Change::Expect(revision), Change::Replace(wanted)];
@@ -111,7 +111,7 @@ fn require_administrators(current: &Definition, next: &Definition) -> Result<(),
 }
 
 /// Fails if any node that the mesh knows of would ignore the policy.
-async fn require_current_nodes(session: &Session<'_>) -> Result<(), Failure> {
+async fn require_current_nodes(session: &PolicySession<'_>) -> Result<(), Failure> {
     let client = session.client;
     let first = status::overview(&client.node, &client.peer, client.time_left()).await?;
     if !first.status.encrypted {

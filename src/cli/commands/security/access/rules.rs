@@ -9,7 +9,7 @@ use zmesh::access::{Change, Decision, Identity, Policy, Quota, Rule, Scope, Verb
 use zmesh::config::Size;
 use zmesh::keys::Role;
 
-use super::Session;
+use super::PolicySession;
 use crate::cli::output::Record;
 use crate::cli::output::failure::{Exit, Failure};
 
@@ -27,7 +27,7 @@ pub(crate) struct Rules {
 
 /// Arguments of `zmesh access rules`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct List {
+pub(crate) struct ListRulesArgs {
     /// List only the rules that apply to this identity.
     name: Option<NodeId>,
 }
@@ -55,7 +55,7 @@ pub(crate) struct SetQuota {
 
 /// Arguments of `zmesh access check`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Check {
+pub(crate) struct CheckRuleArgs {
     /// Name of an identity. One that the store does not have is taken as a client.
     who: NodeId,
     /// What it wants to do.
@@ -101,15 +101,15 @@ impl Rules {
     }
 }
 
-pub(super) async fn grant(args: &Rules, session: &Session<'_>) -> Result<(), Failure> {
+pub(super) async fn grant(args: &Rules, session: &PolicySession<'_>) -> Result<(), Failure> {
     session.change(args.changes(Change::Grant)?).await
 }
 
-pub(super) async fn withdraw(args: &Rules, session: &Session<'_>) -> Result<(), Failure> {
+pub(super) async fn withdraw(args: &Rules, session: &PolicySession<'_>) -> Result<(), Failure> {
     session.change(args.changes(Change::Withdraw)?).await
 }
 
-pub(super) async fn list(args: &List, session: &Session<'_>) -> Result<(), Failure> {
+pub(super) async fn list(args: &ListRulesArgs, session: &PolicySession<'_>) -> Result<(), Failure> {
     let policy = session.read().await?;
     let applies =
         |rule: &&Rule| args.name.as_ref().is_none_or(|it| rule.who().matches(it.as_str()));
@@ -118,7 +118,7 @@ pub(super) async fn list(args: &List, session: &Session<'_>) -> Result<(), Failu
     session.context.out.table_or_json(&Vec::from_iter(rows))
 }
 
-pub(super) async fn quota(args: &SetQuota, session: &Session<'_>) -> Result<(), Failure> {
+pub(super) async fn quota(args: &SetQuota, session: &PolicySession<'_>) -> Result<(), Failure> {
     let prefix = |text: &String| Scope::Prefix(text.strip_suffix('*').unwrap_or(text).to_owned());
     let scope = args.identity.clone().map(Scope::Identity);
     let Some(scope) = scope.or_else(|| args.prefix.as_ref().map(prefix)) else {
@@ -132,7 +132,10 @@ pub(super) async fn quota(args: &SetQuota, session: &Session<'_>) -> Result<(), 
     session.change(vec![Change::SetQuota(quota)]).await
 }
 
-pub(super) async fn check(args: &Check, session: &Session<'_>) -> Result<(), Failure> {
+pub(super) async fn check(
+    args: &CheckRuleArgs,
+    session: &PolicySession<'_>,
+) -> Result<(), Failure> {
     let policy = Policy::new(session.read().await?, session.now());
     let stored = policy.identity(args.who.as_str());
     let identity = stored.clone().unwrap_or_else(|| Identity::new(args.who.clone(), Role::Client));

@@ -5,7 +5,7 @@ use serde_json::json;
 use zmesh::NodeId;
 use zmesh::access::{Change, TokenHash};
 
-use super::{Expiry, Nothing, Session, With, failed, time};
+use super::{ExpiryArgs, Nothing, PolicySession, With, failed, time};
 use crate::cli::Context;
 use crate::cli::output::Record;
 use crate::cli::output::failure::Failure;
@@ -18,7 +18,7 @@ pub(crate) enum Command {
     /// List the ids of the tokens.
     List(With<Nothing>),
     /// Revoke one token.
-    Revoke(With<Revoke>),
+    Revoke(With<RevokeBearerArgs>),
 }
 
 /// Arguments of `zmesh access token issue`.
@@ -27,12 +27,12 @@ pub(crate) struct Issue {
     /// Name of the identity.
     name: NodeId,
     #[command(flatten)]
-    expiry: Expiry,
+    expiry: ExpiryArgs,
 }
 
 /// Arguments of `zmesh access token revoke`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct Revoke {
+pub(crate) struct RevokeBearerArgs {
     /// Id of the token, as `list` prints it, or the token itself.
     #[arg(value_name = "ID|TOKEN")]
     which: String,
@@ -62,7 +62,7 @@ pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Fail
     }
 }
 
-async fn issue(args: &Issue, session: &Session<'_>) -> Result<(), Failure> {
+async fn issue(args: &Issue, session: &PolicySession<'_>) -> Result<(), Failure> {
     let issued = session.access().issue_token(args.name.clone(), args.expiry.until(session)).await;
     let (token, out) = (issued.map_err(|error| failed(&error))?, session.context.out);
     let id = TokenHash::of(token.as_bytes()).id();
@@ -73,7 +73,7 @@ async fn issue(args: &Issue, session: &Session<'_>) -> Result<(), Failure> {
     }
 }
 
-async fn list(_: &Nothing, session: &Session<'_>) -> Result<(), Failure> {
+async fn list(_: &Nothing, session: &PolicySession<'_>) -> Result<(), Failure> {
     let mut rows = Vec::new();
     for (name, account) in session.read().await?.identities {
         for (hash, token) in account.tokens {
@@ -83,7 +83,7 @@ async fn list(_: &Nothing, session: &Session<'_>) -> Result<(), Failure> {
     session.context.out.table_or_json(&rows)
 }
 
-async fn revoke(args: &Revoke, session: &Session<'_>) -> Result<(), Failure> {
+async fn revoke(args: &RevokeBearerArgs, session: &PolicySession<'_>) -> Result<(), Failure> {
     // An id is hexadecimal, and a token is not.
     let id = if args.which.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         args.which.to_lowercase()
