@@ -2,6 +2,7 @@
 //!
 //! This is an internal layer. Use the `zmesh` crate, which re-exports the public API.
 
+pub mod __private;
 pub mod consensus;
 #[doc(hidden)]
 pub mod cow;

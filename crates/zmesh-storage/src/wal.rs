@@ -35,7 +35,7 @@ mod replay;
 mod rescan;
 mod scrub;
 mod sealed;
-mod segment;
+pub(crate) mod segment;
 mod space;
 mod sync;
 mod table;

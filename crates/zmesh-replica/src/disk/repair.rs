@@ -13,6 +13,8 @@ use std::sync::Arc;
 
 use serde::Serialize;
 
+use zmesh_storage::__private::original_segment_name;
+
 use super::unsynced_mark;
 use super::verify::{Report, VerifyError, verify};
 use crate::wal::{Disk, FileKind, OpenMode, Verdict};
@@ -108,7 +110,7 @@ pub fn plan_repair(
 ) -> Result<Vec<Action>, RepairError> {
     let io = io_error("list", &report.dir);
     let names = disk.list(&report.dir).map_err(io)?;
-    let mut plan = RepairPlan { report, names, may_cut, actions: Vec::new() };
+    let mut plan = RepairPlan { disk: disk.as_ref(), report, names, may_cut, actions: Vec::new() };
     for (file, offset, reason) in report.damages() {
         let action = match file.kind {
             FileKind::Snapshot => plan.snapshot(&file.file, reason),
@@ -166,6 +168,7 @@ pub fn name_aside(path: &Path, is_taken: impl Fn(&Path) -> bool) -> PathBuf {
 }
 
 struct RepairPlan<'a> {
+    disk: &'a dyn Disk,
     report: &'a Report,
     names: Vec<PathBuf>,
     may_cut: bool,
@@ -189,10 +192,10 @@ impl RepairPlan<'_> {
     }
 
     fn segment(&self, file: &Path, offset: u64, reason: &str) -> Action {
-        if let Some(found) = reason.strip_prefix("it was renamed: it is ") {
-            let to = file.with_file_name(found);
+        if let Some(name) = original_segment_name(self.disk, file) {
+            let to = file.with_file_name(name);
             return if self.names.contains(&to) {
-                hopeless(file, "another file has its name")
+                hopeless(file, reason)
             } else {
                 Action::Rename { file: file.to_path_buf(), to }
             };
