@@ -149,11 +149,8 @@ impl Connect {
         let Some((file, token)) = self.access.application() else { return Ok(()) };
         let keys = read_or_generate_keys(file)?;
         let applicant = Applicant { token, keys: &keys, peer: None, is_temporary: false };
-        Ok(applicant
-            .apply(&self.connect, self.timeout.0)
-            .await
-            .map(drop)
-            .map_err(zmesh::serve::Error::from)?)
+        let applied = applicant.apply(&self.connect, self.timeout.0).await;
+        applied.map(drop).map_err(|error| zmesh::serve::Error::from(error).into())
     }
 }
 

@@ -51,8 +51,8 @@ impl ServerBuilder {
         self
     }
 
-    /// Like [`join_token`](Self::join_token), with a file that contains the token. The file need not
-    /// exist once the node has joined.
+    /// Like [`join_token`](Self::join_token), with a file that contains the token. The file need
+    /// not exist once the node has joined.
     pub fn join_token_file(mut self, file: impl Into<PathBuf>) -> Self {
         self.entitlement.token = Some(TokenSource::File(file.into()));
         self
@@ -138,8 +138,8 @@ impl PreparedServer {
 
     /// Starts the server, and returns once it accepts requests.
     ///
-    /// It does not wait for a leader, so that members can start in any order. A node that has yet to
-    /// present its join token waits for as long as the cluster is unreachable.
+    /// It does not wait for a leader, so that members can start in any order. A node that has yet
+    /// to present its join token waits for as long as the cluster is unreachable.
     ///
     /// # Errors
     ///

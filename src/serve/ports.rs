@@ -90,8 +90,11 @@ fn check_features(config: &Config) -> Result<(), Error> {
             ));
     }
     if !cfg!(feature = "tcp") && (config.ports().zmq.is_some() || config.ports().nats.is_some()) {
-        return Err(Error::new(Exit::Usage, "this zmesh was built without ZeroMQ and NATS ports")
-            .with_hint("build it with the feature `tcp`, or remove --zmq and --nats"));
+        return Err(Error::new(
+            ErrorKind::Settings,
+            "this zmesh was built without ZeroMQ and NATS ports",
+        )
+        .with_hint("build it with the feature `tcp`, or remove --zmq and --nats"));
     }
     Ok(())
 }

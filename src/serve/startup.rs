@@ -81,6 +81,7 @@ impl Startup {
             error = super::failure(&node, host.as_ref(), &self.config) => Err(error),
             ready = self.get_ready(&node, host.as_ref(), ceiling, keeper.as_mut()) => ready,
         };
+        let admin_token_file = keeper.as_ref().and_then(RecordKeeper::administrator_file);
         let mut server = Server {
             duties,
             ports,
@@ -90,10 +91,7 @@ impl Startup {
             node,
             config: self.config,
             first_token: None,
-            admin_token_file: keeper
-                .as_ref()
-                .and_then(|it| it.administrator_file())
-                .map(Into::into),
+            admin_token_file: admin_token_file.map(Into::into),
         };
         match ready {
             Ok(first_token) => server.first_token = first_token,

@@ -9,12 +9,12 @@ use crate::cli::Context;
 use crate::cli::output::failure::Failure;
 
 #[derive(Debug, Serialize)]
-pub(crate) struct BuildVersion {
-    pub(crate) zmesh: &'static str,
-    pub(crate) libzmq: String,
+struct BuildVersion {
+    zmesh: &'static str,
+    libzmq: String,
     /// Whether libsodium is linked. Its version cannot be queried from safe code.
     libsodium: &'static str,
-    pub(crate) curve: bool,
+    curve: bool,
     /// The Git commit, or `None` if it was unknown at build time.
     commit: Option<&'static str>,
 }
@@ -36,7 +36,7 @@ pub(crate) fn run(context: &Context) -> Result<(), Failure> {
 }
 
 /// Describes this build.
-pub(crate) fn version() -> BuildVersion {
+fn version() -> BuildVersion {
     let (libzmq, curve) = libzmq::version();
     BuildVersion {
         zmesh: env!("CARGO_PKG_VERSION"),

@@ -51,7 +51,7 @@ pub(super) fn to_u32(bytes: usize) -> u32 {
     u32::try_from(bytes).expect("a segment has less than 4 GiB")
 }
 
-/// Returns the file name that a segment's header states, if it is readable and the file has another.
+/// Returns the file name in a segment's header, if it is readable and the file has another.
 pub fn original_segment_name(disk: &dyn Disk, path: &Path) -> Option<String> {
     let mut bytes = [0; START as usize];
     disk.open(path, OpenMode::Reading).ok()?.read_at(&mut bytes, 0).ok()?;

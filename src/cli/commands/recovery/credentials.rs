@@ -5,8 +5,8 @@ use std::path::Path;
 
 use zmesh::__private::{ADMIN_TOKEN_FILE, RECORD_FILE};
 
-/// Durably copies the files with which a node gets into its cluster, if a data directory has
-/// them, to the directory that replaces it. With a new key, the other members would reject the node.
+/// Durably copies the files with which a node gets into its cluster, if a data directory has them,
+/// to the directory that replaces it. With a new key, the other members would reject the node.
 pub(super) fn carry_over(from: &Path, to: &Path) -> std::io::Result<()> {
     let others = [zmesh::access::POLICY_FILE, RECORD_FILE, ADMIN_TOKEN_FILE];
     for name in zmesh::config::KEY_FILES.into_iter().chain(others) {

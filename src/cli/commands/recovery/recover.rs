@@ -20,8 +20,7 @@ use zmesh::replica::{RecoverError, Recovered, Report, Sessions, new_raft_id, rec
 use zmesh::wal::{self, Disk, OpenMode, RealDisk};
 use zmesh_node::service::Service;
 
-use super::check;
-use super::credentials;
+use super::{check, credentials};
 use crate::cli::Context;
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::output::terminal;

@@ -9,8 +9,8 @@
 //! When the command is suspended at a terminal (Ctrl-Z), `zmesh lock` suspends too, and the
 //! watchdog renews the lock in its place.
 //!
-//! The watchdog reads one [`WatchdogMessage`] per line from standard input. It writes one line for each
-//! signal that it receives and one for each completed request. EOF on its input means that
+//! The watchdog reads one [`WatchdogMessage`] per line from standard input. It writes one line for
+//! each signal that it receives and one for each completed request. EOF on its input means that
 //! `zmesh lock` has exited.
 
 use std::io;
