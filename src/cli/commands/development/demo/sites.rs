@@ -16,7 +16,7 @@ use zmesh::publish::{Loss, Subscription};
 use zmesh::{Address, Clock, HandlerError, Node, Peer, RequestError};
 
 use super::report::{Reporter, millis};
-use super::{LocalCluster, POLL_INTERVAL, Plan, STEP_TIMEOUT, timed_out};
+use super::{ClusterPlan, LocalCluster, POLL_INTERVAL, STEP_TIMEOUT, timed_out};
 use crate::cli::Context;
 use crate::cli::commands::development::local::SitePlan;
 use crate::cli::output::failure::{Exit, Failure};
@@ -26,7 +26,7 @@ const MESH: &str = "demo";
 /// Runs the demo in a directory.
 pub(super) async fn demonstrate(dir: &Path, nodes: u16, context: &Context) -> Result<(), Failure> {
     let report = Reporter::new(context.out, Clock::start());
-    let plan = Plan {
+    let plan = ClusterPlan {
         cluster: MESH.to_owned(),
         nodes,
         preset: Preset::LowLatency,
