@@ -127,7 +127,8 @@ pub(crate) async fn run(
     if prepared.config().node.keys.is_some() {
         forbid_core_dumps();
     }
-    let ended = match prepared.start_unless(stop.requested()).await {
+    let started = prepared.start_unless(stop.requested()).await;
+    let ended = match started {
         Ok(Some(server)) => serve(server, args, init, context.out, stop).await,
         Ok(None) => Ok(()),
         Err(error) => Err(not_started(error)),
