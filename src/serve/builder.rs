@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use zmesh_server::backup::{Location, Target};
+use zmesh_server::backup::{BackupTarget, Location};
 
 use super::Server;
 use super::enrollment::{Enrollment, Entitlement, TokenSource};
@@ -177,7 +177,7 @@ impl PreparedServer {
 
     /// Opens the backup target without contacting it, because its outage must not keep a member
     /// down. Also raises the limit of open files.
-    fn check_environment(&self) -> Result<Option<Target>, Error> {
+    fn check_environment(&self) -> Result<Option<BackupTarget>, Error> {
         let settings = self.config.backup();
         let open = |target| open_backup_target(target, settings.timeout().0);
         let target = settings.target.as_deref().map(open).transpose()?;
@@ -198,7 +198,7 @@ impl PreparedServer {
         Ok(())
     }
 
-    async fn launch(self, backup_target: Option<Target>) -> Result<Server, Error> {
+    async fn launch(self, backup_target: Option<BackupTarget>) -> Result<Server, Error> {
         let (is_founding, first_token_ttl) = (self.creates_cluster(), self.builder.first_token_ttl);
         let Self { id, config, enrollment, .. } = self;
         Startup { id, config, enrollment, backup_target, is_founding, first_token_ttl }.run().await
@@ -210,8 +210,8 @@ impl PreparedServer {
 /// # Errors
 ///
 /// One of them is invalid.
-pub fn open_backup_target(target: &str, timeout: Duration) -> Result<Target, Error> {
+pub fn open_backup_target(target: &str, timeout: Duration) -> Result<BackupTarget, Error> {
     let invalid = |why: String| Error::new(ErrorKind::Settings, format!("backup target: {why}"));
     let location = target.parse::<Location>().map_err(|why| invalid(why.to_owned()))?;
-    Target::open(location, timeout).map_err(|error| invalid(error.to_string()))
+    BackupTarget::open(location, timeout).map_err(|error| invalid(error.to_string()))
 }

@@ -2,7 +2,7 @@
 //!
 //! Pure.
 
-use zmesh_server::backup;
+use zmesh_server::backup::BackupOptions;
 
 use crate::access::POLICY_FILE;
 use crate::config::{Config, NodeConfig, ReplicaConfig, Sync};
@@ -97,9 +97,9 @@ pub(super) fn replicas(replica: &ReplicaConfig) -> ReplicaSettings {
 }
 
 /// Returns the schedule and the retention of backups.
-pub(super) fn backups(config: &Config) -> backup::Options {
+pub(super) fn backups(config: &Config) -> BackupOptions {
     let settings = config.backup();
-    backup::Options {
+    BackupOptions {
         mesh: config.node.cluster.clone(),
         interval: settings.interval().0,
         keep: usize::try_from(settings.keep()).unwrap_or(usize::MAX),

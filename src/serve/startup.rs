@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 use zmesh_node::kv::command::ceiling::Ceiling;
-use zmesh_server::backup::{Backups, Target};
+use zmesh_server::backup::{BackupTarget, Backups};
 use zmesh_server::serve::allow_list::AllowListFile;
 use zmesh_server::serve::store_ceiling;
 use zmesh_server::serve::threads::RaftThreads;
@@ -35,7 +35,7 @@ pub(super) struct Startup {
     pub(super) id: NodeId,
     pub(super) config: Config,
     pub(super) enrollment: Option<Enrollment>,
-    pub(super) backup_target: Option<Target>,
+    pub(super) backup_target: Option<BackupTarget>,
     /// Whether the node creates its cluster in this run.
     pub(super) is_founding: bool,
     pub(super) first_token_ttl: Option<Duration>,

@@ -12,9 +12,7 @@ use zmesh::config::{BackupSettings, Period};
 use zmesh::kv::Kv;
 use zmesh::status::Status;
 use zmesh::{Effect, Wall};
-use zmesh_server::backup::{
-    self, Backup, BackupName, BackupTarget, Phase, RestoreChoice, State,
-};
+use zmesh_server::backup::{self, Backup, BackupName, BackupTarget, Phase, RestoreChoice, State};
 
 use super::dump::{QUORUM, QUORUM_TIMEOUT, with_deadline};
 use crate::cli::connect::client::Client;
@@ -96,7 +94,8 @@ pub(crate) async fn find(
     is_merge: bool,
     connect: &Connect,
 ) -> Result<(BackupTarget, Backup), Failure> {
-    let target = open_backup_target(target, connect.timeout.0.min(BackupSettings::default().timeout().0))?;
+    let target =
+        open_backup_target(target, connect.timeout.0.min(BackupSettings::default().timeout().0))?;
     let (location, mut backups) = (target.location().to_string(), list(&target)?);
     backups.retain(|backup| name.is_none_or(|name| name == backup.name));
     let mut choice = backup::choose(&backups, None);

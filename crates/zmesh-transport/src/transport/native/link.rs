@@ -217,9 +217,7 @@ pub(super) fn permanent_failure(
         "the peer uses another protocol, or requires a key: HOST:PORT#KEY"
     };
     match loss {
-        LossReason::Wire(WireError::Refused) if encrypted => {
-            Some(KEY_NOT_ALLOWED)
-        }
+        LossReason::Wire(WireError::Refused) if encrypted => Some(KEY_NOT_ALLOWED),
         LossReason::Wire(_) => Some(wrong_peer),
         // A peer that cannot read our first message sends its ZMTP greeting and disconnects. A
         // single disconnect is not conclusive, because the peer may have crashed.
