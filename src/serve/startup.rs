@@ -67,11 +67,10 @@ impl Startup {
         tokio::task::yield_now().await;
         let ports =
             Ports::start(&node, host.as_ref(), &self.config, &options::build(&self.config))?;
-        let mut duties = JoinSet::new();
         if let Some((host, own)) = host.as_ref().zip(ceiling) {
-            let (node, store) = (node.clone(), host.store().clone());
-            duties.spawn(async move { store_ceiling::maintain(&node, &store, own).await });
+            store_ceiling::maintain(&node, host.store(), own);
         }
+        let mut duties = JoinSet::new();
         if let Some((host, target)) = host.as_ref().zip(self.backup_target.take()) {
             let backups = Backups::new(&node, host, target, options::backups(&self.config));
             duties.spawn(backups.map_err(taken)?.run());

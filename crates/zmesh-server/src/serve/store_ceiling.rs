@@ -3,17 +3,16 @@
 //! Every member announces what it can hold, and the leader writes the lowest value to the log as
 //! the store's [`Ceiling`]. Nothing is written while the store's limits fit anyway.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use zmesh_base::feature::Feature;
+use zmesh_node::__private::{Leader, LeaderTask, TaskError, spawn_leader_task};
 use zmesh_node::kv::command::ceiling::Ceiling;
 use zmesh_node::kv::table::{GetUsage, SetCeiling};
 use zmesh_node::kv::{Kv, Limits, Usage};
 use zmesh_protocol::codec::Row;
 
-use crate::consensus::Role;
 use crate::node::Node;
 use crate::replica::{Progress, Replica, Status};
 
@@ -55,28 +54,46 @@ fn is_loaded(status: &Status) -> bool {
     status.applied >= if is_sole && status.has_room { status.last_index } else { status.commit }
 }
 
-/// Adjusts the ceiling whenever this member leads.
-pub async fn maintain(node: &Node, store: &Replica, own: Ceiling) -> Infallible {
-    let (mut leadership, mut has_warned) = (store.leadership(), false);
-    let mut quick_checks = 0_u32;
-    loop {
-        let is_leader = leadership.borrow_and_update().role == Some(Role::Leader);
-        if is_leader && let Some(ceiling) = change(node, store, own).await {
+/// Adjusts the ceiling whenever this member leads, until the store stops.
+pub fn maintain(node: &Node, store: &Replica, own: Ceiling) {
+    let node = node.weak();
+    spawn_leader_task(store, move || CeilingKeeper {
+        node: node.clone(),
+        own,
+        checks: 0,
+        has_warned: false,
+    });
+}
+
+/// Each check derives the ceiling from the current state, so a step can be cancelled anywhere.
+struct CeilingKeeper {
+    node: Node,
+    own: Ceiling,
+    /// The number of checks in this term.
+    checks: u32,
+    has_warned: bool,
+}
+
+impl LeaderTask for CeilingKeeper {
+    const NAME: &'static str = "store ceiling";
+
+    async fn step(&mut self, leader: &Leader) -> Result<(), TaskError> {
+        let is_quick = self.checks < QUICK_CHECKS;
+        self.checks = self.checks.saturating_add(1);
+        let store = leader.replica()?;
+        if let Some(ceiling) = change(&self.node, &store, self.own).await {
             if Feature::StoreCeiling.is_enabled_at(store.agreed_level()) {
-                propose(store, ceiling).await;
-            } else if quick_checks == 0 && !std::mem::replace(&mut has_warned, true) {
+                leader.propose(SetCeiling { ceiling }.request()?).await?;
+            } else if !is_quick && !std::mem::replace(&mut self.has_warned, true) {
                 tracing::warn!(
                     "the store's limits do not fit into the members' memory, and follow it only \
                      once all members are upgraded: lower them with `zmesh kv limits`"
                 );
             }
         }
-        let interval = if quick_checks > 0 { SHORT_INTERVAL } else { INTERVAL };
-        quick_checks = match timeout(interval, leadership.changed()).await {
-            Ok(Ok(())) => QUICK_CHECKS,
-            Ok(Err(_stopped)) => return std::future::pending().await,
-            Err(_elapsed) => quick_checks.saturating_sub(1),
-        };
+        drop(store);
+        sleep(if is_quick { SHORT_INTERVAL } else { INTERVAL }).await;
+        Ok(())
     }
 }
 
@@ -104,13 +121,6 @@ fn wanted(members: impl Iterator<Item = Ceiling>, usage: &Usage) -> Option<Ceili
     let ceiling = Ceiling { bytes: smallest.bytes.max(held), ..smallest };
     let limits = usage.configured();
     (ceiling.is_explicit || ceiling.fit(limits) != limits).then_some(ceiling)
-}
-
-async fn propose(store: &Replica, ceiling: Option<Ceiling>) {
-    let Ok(command) = (SetCeiling { ceiling }).request() else { return };
-    if let Err(error) = store.propose(command, TIMEOUT).await {
-        tracing::debug!(%error, "failed to set the store's ceiling; retrying");
-    }
 }
 
 fn parse(label: &str) -> Option<Ceiling> {
