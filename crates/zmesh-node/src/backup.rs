@@ -25,9 +25,9 @@ pub const REQUESTS_MAX: usize = 16;
 /// The backups of a cluster, according to one member. Times are in milliseconds since the Unix
 /// epoch.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize)]
-pub struct State {
+pub struct BackupState {
     /// What the member is doing.
-    pub phase: Phase,
+    pub phase: BackupPhase,
     /// The configured time between backups.
     pub interval_ms: u64,
     /// The start of the newest verified backup that this member has found in the target.
@@ -42,7 +42,7 @@ pub struct State {
 /// What a member is doing about backups.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Phase {
+pub enum BackupPhase {
     /// It waits for its turn.
     Idle,
     /// It is taking a backup.
@@ -51,14 +51,14 @@ pub enum Phase {
     Starting,
 }
 
-impl State {
+impl BackupState {
     /// The state in a node's labels; `None` if the node has no backup target.
     pub fn of(labels: &Labels) -> Option<Self> {
         let mut words = labels.get(LABEL)?.splitn(5, ' ');
         let phase = match words.next()? {
-            "running" => Phase::Running,
-            "starting" => Phase::Starting,
-            _ => Phase::Idle,
+            "running" => BackupPhase::Running,
+            "starting" => BackupPhase::Starting,
+            _ => BackupPhase::Idle,
         };
         let mut number = || words.next()?.parse::<u64>().ok();
         let (interval_ms, found, newest) = (number()?, number()?, number()?);
@@ -81,14 +81,14 @@ impl State {
     /// of the alert `ZmeshBackupOverdue`.
     pub fn is_overdue(&self, now_ms: u64) -> bool {
         let age_max = Duration::from_millis(self.interval_ms) * 3 / 2;
-        self.phase != Phase::Starting && self.age(now_ms).is_none_or(|age| age > age_max)
+        self.phase != BackupPhase::Starting && self.age(now_ms).is_none_or(|age| age > age_max)
     }
 
     fn label(&self) -> String {
         let phase = match self.phase {
-            Phase::Idle => "idle",
-            Phase::Running => "running",
-            Phase::Starting => "starting",
+            BackupPhase::Idle => "idle",
+            BackupPhase::Running => "running",
+            BackupPhase::Starting => "starting",
         };
         let [found, newest] = [self.found_ms, self.newest_ms].map(Option::unwrap_or_default);
         let error = self.error.as_deref().unwrap_or_default();
@@ -131,13 +131,19 @@ pub async fn request(
 mod tests {
     use super::*;
 
-    fn idle(newest_ms: Option<u64>, error: Option<String>) -> State {
-        State { phase: Phase::Idle, interval_ms: 1_000, found_ms: None, newest_ms, error }
+    fn idle(newest_ms: Option<u64>, error: Option<String>) -> BackupState {
+        BackupState {
+            phase: BackupPhase::Idle,
+            interval_ms: 1_000,
+            found_ms: None,
+            newest_ms,
+            error,
+        }
     }
 
-    fn announced(state: &State) -> State {
+    fn announced(state: &BackupState) -> BackupState {
         assert!(state.label().len() <= LABEL_BYTES_MAX);
-        State::of(&[(LABEL.to_owned(), state.label())].into_iter().collect()).unwrap()
+        BackupState::of(&[(LABEL.to_owned(), state.label())].into_iter().collect()).unwrap()
     }
 
     #[test]
@@ -151,7 +157,7 @@ mod tests {
     #[test]
     fn missing_backup_is_overdue_once_the_target_was_read() {
         assert!(idle(None, None).is_overdue(0));
-        assert!(!State { phase: Phase::Starting, ..idle(None, None) }.is_overdue(0));
+        assert!(!BackupState { phase: BackupPhase::Starting, ..idle(None, None) }.is_overdue(0));
         assert_eq!([1_600, 1_601].map(|now| idle(Some(100), None).is_overdue(now)), [false, true]);
     }
 }

@@ -8,7 +8,6 @@
 
 pub mod __private;
 pub mod access;
-#[doc(hidden)]
 pub mod backup;
 pub mod call;
 #[cfg(feature = "document")]

@@ -34,4 +34,4 @@ pub use manifest::Backup;
 pub use name::BackupName;
 pub use service::{BackupOptions, Backups};
 pub use target::BackupTarget;
-pub use zmesh_node::backup::{Phase, State, request};
+pub use zmesh_node::backup::{BackupPhase, BackupState, request};

@@ -2,7 +2,6 @@
 //!
 //! This is an internal layer. Use the `zmesh` crate, which re-exports the public API.
 
-#[doc(hidden)]
 pub mod backup;
 pub mod dump;
 pub mod host;

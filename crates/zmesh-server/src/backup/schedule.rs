@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use zmesh_base::backoff::ExponentialBackoff;
 use zmesh_base::time::Time;
-use zmesh_node::backup::{Phase, State};
+use zmesh_node::backup::{BackupPhase, BackupState};
 
 use crate::id::NodeId;
 
@@ -24,7 +24,7 @@ const SURVEY_INTERVAL: Duration = Duration::from_secs(60);
 const BACKOFF: ExponentialBackoff = ExponentialBackoff::from_millis(2_000, 15 * 60_000);
 
 /// The other connected members that have a target.
-pub(super) type Others = [(NodeId, State)];
+pub(super) type Others = [(NodeId, BackupState)];
 
 /// One member's part in the schedule.
 #[derive(Debug)]
@@ -117,9 +117,9 @@ impl BackupSchedule {
     }
 
     /// What this member announces while it is not taking a backup.
-    pub(super) fn state(&self, others: &Others) -> State {
-        State {
-            phase: if self.survey.is_some() { Phase::Idle } else { Phase::Starting },
+    pub(super) fn state(&self, others: &Others) -> BackupState {
+        BackupState {
+            phase: if self.survey.is_some() { BackupPhase::Idle } else { BackupPhase::Starting },
             interval_ms: self.interval_ms(),
             found_ms: self.found_ms,
             newest_ms: self.newest_ms(others),
@@ -154,7 +154,7 @@ impl BackupSchedule {
 
 /// Whether another member is taking a backup.
 pub(super) fn is_anybody_running(others: &Others) -> bool {
-    others.iter().any(|(_, state)| state.phase == Phase::Running)
+    others.iter().any(|(_, state)| state.phase == BackupPhase::Running)
 }
 
 fn found_by(others: &Others) -> Option<u64> {
@@ -178,7 +178,7 @@ mod tests {
         schedule
     }
 
-    fn seen(other: &BackupSchedule) -> [(NodeId, State); 1] {
+    fn seen(other: &BackupSchedule) -> [(NodeId, BackupState); 1] {
         [(other.member.clone(), other.state(&[]))]
     }
 
@@ -199,7 +199,7 @@ mod tests {
         assert!(second.is_turn(at(1), HOUR_MS, &[]), "the first is gone");
         assert!(second.is_turn(at(10), HOUR_MS, &seen(&first)), "the first does nothing");
         let mut running = seen(&first);
-        running[0].1.phase = Phase::Running;
+        running[0].1.phase = BackupPhase::Running;
         assert!(!second.is_turn(at(9_999), HOUR_MS, &running));
     }
 
@@ -212,7 +212,7 @@ mod tests {
         second.attempted(at(6), &seen(&first), Ok(HOUR_MS));
         assert!(first.needs_survey(at(7), &seen(&second)));
         assert!(!first.is_turn(at(99), HOUR_MS, &seen(&second)));
-        let State { newest_ms, error, .. } = first.state(&seen(&second));
+        let BackupState { newest_ms, error, .. } = first.state(&seen(&second));
         assert_eq!((newest_ms, error), (Some(HOUR_MS), None));
     }
 

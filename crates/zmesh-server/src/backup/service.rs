@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
 use uuid::Uuid;
-use zmesh_node::backup::{Phase, REQUESTS_MAX, State, serve};
+use zmesh_node::backup::{BackupPhase, BackupState, REQUESTS_MAX, serve};
 
 use super::attempt;
 use super::manifest::Backup;
@@ -117,7 +117,8 @@ impl Backups {
         }
         let is_turn = self.schedule.is_turn(clock.now(), self.node.wall().unix_ms(), &others);
         if is_turn || (!self.waiting.is_empty() && !is_anybody_running(&others)) {
-            State { phase: Phase::Running, ..self.schedule.state(&others) }.announce(&self.node);
+            BackupState { phase: BackupPhase::Running, ..self.schedule.state(&others) }
+                .announce(&self.node);
             let taken = self.take(cluster).await;
             let started = taken.as_ref().map(|it| it.name.started_ms).map_err(ToString::to_string);
             self.schedule.attempted(clock.now(), &others, started);
@@ -129,11 +130,11 @@ impl Backups {
     }
 
     /// The states of the other members. Any node can set a label, so those of others are ignored.
-    async fn others(&self) -> Vec<(NodeId, State)> {
+    async fn others(&self) -> Vec<(NodeId, BackupState)> {
         let Progress::Running(status) = self.host.store().status().await else { return Vec::new() };
         let others = status.members.iter().filter(|member| member.node != *self.node.id());
         let peers = others.filter_map(|member| self.node.peer(member.node.as_str()));
-        peers.filter_map(|peer| Some((peer.node, State::of(&peer.labels)?))).collect()
+        peers.filter_map(|peer| Some((peer.node, BackupState::of(&peer.labels)?))).collect()
     }
 
     /// Looks for the newest backup in the target.

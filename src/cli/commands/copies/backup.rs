@@ -12,7 +12,9 @@ use zmesh::config::{BackupSettings, Period};
 use zmesh::kv::Kv;
 use zmesh::status::Status;
 use zmesh::{Effect, Wall};
-use zmesh_server::backup::{self, Backup, BackupName, BackupTarget, Phase, RestoreChoice, State};
+use zmesh_server::backup::{
+    self, Backup, BackupName, BackupPhase, BackupState, BackupTarget, RestoreChoice,
+};
 
 use super::dump::{QUORUM, QUORUM_TIMEOUT, with_deadline};
 use crate::cli::connect::client::Client;
@@ -67,7 +69,7 @@ async fn now(client: &Client) -> Result<Backup, Failure> {
     client.settle().await;
     let members = Kv::new(&client.node).client().replicas();
     let members = members.into_iter().filter_map(|member| {
-        let state = State::of(&client.node.peer(member.as_str())?.labels)?;
+        let state = BackupState::of(&client.node.peer(member.as_str())?.labels)?;
         Some((state.error.is_some(), member))
     });
     let Some((_, member)) = members.min() else {
@@ -131,14 +133,14 @@ async fn cluster_id(connect: &Connect) -> Result<Option<Uuid>, Failure> {
 
 /// Returns the age of the newest backup, and the members that fail to take one.
 pub(crate) fn remarks<'a>(statuses: impl Iterator<Item = &'a Status>) -> Vec<String> {
-    let states = statuses.filter_map(|status| Some((status, State::of(&status.labels)?)));
+    let states = statuses.filter_map(|status| Some((status, BackupState::of(&status.labels)?)));
     let mut states: Vec<_> = states.collect();
     // The members of other sites have their own backups.
     let voters = |status: &Status| status.running().map(|running| running.voters.clone());
     states.sort_by_key(|(status, _)| voters(status));
     let (mut remarks, now_ms) = (Vec::new(), Wall::system().unix_ms());
     for cluster in states.chunk_by(|(one, _), (other, _)| voters(one) == voters(other)) {
-        let known = cluster.iter().filter(|(_, state)| state.phase != Phase::Starting);
+        let known = cluster.iter().filter(|(_, state)| state.phase != BackupPhase::Starting);
         if let Some((status, state)) = known.min_by_key(|(_, state)| Reverse(state.newest_ms)) {
             let is_only = cluster.len() == states.len();
             let of = if is_only { String::new() } else { format!(" of {}", status.node) };
@@ -146,14 +148,15 @@ pub(crate) fn remarks<'a>(statuses: impl Iterator<Item = &'a Status>) -> Vec<Str
         }
     }
     for (Status { node, .. }, state) in &states {
-        remarks
-            .extend((state.phase == Phase::Running).then(|| format!("{node} is taking a backup")));
+        remarks.extend(
+            (state.phase == BackupPhase::Running).then(|| format!("{node} is taking a backup")),
+        );
         remarks.extend(state.error.iter().map(|error| format!("{node} fails to back up: {error}")));
     }
     remarks
 }
 
-fn summary(state: &State, now_ms: u64) -> String {
+fn summary(state: &BackupState, now_ms: u64) -> String {
     let interval = Period(Duration::from_millis(state.interval_ms));
     let Some(age) = state.age(now_ms) else {
         return format!("there is no verified backup; one is due every {interval}");

@@ -2,14 +2,16 @@
 
 use std::time::Duration;
 
-use zmesh_node::backup::{Phase, State};
+use zmesh_node::backup::{BackupPhase, BackupState};
 
 use super::text::MetricsText;
 use crate::node::Node;
 
 /// Writes the metrics, if the node has a target and has tried to read it.
 pub(super) fn backups(node: &Node, text: &mut MetricsText) {
-    let Some(state) = State::of(&node.labels()).filter(|it| it.phase != Phase::Starting) else {
+    let Some(state) =
+        BackupState::of(&node.labels()).filter(|it| it.phase != BackupPhase::Starting)
+    else {
         return;
     };
     let now_ms = node.wall().unix_ms();

@@ -61,7 +61,7 @@ pub(in crate::http) struct RosterNode {
     labels: Labels,
     via: Option<NodeId>,
     /// What it knows about scheduled backups, if it has a target for them.
-    pub(super) backup: Option<backup::State>,
+    pub(super) backup: Option<backup::BackupState>,
     /// Empty unless it has responded to the last survey.
     pub(super) figures: NamedFigures,
     /// The last report, without its lists of other nodes.
@@ -197,7 +197,7 @@ impl RosterNode {
     }
 
     fn update(&mut self, now: Time, Sighting { labels, via, answer, .. }: Sighting) {
-        (self.backup, self.labels, self.via) = (backup::State::of(&labels), labels, via);
+        (self.backup, self.labels, self.via) = (backup::BackupState::of(&labels), labels, via);
         self.status = match answer {
             Answer::Report(report) => Some(trimmed(*report, &self.node)),
             Answer::Silent => {
