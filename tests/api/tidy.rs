@@ -162,7 +162,8 @@ fn background_tasks_start_with_spawn_task() {
     ];
     let signs =
         ["tokio::spawn(", "node.spawn(", "node().spawn(", "runtime.spawn(", "runtime().spawn("];
-    for (file, text) in ["crates/zmesh-node/src", "crates/zmesh-server/src"].map(sources).concat() {
+    let folders = ["crates/zmesh-node/src", "crates/zmesh-replica/src", "crates/zmesh-server/src"];
+    for (file, text) in folders.map(sources).concat() {
         let code: String = code(&text).split_whitespace().collect();
         let found = signs.iter().find(|sign| code.contains(*sign));
         let is_exempt = exempt.iter().any(|it| file.contains(it));
