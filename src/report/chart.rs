@@ -63,13 +63,13 @@ pub fn svg(rows: impl ExactSizeIterator<Item = impl FnOnce(&mut String)>) -> Str
 impl Curve {
     fn draw(&self, out: &mut String) {
         frame(out, &self.title);
-        self.left.draw(out, LEFT, &self.name);
-        self.right.draw(out, RIGHT, &self.name);
+        self.left.draw(out, LEFT.0, LEFT.1, &self.name);
+        self.right.draw(out, RIGHT.0, RIGHT.1, &self.name);
     }
 }
 
 impl Chart {
-    fn draw(&self, out: &mut String, (from, to): (f64, f64), name: &str) {
+    fn draw(&self, out: &mut String, from: f64, to: f64, name: &str) {
         let points = || self.lines.iter().flatten();
         let x_scale = Scale::of(points().map(|(parameter, _)| *parameter));
         let y_scale = Scale::of(points().map(|(_, value)| *value));

@@ -67,12 +67,12 @@ impl DiskThread {
             self.shared.1.notify_one();
         } else {
             let shared = Arc::clone(&self.shared);
-            tokio::task::spawn_blocking(move || serve(&shared));
+            tokio::task::spawn_blocking(move || serve(&shared.0, &shared.1));
         }
     }
 }
 
-fn serve((state, wake): &(Mutex<ThreadState>, Condvar)) {
+fn serve(state: &Mutex<ThreadState>, wake: &Condvar) {
     for left in (0..JOBS_MAX).rev() {
         let mut state = state.lock();
         wake.wait_while_for(&mut state, |state| state.next.is_none(), IDLE_MAX);

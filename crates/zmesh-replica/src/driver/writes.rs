@@ -40,7 +40,8 @@ impl<M: Machine, N: NodeAccess> ReplicaDriver<'_, M, N> {
         work.writing();
     }
 
-    pub(super) fn written(&mut self, work: &mut TurnWork, (persist, result): Written) {
+    pub(super) fn written(&mut self, work: &mut TurnWork, written: Written) {
+        let (persist, result) = written;
         self.mesh.expect_pause(Duration::ZERO);
         let done = TaskDone::Written(persist, result);
         work.done(&mut self.core, &self.store, &mut self.unwritten, done);

@@ -144,7 +144,8 @@ pub(super) fn kind_named(name: &str) -> Result<Kind, String> {
 }
 
 /// Returns the line for a stored element, or `None` if it is an index entry or no reader sees it.
-pub(super) fn line_of(header: &Header, (part, value): &Part) -> Option<Line> {
+pub(super) fn line_of(header: &Header, element: &Part) -> Option<Line> {
+    let (part, value) = element;
     let (tag, rest) = part.split_first()?;
     let member = || rest.get(4..).map(Blob::of);
     Some(match (header.kind, tag) {

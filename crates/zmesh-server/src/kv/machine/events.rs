@@ -63,9 +63,8 @@ impl Store {
             let is_recreated =
                 lens == Lens::Keys && event.now.version == 1 && event.replaced().is_some();
             let mut before = before.filter(|_| query.wants_previous);
-            let expiry =
-                is_recreated.then(|| to_event(event.revision(), (key, None, before.take())));
-            let event = to_event(event.revision(), (key, now, before));
+            let expiry = is_recreated.then(|| to_event(event.revision(), key, None, before.take()));
+            let event = to_event(event.revision(), key, now, before);
             bytes += size(&event) + expiry.as_ref().map_or(0, size);
             if !found.events.is_empty() && bytes > bytes_max {
                 stopped = start + number;
@@ -133,7 +132,7 @@ impl Store {
                 found.next = Position { revision: row.revision, ordinal: 0 };
                 break;
             }
-            found.events.push(to_event(row.revision, (key, now, None)));
+            found.events.push(to_event(row.revision, key, now, None));
         }
         found
     }
@@ -243,7 +242,12 @@ fn size(event: &Event) -> usize {
     event.key.len() + entries.map(|it| it.value.len() + it.key.len() + ENTRY_BYTES).sum::<usize>()
 }
 
-fn to_event(revision: u64, (key, now, before): Change<'_>) -> Event {
+fn to_event(
+    revision: u64,
+    key: &[u8],
+    now: Option<FoundKey<'_>>,
+    before: Option<FoundKey<'_>>,
+) -> Event {
     let [entry, previous] = [now, before].map(|found| Some(found?.entry()));
     Event { revision, key: Bytes::copy_from_slice(key), entry, previous }
 }

@@ -96,7 +96,8 @@ impl Trims {
     }
 
     /// Whether an element was deleted by a trim.
-    pub(crate) fn hide(&self, header: &Header, (part, value): &Part) -> bool {
+    pub(crate) fn hide(&self, header: &Header, element: &Part) -> bool {
+        let (part, value) = element;
         if self.ends.is_empty() {
             return false;
         }
@@ -118,7 +119,8 @@ pub(crate) fn collection_cost(name_bytes: usize) -> u64 {
 }
 
 /// The bytes that an element counts against the store's limit.
-pub(crate) fn element_cost((part, value): &Part) -> u64 {
+pub(crate) fn element_cost(element: &Part) -> u64 {
+    let (part, value) = element;
     (ELEMENTS.len() + size_of::<u64>() + part.len() + value.len() + ROW_OVERHEAD) as u64
 }
 

@@ -154,11 +154,12 @@ impl ScheduleComparison {
 
 /// Lists pending records, provided that the topic still has its id.
 async fn list(
-    (topic, id): Identified<'_>,
+    identified: Identified<'_>,
     after: u64,
     limit: u32,
     with_records: bool,
 ) -> Result<Listing, Error> {
+    let (topic, id) = identified;
     match topic.list_schedule(after, limit, with_records).await? {
         listing if listing.topic_id == id => Ok(listing),
         listing => Err(Refusal::TopicRemade { was: id, is: listing.topic_id }.into()),

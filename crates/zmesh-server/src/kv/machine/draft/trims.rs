@@ -21,7 +21,7 @@ struct TrimmedParts {
 }
 
 impl TrimmedParts {
-    fn of((row, end): (&[u8], &[u8])) -> Option<Self> {
+    fn of(row: &[u8], end: &[u8]) -> Option<Self> {
         let Row::Trim { id, start } = Row::of(row) else { return None };
         Some(Self { id, start: Bytes::copy_from_slice(start), end: Bytes::copy_from_slice(end) })
     }
@@ -70,8 +70,11 @@ impl<'a> Draft<'a> {
         let id = if let Row::Element { id, .. } = Row::of(&rows.start) { Some(id) } else { None };
         let trims = id.filter(|_| self.has_trims).map(|id| KeyRange::prefix(trim_row(id, &[])));
         let trims = trims.map(|trims| self.stored_range(&trims, is_reverse));
-        let mut trims =
-            trims.into_iter().flatten().filter_map(TrimmedParts::of).map(|trim| trim.rows());
+        let mut trims = trims
+            .into_iter()
+            .flatten()
+            .filter_map(|(row, end)| TrimmedParts::of(row, end))
+            .map(|trim| trim.rows());
         let mut rest = Some(rows.clone());
         std::iter::from_fn(move || {
             let rows = rest.take().filter(|rows| !rows.is_empty())?;
@@ -91,7 +94,8 @@ impl<'a> Draft<'a> {
         self.has_trims = true;
         let (start, end) = (Bytes::copy_from_slice(start), Bytes::copy_from_slice(end));
         let inside = KeyRange::between(trim_row(id, &start), trim_row(id, &end));
-        let inside = self.stored_range(&inside, false).filter_map(TrimmedParts::of);
+        let inside =
+            self.stored_range(&inside, false).filter_map(|(row, end)| TrimmedParts::of(row, end));
         let overlapping: Vec<_> = self.trim_at(id, &start).into_iter().chain(inside).collect();
         let mut whole = TrimmedParts { id, start, end };
         for other in overlapping {
@@ -105,7 +109,7 @@ impl<'a> Draft<'a> {
     pub(in crate::kv::machine) fn reclaim_trim(&mut self, max: usize) -> bool {
         let first = self.stored_range(&KeyRange::prefix(TRIMS), false).next();
         let Some((row, trim)) =
-            first.map(|it| (Bytes::copy_from_slice(it.0), TrimmedParts::of(it)))
+            first.map(|(row, end)| (Bytes::copy_from_slice(row), TrimmedParts::of(row, end)))
         else {
             return false;
         };
@@ -156,7 +160,8 @@ impl<'a> Draft<'a> {
         let work = self.work.get();
         let last = self.stored_range(&before, true).next();
         self.work.set(work);
-        TrimmedParts::of(last.filter(|(_, end)| part < *end)?)
+        let (row, end) = last.filter(|(_, end)| part < *end)?;
+        TrimmedParts::of(row, end)
     }
 
     /// Whether the row is a member of a sorted set whose score entry is trimmed.

@@ -74,7 +74,8 @@ fn open(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer<Object> {
     db.open(args.word()?, Kind::SortedSet)
 }
 
-fn reply((found, with_scores): Found) -> Reply {
+fn reply(members: Found) -> Reply {
+    let (found, with_scores) = members;
     if with_scores {
         Reply::Pairs(
             found.into_iter().map(|(member, score)| (member.into(), score.into())).collect(),
@@ -252,7 +253,8 @@ fn combine(db: &mut Db<'_>, args: &mut Args<'_>, how: Combination) -> Answer<Fou
     Ok((scored, with_scores))
 }
 
-fn store(key: &Bytes, (found, with_scores): Found, db: &mut Db<'_>) -> Answer {
+fn store(key: &Bytes, members: Found, db: &mut Db<'_>) -> Answer {
+    let (found, with_scores) = members;
     require(!with_scores, Error::SYNTAX)?;
     db.delete(key);
     let mut set = db.empty(key, Kind::SortedSet);
