@@ -56,7 +56,7 @@ pub fn original_segment_name(disk: &dyn Disk, path: &Path) -> Option<String> {
     let mut bytes = [0; START as usize];
     disk.open(path, OpenMode::Reading).ok()?.read_at(&mut bytes, 0).ok()?;
     let name = Header::parse(&bytes, path).ok()?.name;
-    (Name::of(path) != Some(name)).then(|| name.file())
+    (SegmentName::of(path) != Some(name)).then(|| name.file())
 }
 
 /// A parsed segment file name.
