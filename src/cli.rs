@@ -180,7 +180,7 @@ impl Context {
         // Suppress warnings about missing links, because the command reports unreachable nodes
         // itself.
         let level = self.log.level.as_deref();
-        let level = level.unwrap_or("warn,zmesh::node::core::unlinked=error");
+        let level = level.unwrap_or("warn,zmesh::node::core::state::missing_links=error");
         let format = self.log.format.unwrap_or(LogFormat::Text);
         logging::start(level, format, self.ansi(), None)
     }

@@ -92,7 +92,9 @@ fn in_every_crate(directive: &str) -> Vec<String> {
         ["base", "node", "ports", "protocol", "server", "storage", "transport"];
     let module = directive.strip_prefix("zmesh::");
     let aliases = CRATES.iter().filter_map(|name| Some(format!("zmesh_{name}::{}", module?)));
-    aliases.chain([directive.to_owned()]).collect()
+    // Most of this module is the root of a crate.
+    let replica = directive.strip_prefix("zmesh::replica").map(|it| format!("zmesh_replica{it}"));
+    aliases.chain(replica).chain([directive.to_owned()]).collect()
 }
 
 /// Normalizes one filter directive. A single word that is not a level is rejected, because it would
@@ -322,11 +324,12 @@ mod tests {
 
     #[test]
     fn filter_for_a_public_module_selects_the_crate_that_defines_it() {
-        let filter = check("warn,zmesh::wal=debug").unwrap();
+        let filter = check("warn,zmesh::wal=debug,zmesh::replica=debug").unwrap();
         tracing::subscriber::with_default(tracing_subscriber::registry().with(filter), || {
             assert!(
                 tracing::enabled!(target: "zmesh_storage::wal::recovery", tracing::Level::DEBUG)
             );
+            assert!(tracing::enabled!(target: "zmesh_replica::core", tracing::Level::DEBUG));
             assert!(!tracing::enabled!(target: "zmesh_storage::consensus", tracing::Level::DEBUG));
         });
     }
