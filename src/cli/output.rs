@@ -28,7 +28,7 @@ pub(crate) struct Output {
 }
 
 /// A value that can be printed as a table row.
-pub(crate) trait Record: Serialize {
+pub(crate) trait TableRow: Serialize {
     /// The column titles.
     const COLUMNS: &'static [&'static str];
 
@@ -90,7 +90,7 @@ impl Output {
     }
 
     /// Writes records: a table, or JSON lines with `--json`.
-    pub(crate) fn table_or_json<R: Record>(self, records: &[R]) -> Result<(), Failure> {
+    pub(crate) fn table_or_json<R: TableRow>(self, records: &[R]) -> Result<(), Failure> {
         if self.json {
             records.iter().try_for_each(|record| self.json(record))
         } else {
@@ -99,7 +99,7 @@ impl Output {
     }
 }
 
-fn table<R: Record>(records: &[R], is_for_terminal: bool) -> String {
+fn table<R: TableRow>(records: &[R], is_for_terminal: bool) -> String {
     let mut table = Table::new();
     table.load_style(comfy_table::presets::NOTHING);
     table.set_header(R::COLUMNS.iter().map(|title| title.to_uppercase()));
@@ -120,7 +120,7 @@ mod tests {
     #[derive(Serialize)]
     struct Row(&'static str, u32);
 
-    impl Record for Row {
+    impl TableRow for Row {
         const COLUMNS: &'static [&'static str] = &["name", "count"];
 
         fn cells(&self) -> Vec<String> {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::{Deserialize, Serialize};
 use zmesh_base::platform::process::started;
-pub(crate) use zmesh_base::platform::process::{Listed, all, find, has_variable, is_ignored};
+pub(crate) use zmesh_base::platform::process::{ProcessEntry, all, find, has_variable, is_ignored};
 
 pub(crate) mod interrupt;
 pub(crate) mod signals;
@@ -98,7 +98,7 @@ mod tests {
         let (pid, own) = (Pid::from_child(&child), rustix::process::getpid());
         let listed = all().into_iter().find(|it| it.pid == pid).unwrap();
         let here = find(own).unwrap();
-        assert_eq!(listed, Listed { pid, parent: Some(own), ..here });
+        assert_eq!(listed, ProcessEntry { pid, parent: Some(own), ..here });
         child.kill().unwrap();
         child.wait().unwrap();
         assert_eq!(find(pid), None);

@@ -13,7 +13,7 @@ use crate::status::Build;
 
 /// Every port, by its name in the ready line. HTTP is last, because it exports the metrics of the
 /// ports before it.
-const PORTS: &[(&str, Start)] = &[
+const PORTS: &[(&str, StartPort)] = &[
     #[cfg(feature = "tcp")]
     ("nats", tcp::nats),
     #[cfg(feature = "tcp")]
@@ -29,8 +29,8 @@ const PORTS: &[(&str, Start)] = &[
 ];
 
 /// Starts a port, if it is configured.
-type Start = fn(&PortSetup<'_>) -> Started;
-type Started = Result<Option<Listening>, Error>;
+type StartPort = fn(&PortSetup<'_>) -> Started;
+type Started = Result<Option<NoPort>, Error>;
 
 /// What a port is started from.
 #[cfg_attr(not(feature = "http"), allow(dead_code, reason = "only HTTP uses every field"))]
@@ -44,7 +44,7 @@ struct PortSetup<'a> {
 
 /// The running ports, by name.
 #[derive(Debug, Default)]
-pub(super) struct Ports(BTreeMap<&'static str, Listening>);
+pub(super) struct Ports(BTreeMap<&'static str, NoPort>);
 
 impl Ports {
     /// Starts the configured ports.
@@ -221,10 +221,10 @@ mod tcp {
 /// A running port, of which this build has none.
 #[cfg(not(any(feature = "http", feature = "tcp")))]
 #[derive(Debug)]
-enum Listening {}
+enum NoPort {}
 
 #[cfg(not(any(feature = "http", feature = "tcp")))]
-impl Listening {
+impl NoPort {
     fn address(&self) -> SocketAddr {
         match *self {}
     }

@@ -213,7 +213,7 @@ impl Reservation {
     pub async fn grow(&mut self, additional: usize) -> Result<(), Exhausted> {
         let (share, total) = (&self.share, self.bytes.saturating_add(additional));
         if !share.take(additional, total) {
-            let (mut waiter, stalled) = Waiter::new(share, self.bytes);
+            let (mut waiter, stalled) = BudgetWaiter::new(share, self.bytes);
             if stalled.saturating_add(total) > share.ceiling(total) {
                 return Err(share.exhausted(total));
             }
@@ -354,7 +354,7 @@ impl Share {
     }
 
     async fn wait_in_turn(&self, bytes: usize, delay: impl Future<Output = ()>) {
-        let (mut waiter, _) = Waiter::new(self, 0);
+        let (mut waiter, _) = BudgetWaiter::new(self, 0);
         let _first = {
             let mut turn = pin!(self.queues[usize::from(bytes <= SMALL_BYTES_MAX)].lock());
             let mut delay = pin!(delay);
@@ -389,14 +389,14 @@ impl Share {
 }
 
 /// Counts a task as waiting, and as refused if it gives up.
-struct Waiter<'a> {
+struct BudgetWaiter<'a> {
     share: &'a Share,
     /// The size of the reservation that the task wants to grow.
     held: usize,
     is_served: bool,
 }
 
-impl<'a> Waiter<'a> {
+impl<'a> BudgetWaiter<'a> {
     /// Also returns the bytes that the earlier waiters hold.
     fn new(share: &'a Share, held: usize) -> (Self, usize) {
         share.waiting.fetch_add(1, SeqCst);
@@ -415,7 +415,7 @@ impl<'a> Waiter<'a> {
     }
 }
 
-impl Drop for Waiter<'_> {
+impl Drop for BudgetWaiter<'_> {
     fn drop(&mut self) {
         self.share.stalled.fetch_sub(self.held, SeqCst);
         self.share.waiting.fetch_sub(1, SeqCst);

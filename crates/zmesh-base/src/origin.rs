@@ -9,19 +9,19 @@ const RESERVED: [&str; 4] = ["livez", "metrics", "readyz", "v1"];
 
 /// A scheme, a host and a port: in lower case, and without the scheme's default port.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Origin(String);
+pub struct WebOrigin(String);
 
 /// The URL at which clients reach a gateway.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct PublicUrl {
     /// The part before the path.
-    pub origin: Origin,
+    pub origin: WebOrigin,
     /// The path without a trailing slash. It may be empty.
     pub path: String,
 }
 
-impl Origin {
-    /// Returns the value of a browser's `Origin` header.
+impl WebOrigin {
+    /// Returns the value of a browser's `WebOrigin` header.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -32,7 +32,7 @@ impl Origin {
     }
 }
 
-impl FromStr for Origin {
+impl FromStr for WebOrigin {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -101,6 +101,6 @@ mod tests {
         {
             text.parse::<PublicUrl>().unwrap_err();
         }
-        "https://a/path".parse::<Origin>().unwrap_err();
+        "https://a/path".parse::<WebOrigin>().unwrap_err();
     }
 }

@@ -21,7 +21,7 @@ pub fn channel<T>(value: T) -> (Sender<T>, Receiver<T>) {
 pub struct Sender<T> {
     inner: watch::Sender<T>,
     /// Dropped after `inner`, so that the receivers that it wakes find the channel closed.
-    waiters: Waiters,
+    waiters: WatchWakers,
 }
 
 /// The receiving half; see [`watch::Receiver`].
@@ -32,9 +32,9 @@ pub struct Receiver<T> {
 }
 
 #[derive(Debug, Default)]
-struct Waiters(Arc<Notify>);
+struct WatchWakers(Arc<Notify>);
 
-impl Drop for Waiters {
+impl Drop for WatchWakers {
     fn drop(&mut self) {
         self.0.notify_waiters();
     }
@@ -43,7 +43,7 @@ impl Drop for Waiters {
 impl<T> Sender<T> {
     /// Creates a channel without receivers.
     pub fn new(value: T) -> Self {
-        Self { inner: watch::Sender::new(value), waiters: Waiters::default() }
+        Self { inner: watch::Sender::new(value), waiters: WatchWakers::default() }
     }
 
     /// A receiver that has seen the current value.
@@ -148,7 +148,7 @@ impl<T> Receiver<T> {
 
 impl<T> Clone for Sender<T> {
     fn clone(&self) -> Self {
-        Self { inner: self.inner.clone(), waiters: Waiters(Arc::clone(&self.waiters.0)) }
+        Self { inner: self.inner.clone(), waiters: WatchWakers(Arc::clone(&self.waiters.0)) }
     }
 }
 

@@ -7,7 +7,7 @@ use proc_macro2::TokenStream;
 use quote::{format_ident, quote};
 use syn::{DeriveInput, Ident};
 
-use crate::layout::{Field, Layout, Shape};
+use crate::layout::{EncodedField, ItemShape, Layout};
 
 pub(crate) fn wire(input: &DeriveInput, layout: &Layout) -> TokenStream {
     let (name, codec) = (&input.ident, quote!(::zmesh_protocol::codec));
@@ -46,19 +46,19 @@ pub(crate) fn wire(input: &DeriveInput, layout: &Layout) -> TokenStream {
 }
 
 /// A pattern that binds the encoded fields, and their variables.
-fn bind(shape: &Shape) -> (TokenStream, Vec<Ident>) {
+fn bind(shape: &ItemShape) -> (TokenStream, Vec<Ident>) {
     let variables: Vec<_> = (0..shape.fields.len()).map(|at| format_ident!("field{at}")).collect();
     let (path, members) = (&shape.path, shape.fields.iter().map(|field| &field.member));
     (quote!(#path { #(#members: #variables,)* .. }), variables)
 }
 
-fn size(shape: &Shape) -> TokenStream {
+fn size(shape: &ItemShape) -> TokenStream {
     let (pattern, variables) = bind(shape);
     let (tag, encodings) = (shape.tag.len(), shape.fields.iter().map(|field| &field.encoding));
     quote!(#pattern => #tag #(+ #encodings::size(#variables))*,)
 }
 
-fn write(shape: &Shape) -> TokenStream {
+fn write(shape: &ItemShape) -> TokenStream {
     let (pattern, variables) = bind(shape);
     let (tag, encodings) = (&shape.tag, shape.fields.iter().map(|field| &field.encoding));
     let tag = (!tag.is_empty()).then(|| quote!(out.extend_from_slice(&[#(#tag),*]);));
@@ -67,7 +67,7 @@ fn write(shape: &Shape) -> TokenStream {
 
 /// Selects the shape with the longest matching tag. Input that ends within a tag is malformed.
 fn read(layout: &Layout, malformed: &TokenStream) -> TokenStream {
-    let mut shapes: Vec<&Shape> = layout.shapes.iter().collect();
+    let mut shapes: Vec<&ItemShape> = layout.shapes.iter().collect();
     if let [shape] = shapes[..]
         && shape.tag.is_empty()
     {
@@ -93,8 +93,8 @@ fn read(layout: &Layout, malformed: &TokenStream) -> TokenStream {
 }
 
 /// Rust evaluates the fields of a struct expression in the order in which they are written.
-fn construct(shape: &Shape) -> TokenStream {
-    let fields = shape.fields.iter().map(|Field { member, encoding, invalid }| {
+fn construct(shape: &ItemShape) -> TokenStream {
+    let fields = shape.fields.iter().map(|EncodedField { member, encoding, invalid }| {
         let invalid = invalid.iter();
         quote!(#member: #encoding::read(input)#(.map_err(|_| #invalid))*?)
     });

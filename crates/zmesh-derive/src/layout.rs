@@ -9,7 +9,7 @@ use syn::{Attribute, Data, DeriveInput, Error, Expr, LitInt, Member, Result, Tok
 /// A struct, which has one shape, or an enum, which has one for each variant.
 #[derive(Default)]
 pub(crate) struct Layout {
-    pub(crate) shapes: Vec<Shape>,
+    pub(crate) shapes: Vec<ItemShape>,
     pub(crate) error: Option<Type>,
     pub(crate) unknown: Option<Expr>,
     pub(crate) ensure: Option<Expr>,
@@ -18,17 +18,17 @@ pub(crate) struct Layout {
 
 /// A struct or a variant.
 #[derive(Default)]
-pub(crate) struct Shape {
+pub(crate) struct ItemShape {
     pub(crate) path: TokenStream,
     pub(crate) tag: Vec<u8>,
     /// In the order of their bytes.
-    pub(crate) fields: Vec<Field>,
+    pub(crate) fields: Vec<EncodedField>,
     pub(crate) skipped: Vec<Member>,
     order: Vec<Member>,
 }
 
 /// A field that is encoded.
-pub(crate) struct Field {
+pub(crate) struct EncodedField {
     pub(crate) member: Member,
     /// The implementation of `Encoding` for the field's type.
     pub(crate) encoding: TokenStream,
@@ -38,7 +38,7 @@ pub(crate) struct Field {
 impl Layout {
     pub(crate) fn parse(input: &DeriveInput) -> Result<Self> {
         let mut layout = Self::default();
-        let mut whole = Shape { path: quote!(Self), ..Shape::default() };
+        let mut whole = ItemShape { path: quote!(Self), ..ItemShape::default() };
         each_option(&input.attrs, |name, option| {
             match name {
                 "check" => layout.check = Some(option.value()?.parse()?),
@@ -55,7 +55,7 @@ impl Layout {
             Data::Enum(data) => {
                 for variant in &data.variants {
                     let name = &variant.ident;
-                    let mut shape = Shape { path: quote!(Self::#name), ..Shape::default() };
+                    let mut shape = ItemShape { path: quote!(Self::#name), ..ItemShape::default() };
                     each_option(&variant.attrs, |name, option| shape.set(name, option))?;
                     if shape.tag.is_empty() || layout.shapes.iter().any(|it| it.tag == shape.tag) {
                         return Err(Error::new_spanned(name, "a variant needs a tag of its own"));
@@ -69,7 +69,7 @@ impl Layout {
     }
 }
 
-impl Shape {
+impl ItemShape {
     fn set(&mut self, name: &str, option: &ParseNestedMeta<'_>) -> Result<()> {
         let list;
         match name {
@@ -110,10 +110,11 @@ impl Shape {
                 self.skipped.push(member);
             } else {
                 let encoding = quote!(<#with as #codec::Encoding<#ty>>);
-                self.fields.push(Field { member, encoding, invalid });
+                self.fields.push(EncodedField { member, encoding, invalid });
             }
         }
-        let place = |field: &Field| self.order.iter().position(|member| *member == field.member);
+        let place =
+            |field: &EncodedField| self.order.iter().position(|member| *member == field.member);
         if !self.order.is_empty() && self.fields.iter().any(|field| place(field).is_none()) {
             return Err(Error::new_spanned(fields, "`order` must name every encoded field"));
         }

@@ -66,7 +66,7 @@ pub use crate::protocol::envelope::Format;
 
 use service::Service;
 
-use crate::node::{Body, Node};
+use crate::node::{MessageBody, Node};
 
 impl Node {
     /// Sends a request to one server of `subject`; await the result to get the reply. The
@@ -100,7 +100,7 @@ impl Node {
         format: Format,
         payload: impl Into<Bytes>,
     ) -> Calling<Reply> {
-        Calling::new(self, subject, self.raw(payload).map(|raw| Body { format, ..raw }), Ok)
+        Calling::new(self, subject, self.raw(payload).map(|raw| MessageBody { format, ..raw }), Ok)
     }
 
     /// Whether this node knows a server of `subject`, not counting offers with the tag `except`.

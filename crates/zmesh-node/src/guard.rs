@@ -20,7 +20,7 @@ pub use denials::Denial;
 pub(crate) use denials::Denials;
 
 #[derive(Debug)]
-pub(crate) struct Guard {
+pub(crate) struct PolicyGuard {
     clock: Clock,
     pub(crate) policy: watch::Sender<Arc<Policy>>,
     meter: Mutex<Meter>,
@@ -29,7 +29,7 @@ pub(crate) struct Guard {
     has_unreported: Notify,
 }
 
-impl Guard {
+impl PolicyGuard {
     pub(crate) fn new(clock: Clock) -> Self {
         Self {
             clock,

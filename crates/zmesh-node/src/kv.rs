@@ -8,7 +8,7 @@ pub mod table;
 pub use client::{
     Add, Clear, ClearMany, Committed, CreateFeed, Fence, Get, GetMany, Guard, InvalidRevision,
     KeptLease, Kv, List, OutboxCommand, OutboxTxn, Pages, PendingRecord, Revision, SERVICE, Set,
-    SetMany, Snapshot, Stale, Txn, Watch, WatchFrom, Written,
+    SetMany, Stale, StoreSnapshot, Txn, Watch, WatchFrom, Written,
 };
 pub use command::outbox::{Backlog, Feed};
 pub use command::{

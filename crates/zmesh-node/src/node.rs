@@ -49,22 +49,22 @@ pub use self::handler::register::{HandlerId, On, RegisterError};
 pub use self::handler::{BoxedOutcome, Call, Middleware, Next, Outcome, Peer};
 pub(crate) use self::handler::{HandlerFn, decode as decode_request, encode as encode_reply};
 pub(crate) use self::handler::{context, journal, served, shortcut};
-pub(crate) use self::hooks::{distance as reach, stalls as watched};
+pub(crate) use self::hooks::{distance, stalls};
 pub(crate) use self::lifecycle::pending_count::Counted;
 pub use self::peers::{FarView, PeerView};
 pub(crate) use self::peers::{
     HUB_POLICY_LABEL, POLICY_WORD, PUBLISH_LABEL, Remote, RequiredLabel, SUBSCRIBES_LABEL,
     UPLINK_LABEL, VISITOR_LABEL,
 };
-pub(crate) use self::permissions::{Behalf, OwnRights, Sender};
+pub(crate) use self::permissions::{Behalf, OwnRights, Principal};
 pub use self::send::any_peer::Any;
-pub(crate) use self::send::body::{Body, Encoded};
+pub(crate) use self::send::body::{Encoded, MessageBody};
 pub(crate) use self::send::failover::may_fail_over;
 pub use self::send::flow_control::TickWait;
 pub use self::send::request::{Request, RequestAll, Response, Undecoded};
 pub(crate) use self::shared::InFlight;
 pub(crate) use self::shared::burst::Burst;
-pub(crate) use self::shared::request_mark as mark;
+pub(crate) use self::shared::request_mark;
 pub use self::status::{Counters, NodeStatus};
 
 use self::core::Message;
@@ -464,7 +464,7 @@ impl Node {
     }
 
     /// The node's policy, and its accounts of denials and rates.
-    pub(crate) fn guard(&self) -> &Arc<crate::guard::Guard> {
+    pub(crate) fn guard(&self) -> &Arc<crate::guard::PolicyGuard> {
         &self.handle.shared.guard
     }
 

@@ -13,7 +13,7 @@ use super::core::{Core, Event};
 use super::disk::scrub::{RateLimiter, ScrubStep, Scrubber};
 use super::disk::snapshot::JobDone;
 use super::disk::store::Store;
-use super::disk::writer::{DiskWaiter, Syncing, Written, spawn_background};
+use super::disk::writer::{DiskWaiter, FinishedWrite, Syncing, spawn_background};
 use super::disk::{promise, stop_cause};
 use super::machine::Machine;
 use super::options::{Options, SyncMode};
@@ -196,7 +196,7 @@ struct ReplicaDriver<'a, M, N> {
     /// The write that the disk is still syncing. It moves to `written` on completion, for the
     /// next turn to process.
     syncing: Option<Syncing>,
-    written: Option<Written>,
+    written: Option<FinishedWrite>,
     /// Snapshot work on another thread, which keeps the directory locked until it finishes.
     job: Option<tokio::task::JoinHandle<JobDone>>,
     /// The commands that another thread is preparing.

@@ -10,5 +10,5 @@ mod sort_key;
 
 pub use map::{Map, Range};
 pub use queue::Queue;
-pub use set::Set;
+pub use set::SortedSet;
 pub use sort_key::SortKey;

@@ -68,7 +68,7 @@ pub use verify::{FileKind, FileReport, LogReport, Verdict, verify};
 use self::lock::DirectoryLock;
 #[doc(hidden)]
 pub use self::metadata::FORMAT_VERSION;
-use self::metadata::{BLOB_BYTES_MAX, Contents, MetadataFile, WalTail};
+use self::metadata::{BLOB_BYTES_MAX, MetadataFile, SlotContents, WalTail};
 use self::outline::Outline;
 use self::record::{PAYLOAD_BYTES_MAX, WalRecord, encoded_bytes};
 use self::sealed::Sealed;
@@ -407,7 +407,7 @@ impl Wal {
     #[doc(hidden)]
     pub fn discard(mut self) -> Result<(), WalError> {
         self.check_not_poisoned()?;
-        self.store(|contents| *contents = Contents::new(contents.identity.clone()))
+        self.store(|contents| *contents = SlotContents::new(contents.identity.clone()))
     }
 
     /// Durably raises the format version, so that builds that do not support it reject the
@@ -590,7 +590,7 @@ impl Wal {
     }
 
     /// Durably updates the metadata, including the synced tail position.
-    fn store(&mut self, change: impl FnOnce(&mut Contents)) -> Result<(), WalError> {
+    fn store(&mut self, change: impl FnOnce(&mut SlotContents)) -> Result<(), WalError> {
         let mut contents = self.metadata.contents().clone();
         contents.tail = WalTail { sequence: self.active.name.sequence, offset: self.synced_offset };
         change(&mut contents);

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use zmesh_base::origin::{Origin, PublicUrl};
+use zmesh_base::origin::{PublicUrl, WebOrigin};
 
 use crate::config::Size;
 use crate::config::declare::settings;
@@ -117,5 +117,5 @@ settings! {
 }
 
 fn origins(all: &[String]) -> Result<(), String> {
-    all.iter().filter(|it| *it != "*").try_for_each(|it| it.parse::<Origin>().map(drop))
+    all.iter().filter(|it| *it != "*").try_for_each(|it| it.parse::<WebOrigin>().map(drop))
 }

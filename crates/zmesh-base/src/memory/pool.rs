@@ -17,10 +17,10 @@ const SAMPLE_BYTES: usize = 64;
 
 /// The shared buffers of a budget.
 #[derive(Debug, Default)]
-pub(super) struct Pool(Mutex<Listed>);
+pub(super) struct Pool(Mutex<PooledBuffer>);
 
 #[derive(Debug, Default)]
-struct Listed {
+struct PooledBuffer {
     /// The latest buffer with each fingerprint.
     by_content: BTreeMap<u64, Weak<Buffer>>,
     /// The latest buffer that starts at each address.
@@ -59,7 +59,7 @@ impl Pool {
         Ok(Bytes::from_owner(User(buffer)))
     }
 
-    fn lock(&self) -> MutexGuard<'_, Listed> {
+    fn lock(&self) -> MutexGuard<'_, PooledBuffer> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

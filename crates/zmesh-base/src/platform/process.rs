@@ -15,7 +15,7 @@ pub use portable::{adopt_orphans, all, find, own_executable, started};
 /// An entry of the process table. A related id is `None` if it refers to a process outside this
 /// container.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub struct Listed {
+pub struct ProcessEntry {
     /// The process id.
     pub pid: Pid,
     /// The id of the parent process.

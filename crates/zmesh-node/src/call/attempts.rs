@@ -20,7 +20,7 @@ use crate::id::NodeId;
 use crate::node::context::Context;
 use crate::node::served::Addressee;
 use crate::node::trace::Span;
-use crate::node::{Body, Encoded, InFlight, Node, RequestError, Undecoded, may_fail_over};
+use crate::node::{Encoded, InFlight, MessageBody, Node, RequestError, Undecoded, may_fail_over};
 use crate::protocol::payload::PayloadError;
 use crate::time::Time;
 
@@ -43,7 +43,7 @@ pub(super) struct Attempts {
     node: Node,
     service: Arc<Service>,
     options: Options,
-    body: Body,
+    body: MessageBody,
     pub(super) span: Span,
     began: Time,
     /// The time for finding a server and getting its first reply.

@@ -9,7 +9,7 @@ use super::attempts::{Attempts, Options};
 use super::replies::Replies;
 use super::reply::{DecodeReply, Reply};
 use crate::node::context::Context;
-use crate::node::{Body, Encoded, Node, RequestError};
+use crate::node::{Encoded, MessageBody, Node, RequestError};
 use crate::protocol::headers::Headers;
 
 /// A call that is sent when it is awaited. See [`Node::call`].
@@ -42,7 +42,7 @@ impl<R> Calling<R> {
 
     /// Replaces all headers that were set so far.
     pub fn headers(mut self, headers: Headers) -> Self {
-        self.body = self.body.map(|body| Body { headers, ..body });
+        self.body = self.body.map(|body| MessageBody { headers, ..body });
         self
     }
 

@@ -16,8 +16,8 @@ use zmesh_protocol::access::Verb;
 
 use super::watchers::Exchange;
 use crate::id::{Incarnation, NodeId};
-use crate::node::Sender;
-use crate::node::reach::{Distance, Reach};
+use crate::node::Principal;
+use crate::node::distance::{Distance, Reach};
 use crate::node::route::sticky_weight;
 use crate::node::served::{Entry, ServerUpdate};
 use crate::protocol::handlers::Pattern;
@@ -37,7 +37,7 @@ pub(super) struct Directory {
     seed: u64,
     nodes: BTreeMap<NodeId, KnownServers>,
     /// The nodes that the access policy limits.
-    restricted: BTreeMap<NodeId, Sender>,
+    restricted: BTreeMap<NodeId, Principal>,
     index: Index<(NodeId, u64)>,
     servers: usize,
     /// The number of choices so far.
@@ -131,7 +131,7 @@ impl Directory {
     }
 
     /// Sets the nodes that the access policy limits.
-    pub(super) fn restrict(&mut self, restricted: BTreeMap<NodeId, Sender>) {
+    pub(super) fn restrict(&mut self, restricted: BTreeMap<NodeId, Principal>) {
         self.restricted = restricted;
     }
 

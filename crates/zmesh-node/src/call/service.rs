@@ -22,7 +22,7 @@ use crate::codec::{Malformed, Reader};
 use crate::error::ErrorCode;
 use crate::id::{Incarnation, NodeId};
 use crate::keys::Role;
-use crate::node::reach::Reach;
+use crate::node::distance::Reach;
 use crate::node::{Call, Event, Events, HandlerError, Node, RegisterError};
 use crate::time::{Time, earliest};
 

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::id::{Incarnation, NodeId};
-use crate::node::reach::Reach;
+use crate::node::distance::Reach;
 use crate::time::Time;
 
 /// The maximum number of watchers, including those that are unreachable.

@@ -43,7 +43,7 @@ pub use lock::{Fence, Guard, KeptLease};
 pub use outbox::{Committed, CreateFeed, OutboxCommand, OutboxTxn, PendingRecord};
 pub use read::{Get, List, Pages, Stale};
 pub use revision::{InvalidRevision, Revision};
-pub use snapshot::Snapshot;
+pub use snapshot::StoreSnapshot;
 pub use watch::{Watch, WatchFrom};
 pub use write::{Add, Clear, Set, Txn};
 pub use write_many::{ClearMany, SetMany};

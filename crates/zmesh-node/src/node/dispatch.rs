@@ -32,7 +32,7 @@ use super::handler::registry::{Handler, Order, SHARED_QUEUE};
 use super::handler::shortcut::{self, Finish};
 use super::handler::unfinished::Hold;
 use super::handler::{Call, Middleware, Outcome};
-use super::permissions::Sender;
+use super::permissions::Principal;
 use super::permissions::cache::{CacheSlot, CheckCache};
 use super::send::flow_control::FLOW_CONTROL_SUBJECT;
 use super::shared::blocked_worker::{self, Requeue};
@@ -100,7 +100,7 @@ pub(crate) struct Dispatcher {
     /// Outcomes of handlers that completed immediately, not yet passed to the core.
     outcomes: Vec<(ReplyTo, Outcome)>,
     /// The subjects that senders were found to have the right to call.
-    allowed: CheckCache<Sender>,
+    allowed: CheckCache<Principal>,
     /// Reused for the handlers of one message.
     found: Vec<Handler>,
     /// When the last request handler of this turn finished. Reused as the next handler's start time
@@ -243,7 +243,7 @@ impl Dispatcher {
 
     /// Checks that a sender may call a subject, and charges its rate quota.
     #[inline]
-    fn admit(&mut self, sender: &Sender, subject: &Subject) -> Result<(), HandlerError> {
+    fn admit(&mut self, sender: &Principal, subject: &Subject) -> Result<(), HandlerError> {
         let (guard, rights, subject) = (&self.shared.guard, sender.rights(), subject.as_bytes());
         let charge = || Ok(guard.charge(rights, &[(access::Verb::Call, subject)])?);
         if rights.is_unrestricted() {

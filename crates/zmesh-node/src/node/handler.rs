@@ -23,7 +23,7 @@ use zmesh_protocol::access::{Identity, Rights};
 use self::context::Context;
 use super::core::Inbound;
 use super::error::HandlerError;
-use super::permissions::Sender;
+use super::permissions::Principal;
 use super::{Handle, Node};
 use crate::error::ErrorCode;
 use crate::id::{NodeId, RequestId};
@@ -48,7 +48,7 @@ pub type Outcome = Result<Answer, HandlerError>;
 #[derive(Clone)]
 pub struct Peer {
     pub(crate) node: NodeId,
-    sender: Sender,
+    sender: Principal,
     pub(crate) subject: Subject,
     pub(crate) deadline: Option<Time>,
     headers: Headers,
@@ -82,7 +82,7 @@ impl Peer {
         self.sender.rights()
     }
 
-    pub(crate) fn sender(&self) -> &Sender {
+    pub(crate) fn sender(&self) -> &Principal {
         &self.sender
     }
 

@@ -22,7 +22,7 @@ const BEHALF_MAX: usize = 4;
 /// The authenticated sender of a message, under one policy. Cheap to clone. The default is a sender
 /// without a name that may do everything: any peer of a node without keys, or the node itself.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Sender(Option<Arc<KnownIdentities>>);
+pub(crate) struct Principal(Option<Arc<KnownIdentities>>);
 
 #[derive(Debug)]
 struct KnownIdentities {
@@ -44,7 +44,7 @@ pub(super) struct MessageOrigin {
     pub(super) epoch: u64,
 }
 
-impl Sender {
+impl Principal {
     /// Identifies this value and its clones, which have the same rights, for as long as one exists.
     #[inline]
     pub(super) fn address(&self) -> usize {

@@ -13,7 +13,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use self::any_peer::Any;
-use self::body::{Body, Encoded};
+use self::body::{Encoded, MessageBody};
 use self::request::{Request, RequestAll, RequestTarget};
 use super::Node;
 use super::core::{Message, Reply};
@@ -127,18 +127,18 @@ impl Node {
         headers: Headers,
     ) -> Request<Bytes> {
         let target = RequestTarget::Node(to.as_ref().into());
-        let body = Ok(Body::raw(payload, headers, self.behalf.clone()));
+        let body = Ok(MessageBody::raw(payload, headers, self.behalf.clone()));
         Request { system: true, ..self.new_request(target, subject, body, request::bytes) }
     }
 
     /// Encodes a payload as MessagePack and adds this handle's headers.
     pub(crate) fn message_pack<P: Serialize + ?Sized>(&self, payload: &P) -> Encoded {
-        Body::message_pack(payload, self.headers.clone(), self.behalf.clone())
+        MessageBody::message_pack(payload, self.headers.clone(), self.behalf.clone())
     }
 
     /// Builds a body from raw bytes and this handle's headers.
     pub(crate) fn raw(&self, payload: impl Into<Bytes>) -> Encoded {
-        Ok(Body::raw(payload.into(), self.headers.clone(), self.behalf.clone()))
+        Ok(MessageBody::raw(payload.into(), self.headers.clone(), self.behalf.clone()))
     }
 
     pub(super) fn new_request<R>(
@@ -299,7 +299,7 @@ impl Node {
         subject: &str,
         payload: Bytes,
     ) -> Result<(), TickError> {
-        let body = Body::raw(payload, Headers::new(), self.behalf.clone());
+        let body = MessageBody::raw(payload, Headers::new(), self.behalf.clone());
         self.send_tick(to.as_ref(), subject, &Ok(body), true)
     }
 

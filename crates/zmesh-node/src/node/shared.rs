@@ -18,7 +18,7 @@ use zmesh_base::watch;
 
 use self::burst::{BURST_BYTES_MAX, Burst};
 use self::flow_window::Windows;
-use self::request_mark::Mark;
+use self::request_mark::RequestMark;
 use super::core::{Core, Message, Reply};
 use super::error::RequestError;
 use super::event::Event;
@@ -26,7 +26,7 @@ use super::handler::registry::Registry;
 use super::handler::unfinished::Unfinished;
 use super::lifecycle::{Lifecycle, Phase};
 use super::route::{Choice, Filter};
-use crate::guard::Guard;
+use crate::guard::PolicyGuard;
 use crate::id::{NodeId, RequestId};
 use crate::protocol::handlers::Verb;
 use crate::time::histogram::Histogram;
@@ -41,8 +41,8 @@ pub(crate) enum Ticket {
     /// A flow-controlled tick has no waiting caller. Its permit is released when the
     /// acknowledgement arrives.
     Permit(Option<OwnedSemaphorePermit>),
-    /// The caller of a request that has a [`Mark`].
-    Watched(oneshot::Sender<Result<Reply, RequestError>>, Mark),
+    /// The caller of a request that has a [`RequestMark`].
+    Watched(oneshot::Sender<Result<Reply, RequestError>>, RequestMark),
 }
 
 impl Ticket {
@@ -57,7 +57,7 @@ impl Ticket {
 /// The state shared by a node's handles and its driver.
 pub(crate) struct Shared {
     pub(crate) clock: Clock,
-    pub(crate) guard: Arc<Guard>,
+    pub(crate) guard: Arc<PolicyGuard>,
     pub(super) lifecycle: Lifecycle,
     state: Mutex<State>,
     pub(crate) registry: RwLock<Registry>,
@@ -115,7 +115,7 @@ impl Shared {
     ) -> Self {
         Self {
             clock,
-            guard: Arc::new(Guard::new(clock)),
+            guard: Arc::new(PolicyGuard::new(clock)),
             lifecycle: Lifecycle::new(runtime),
             state: Mutex::new(State {
                 core,

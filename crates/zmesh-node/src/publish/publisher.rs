@@ -22,8 +22,8 @@ use super::counters::Publications;
 use super::index::Index;
 use super::wire::{Answer, Continuity, Interest, ReadProgress, SentCounts, TARGETS_MAX, Wanted};
 use crate::id::{Incarnation, NodeId};
-use crate::node::Sender;
-use crate::node::reach::Distance;
+use crate::node::Principal;
+use crate::node::distance::Distance;
 use crate::protocol::handlers::{InvalidPattern, Pattern};
 use crate::time::{Time, earliest};
 
@@ -53,7 +53,7 @@ pub(super) struct Publisher {
     expected: BTreeMap<NodeId, Time>,
     index: Index<Key>,
     /// The linked nodes that the access policy limits.
-    restricted: BTreeMap<NodeId, Sender>,
+    restricted: BTreeMap<NodeId, Principal>,
     denials: Vec<Denied>,
     /// The number of subscriptions of all peers.
     served: usize,
@@ -84,7 +84,7 @@ struct SubscribedNode {
     supports_bursts: bool,
     distance: Distance,
     /// Whose rights the subscriptions were checked against.
-    subscriber: Sender,
+    subscriber: Principal,
     /// When the link was lost.
     disconnected: Option<Time>,
     subscriptions: BTreeMap<u64, RemoteSubscription>,
@@ -259,7 +259,7 @@ impl Publisher {
             revision: 0,
             supports_bursts: interest.supports_bursts,
             distance,
-            subscriber: Sender::default(),
+            subscriber: Principal::default(),
             disconnected: None,
             subscriptions: BTreeMap::new(),
         });

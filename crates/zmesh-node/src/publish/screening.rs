@@ -4,7 +4,7 @@ use zmesh_protocol::access::{Cause, Rights, Verb};
 
 use super::inbox::Undeliverable;
 use super::wire::PublishEnvelope;
-use crate::guard::Guard;
+use crate::guard::PolicyGuard;
 
 /// Which messages of an envelope must not be delivered. The default accepts all.
 #[derive(Debug, Default)]
@@ -18,7 +18,7 @@ pub(super) struct Screening {
 impl Screening {
     /// Checks each message, charges the rate quota, and records the denials.
     #[inline]
-    pub(super) fn of(envelope: &mut PublishEnvelope, rights: &Rights, guard: &Guard) -> Self {
+    pub(super) fn of(envelope: &mut PublishEnvelope, rights: &Rights, guard: &PolicyGuard) -> Self {
         if rights.is_unrestricted() {
             return Self::default();
         }

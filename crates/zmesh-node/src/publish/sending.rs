@@ -15,7 +15,7 @@ use super::wire::{Publication, RELAY};
 use crate::id::NodeId;
 use crate::log::Topic;
 use crate::node::trace::Span;
-use crate::node::{Body, Encoded, InvalidMessage, Node, PUBLISH_LABEL, RequestError};
+use crate::node::{Encoded, InvalidMessage, MessageBody, Node, PUBLISH_LABEL, RequestError};
 use crate::protocol::envelope::Subject;
 
 /// A message that is sent when it is awaited. See [`Node::publish`].
@@ -65,7 +65,7 @@ impl Publish {
 
     async fn send(self) -> Result<usize, PublishError> {
         let Self { node, subject, body, via, topic } = self;
-        let Body { format, payload, headers, .. } = body?;
+        let MessageBody { format, payload, headers, .. } = body?;
         let mut content = Publication { format, subject: subject?, payload, headers };
         let admit = |it: &Publication| node.admit_publication(it.subject.as_str(), &it.payload);
         let service = Service::of(&node);

@@ -23,10 +23,10 @@ use super::screening::Screening;
 use super::wire::{Answer, BURST, Interest, MESSAGE, Publication, PublishEnvelope};
 use crate::error::ErrorCode;
 use crate::id::{Incarnation, NodeId};
-use crate::node::reach::{Distance, Reach};
+use crate::node::distance::{Distance, Reach};
 use crate::node::{
-    Burst, HandlerError, Node, OwnRights, PUBLISH_LABEL, RequiredLabel, SUBSCRIBES_LABEL, Sender,
-    TickError,
+    Burst, HandlerError, Node, OwnRights, PUBLISH_LABEL, Principal, RequiredLabel,
+    SUBSCRIBES_LABEL, TickError,
 };
 use crate::protocol::envelope::Subject;
 use crate::protocol::headers::Headers;
@@ -392,7 +392,7 @@ fn sent(result: Result<(), TickError>) -> Result<SentBatch, TickError> {
 
 impl LinkedNodes {
     /// Reads the links, and the nodes that the policy limits.
-    fn of(node: &Node, now: Time) -> (Self, BTreeMap<NodeId, Sender>) {
+    fn of(node: &Node, now: Time) -> (Self, BTreeMap<NodeId, Principal>) {
         let mut restricted = BTreeMap::new();
         let (mut nodes, mut announced) = (BTreeMap::new(), BTreeMap::new());
         let revision = node.for_each_reachable(|peer, labels, Reach { distance, .. }, sender| {

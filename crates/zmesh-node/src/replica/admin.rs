@@ -20,7 +20,7 @@ use super::roster::{HashReport, Roster};
 use crate::error::{Effect, ErrorCode};
 use crate::id::NodeId;
 use crate::node::Node;
-use crate::node::mark::Kind;
+use crate::node::request_mark::Kind;
 use crate::replica::ack::Applied;
 use crate::replica::submission::Submission;
 use crate::time::Clock;

@@ -24,7 +24,7 @@ use super::ack::{self, Acknowledged, Acks, Applied};
 use super::error::ClientError;
 use crate::id::NodeId;
 use crate::node::Node;
-use crate::node::mark::Kind;
+use crate::node::request_mark::Kind;
 use crate::replica::operation::OperationKind;
 use crate::replica::submission::{self, CommandId, IdempotencyKey, Inquiry, Outcome, Submission};
 use crate::time::{Clock, Time};

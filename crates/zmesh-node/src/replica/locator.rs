@@ -24,7 +24,7 @@ use super::operation::{self, OperationKind};
 use super::{ack, submission};
 use crate::error::ErrorCode;
 use crate::id::NodeId;
-use crate::node::mark::{Kind, Mark};
+use crate::node::request_mark::{Kind, RequestMark};
 use crate::node::{Node, RequestError, RequiredLabel, Response};
 use crate::protocol::system::Labels;
 use crate::time::Time;
@@ -38,12 +38,12 @@ const LINGER: Duration = Duration::from_secs(2);
 const TIMEOUT_MAX: Duration = Duration::from_secs(49 * 24 * 3_600);
 
 /// A service and its cluster.
-type Group = (Box<str>, Option<Uuid>);
+type GroupKey = (Box<str>, Option<Uuid>);
 
 /// The locators of one node.
 #[derive(Debug, Default)]
 pub(crate) struct Locators {
-    all: Mutex<BTreeMap<Group, Arc<Locator>>>,
+    all: Mutex<BTreeMap<GroupKey, Arc<Locator>>>,
     created: AtomicU32,
 }
 
@@ -123,7 +123,7 @@ impl Locator {
     ) -> Response<Bytes> {
         let kib = u16::try_from(bytes.len() / 1024).unwrap_or(u16::MAX);
         let mut request = node.system_request(to, subject, bytes).provided(self.announced.clone());
-        request.mark = Some(Mark { watcher: self.watcher, kind, kib });
+        request.mark = Some(RequestMark { watcher: self.watcher, kind, kib });
         let response = request.timeout(timeout.min(TIMEOUT_MAX)).into_future();
         self.ensure_watching(node);
         response

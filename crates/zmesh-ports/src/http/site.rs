@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use hyper::Uri;
 use hyper::header::HeaderMap;
-use zmesh_base::origin::{Origin, PublicUrl, is_path_prefix};
+use zmesh_base::origin::{PublicUrl, WebOrigin, is_path_prefix};
 
 /// The header in which a proxy names the path that it has stripped.
 const FORWARDED_PREFIX: &str = "x-forwarded-prefix";
@@ -17,10 +17,10 @@ const FORWARDED_PREFIX: &str = "x-forwarded-prefix";
 /// The gateway's public address, and the origins of the pages that may call it.
 #[derive(Debug, Default)]
 pub(super) struct PublicSite {
-    pub(super) public: Option<Origin>,
+    pub(super) public: Option<WebOrigin>,
     /// The path of the public URL, without a trailing slash.
     prefix: Option<Arc<str>>,
-    origins: Vec<Origin>,
+    origins: Vec<WebOrigin>,
     allows_any: bool,
 }
 

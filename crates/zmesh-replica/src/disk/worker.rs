@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 const IDLE_MAX: Duration = Duration::from_millis(10);
 const JOBS_MAX: usize = 256;
 
-type Job = Box<dyn FnOnce() + Send>;
+type BoxedJob = Box<dyn FnOnce() + Send>;
 
 /// Runs jobs one at a time. The next job is submitted only after the previous one has finished.
 pub(super) struct DiskThread {
@@ -29,7 +29,7 @@ pub(super) struct DiskThread {
 struct ThreadState {
     /// Whether a thread will pick up `next`.
     has_thread: bool,
-    next: Option<Job>,
+    next: Option<BoxedJob>,
 }
 
 /// A handle to the result of a job.
@@ -58,7 +58,7 @@ impl DiskThread {
         PendingCall { result }
     }
 
-    fn submit(&self, job: Job) {
+    fn submit(&self, job: BoxedJob) {
         let mut state = self.shared.0.lock();
         assert!(state.next.replace(job).is_none(), "the last job has ended");
         let has_thread = std::mem::replace(&mut state.has_thread, true);

@@ -121,13 +121,13 @@ fn agreed_in(entry: &Entry) -> Option<u32> {
 }
 
 /// A write and its result.
-pub(crate) type Written = (Persist, Result<(), StoreError>);
+pub(crate) type FinishedWrite = (Persist, Result<(), StoreError>);
 
 /// The state of a write when [`DiskWaiter::write`] returns.
 #[derive(Debug)]
 pub(crate) enum Begun {
     /// The write has finished.
-    Done(Written),
+    Done(FinishedWrite),
     /// Nothing else may be written until this write [finishes](DiskWaiter::finish).
     Syncing(Syncing),
 }
@@ -135,7 +135,7 @@ pub(crate) enum Begun {
 /// A write that is being synced in another thread.
 #[derive(Debug)]
 pub(crate) struct Syncing {
-    job: PendingCall<Written>,
+    job: PendingCall<FinishedWrite>,
     began: Time,
     is_readable: tokio::sync::oneshot::Receiver<()>,
 }
@@ -216,7 +216,7 @@ impl DiskWaiter {
     /// # Cancel safety
     ///
     /// Cancel safe: it may be called again.
-    pub(crate) async fn finish(&mut self, syncing: &mut Syncing) -> Written {
+    pub(crate) async fn finish(&mut self, syncing: &mut Syncing) -> FinishedWrite {
         let written = syncing.job.result().await;
         self.took(syncing.began);
         written

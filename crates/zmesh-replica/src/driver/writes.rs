@@ -10,7 +10,7 @@ use super::ReplicaDriver;
 use super::handle::DriverHandle;
 use super::mesh::NodeAccess;
 use crate::consensus::Persist;
-use crate::disk::writer::{Begun, Syncing, Written};
+use crate::disk::writer::{Begun, FinishedWrite, Syncing};
 use crate::machine::Machine;
 use crate::status::Status;
 use crate::turn::{TaskDone, TurnWork};
@@ -40,7 +40,7 @@ impl<M: Machine, N: NodeAccess> ReplicaDriver<'_, M, N> {
         work.writing();
     }
 
-    pub(super) fn written(&mut self, work: &mut TurnWork, written: Written) {
+    pub(super) fn written(&mut self, work: &mut TurnWork, written: FinishedWrite) {
         let (persist, result) = written;
         self.mesh.expect_pause(Duration::ZERO);
         let done = TaskDone::Written(persist, result);
@@ -49,7 +49,7 @@ impl<M: Machine, N: NodeAccess> ReplicaDriver<'_, M, N> {
 
     /// Waits for the end of a write, unless another turn is due first. This saves the wake-up at
     /// the start of the sync.
-    async fn sleep_through(&mut self, syncing: &mut Syncing) -> Option<Written> {
+    async fn sleep_through(&mut self, syncing: &mut Syncing) -> Option<FinishedWrite> {
         tokio::select! {
             biased;
             written = self.waiting.finish(syncing) => return Some(written),

@@ -34,13 +34,13 @@ const LIFTED: u8 = 2;
 const NAMED: u8 = 3;
 const OWNED: u8 = 4;
 
-type Map = BTreeMap<u64, Arc<ClientSession>>;
+type SessionMap = BTreeMap<u64, Arc<ClientSession>>;
 
 pub(super) fn write(
     lift: u64,
     forgotten: u64,
     names: &Queue<NamedResult>,
-    sessions: &Map,
+    sessions: &SessionMap,
     out: &mut dyn Write,
 ) -> io::Result<()> {
     let mut out = Summing { inner: out, checksum: 0 };
@@ -91,7 +91,7 @@ pub(super) fn write(
 pub(super) fn read(
     snapshot: &mut dyn Read,
     limits: &SessionLimits,
-) -> Result<(u64, NameCache, Map), InvalidSnapshot> {
+) -> Result<(u64, NameCache, SessionMap), InvalidSnapshot> {
     let mut input = Summing { inner: snapshot, checksum: 0 };
     let [version] = input.take::<1>()?;
     if !(PLAIN..=OWNED).contains(&version) {
@@ -105,7 +105,7 @@ pub(super) fn read(
         NAMED | OWNED => read_names(&mut input, version, limits)?,
         _ => NameCache::default(),
     };
-    let mut sessions = Map::new();
+    let mut sessions = SessionMap::new();
     for _ in 0..input.take_u64()? {
         let (id, session) = read_session(&mut input, version)?;
         if sessions.last_key_value().is_some_and(|(last, _)| *last >= id) {

@@ -27,7 +27,7 @@ use super::piece::Piece;
 use crate::codec::{Reader, Writer};
 use crate::kv::command::edit::Shape;
 use crate::kv::layout::{Header, LIST_HEAD, member_part, score_part};
-use crate::kv::whole::Part;
+use crate::kv::whole::StoredElement;
 use crate::kv::{KEY_BYTES_MAX, Kind, VALUE_BYTES_MAX};
 
 const SIGN: u64 = 1 << 63;
@@ -144,7 +144,7 @@ pub(super) fn kind_named(name: &str) -> Result<Kind, String> {
 }
 
 /// Returns the line for a stored element, or `None` if it is an index entry or no reader sees it.
-pub(super) fn line_of(header: &Header, element: &Part) -> Option<Line> {
+pub(super) fn line_of(header: &Header, element: &StoredElement) -> Option<Line> {
     let (part, value) = element;
     let (tag, rest) = part.split_first()?;
     let member = || rest.get(4..).map(Blob::of);

@@ -23,7 +23,7 @@ use super::line::Line;
 use super::piece::Piece;
 use super::{Counts, Header, Item, VERSION, VERSION_MAX, Writer};
 use crate::kv::mirror::is_note;
-use crate::kv::whole::{Key, Pin, Value, View};
+use crate::kv::whole::{Key, KeyContent, Pin, PinnedView};
 use crate::kv::{self, KeyRange, Kind, Kv};
 use crate::log::control::MARK;
 use crate::log::groups::GroupError;
@@ -196,7 +196,7 @@ impl Export {
         };
         let (cut, view, pin) = match &self.log {
             Some(log) => Cut::take(&self.kv, log).await.map(|it| (Some(it.0), it.1, it.2))?,
-            None => View::pinned(&self.kv).await.map(|(view, pin)| (None, view, pin))?,
+            None => PinnedView::pinned(&self.kv).await.map(|(view, pin)| (None, view, pin))?,
         };
         let mut pin = Some(pin);
         let report =
@@ -210,7 +210,7 @@ impl Export {
     /// Writes the dump, and releases the view's pin early if the topics do not need it.
     async fn write_view<W: Write>(
         &self,
-        view: View,
+        view: PinnedView,
         cut: Option<&Cut>,
         has_scheduled: bool,
         pin: &mut Option<Pin>,
@@ -247,7 +247,7 @@ impl Export {
     /// Writes the first line and the keys.
     async fn keys<W: Write>(
         &self,
-        mut view: View,
+        mut view: PinnedView,
         needs_version_max: bool,
         out: W,
         progress: Progress<'_>,
@@ -300,15 +300,15 @@ impl Export {
 }
 
 async fn write_key<W: Write>(
-    view: &View,
+    view: &PinnedView,
     key: &Key,
     writer: &mut Writer<W>,
 ) -> Result<(), ExportError> {
     let header = match &key.value {
-        Value::String(value) => {
+        KeyContent::String(value) => {
             return Ok(writer.write_string(&key.name, value, key.expires_at)?);
         }
-        Value::Collection { header, .. } => header,
+        KeyContent::Collection { header, .. } => header,
     };
     // Only a stream exists without elements.
     let (mut elements, mut is_started) = (view.elements(key), header.kind == Kind::Stream);
@@ -327,17 +327,17 @@ async fn write_key<W: Write>(
 
 /// Writes a key as the rows that store it, which is the form of version 1.
 async fn write_rows<W: Write>(
-    view: &View,
+    view: &PinnedView,
     key: &Key,
     writer: &mut Writer<W>,
 ) -> Result<(), ExportError> {
     let (name, expires_at, id) = (key.name.clone(), key.expires_at, writer.rows_id());
     let header = match &key.value {
-        Value::String(value) => {
+        KeyContent::String(value) => {
             let string = Piece::String { key: name, value: value.clone(), expires_at };
             return Ok(writer.write_rows([string], id)?);
         }
-        Value::Collection { header, .. } => header,
+        KeyContent::Collection { header, .. } => header,
     };
     let mut builder = CollectionBuilder::new(name, header.kind, expires_at);
     let mut elements = view.elements(key);

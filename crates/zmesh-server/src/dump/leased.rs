@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use crate::kv::mirror::{REVISIONS, STEM_BYTES, TTL, note_name};
-use crate::kv::whole::{Key, Value, View};
+use crate::kv::whole::{Key, KeyContent, PinnedView};
 use crate::kv::{Error, KeyRange};
 
 /// The revisions of the notes that have a TTL, by name.
@@ -17,10 +17,10 @@ pub(super) struct Leased(BTreeMap<Bytes, u64>);
 
 impl Leased {
     /// Reads the notes of the keys in a range.
-    pub(super) async fn read(view: &View, range: &KeyRange) -> Result<Self, Error> {
+    pub(super) async fn read(view: &PinnedView, range: &KeyRange) -> Result<Self, Error> {
         let (mut notes, mut found) = (view.keys(&notes(range)).without_elements(), BTreeMap::new());
         while let Some(note) = notes.next().await? {
-            if let Value::String(text) = &note.value
+            if let KeyContent::String(text) = &note.value
                 && str::from_utf8(text).is_ok_and(|text| text.contains(TTL))
             {
                 found.insert(note.name, note.revision);

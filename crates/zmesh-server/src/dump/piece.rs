@@ -8,7 +8,7 @@ use super::{Item, outbox};
 use crate::kv::Kind;
 use crate::kv::command::edit::Shape;
 use crate::kv::layout::{EXPIRIES, Header, element_row, header_row};
-use crate::kv::whole::Part;
+use crate::kv::whole::StoredElement;
 use crate::log::{Batch, Record, TopicOptions};
 
 /// Like an [`Item`], with types and expiry times. Times are milliseconds since the Unix epoch.
@@ -20,7 +20,7 @@ pub(super) enum Piece {
         shape: Shape,
         expires_at: Option<u64>,
     },
-    Element(Part),
+    Element(StoredElement),
     /// The expiry of an earlier string.
     Expiry {
         key: Bytes,

@@ -16,7 +16,7 @@ use super::piece::Piece;
 use super::{DumpError, Reader};
 use crate::kv::KEY_BYTES_MAX;
 use crate::kv::layout::{Header, Row};
-use crate::kv::whole::{Part, Trims};
+use crate::kv::whole::{StoredElement, Trims};
 
 /// Reads a dump of any version as pieces that name no reserved row.
 #[derive(Debug)]
@@ -24,7 +24,7 @@ pub(super) struct WholeKeys<R> {
     reader: Reader<R>,
     headers: BTreeMap<Bytes, Header>,
     /// By id. After a corrupting merge, two headers may have the same one.
-    elements: BTreeMap<u64, Vec<Part>>,
+    elements: BTreeMap<u64, Vec<StoredElement>>,
     trims: Trims,
     /// The topic, or the end of the dump, that follows the keys in `headers`.
     after_keys: Option<Option<Piece>>,

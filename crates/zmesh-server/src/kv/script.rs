@@ -52,15 +52,15 @@ const ELEMENTS_MAX: usize = 128 * OPERATIONS_MAX;
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct Script {
     conditions: Vec<Condition>,
-    then: Vec<Action>,
-    otherwise: Vec<Action>,
+    then: Vec<ScriptAction>,
+    otherwise: Vec<ScriptAction>,
     /// Whether to wait for the offsets of the records.
     waits: bool,
 }
 
 /// One operation of a script. A `set` with a `ttl` takes two steps, but has one result.
 #[derive(Clone, Debug, Eq, PartialEq)]
-struct Action {
+struct ScriptAction {
     operation: Option<Operation>,
     expiry: Option<(Bytes, Expiry)>,
     output: Option<Output>,
@@ -160,7 +160,7 @@ impl Script {
     }
 
     fn edit(&self) -> Edit {
-        let steps = |Action { operation, expiry, .. }| {
+        let steps = |ScriptAction { operation, expiry, .. }| {
             let expire = expiry.map(|(key, expiry)| Step::Expire { key, expiry });
             operation.map(Step::Operation).into_iter().chain(expire)
         };
@@ -208,12 +208,12 @@ fn condition(mut fields: Fields) -> Result<Condition, String> {
     })
 }
 
-fn action(mut fields: Fields) -> Result<Action, String> {
+fn action(mut fields: Fields) -> Result<ScriptAction, String> {
     let name = fields.only_one(&OPERATIONS, "operation")?;
     let more: &[&str] = match name {
         "ack" | "append" => {
             let output = Some(Output::parse(name, fields)?);
-            return Ok(Action { operation: None, expiry: None, output });
+            return Ok(ScriptAction { operation: None, expiry: None, output });
         }
         "add" => &["by"],
         "expire" => &["ttl"],
@@ -229,7 +229,7 @@ fn action(mut fields: Fields) -> Result<Action, String> {
     };
     let expiry = expiry.map(|expiry| (key.clone(), expiry));
     let operation = match name {
-        "expire" | "persist" => return Ok(Action { operation: None, expiry, output: None }),
+        "expire" | "persist" => return Ok(ScriptAction { operation: None, expiry, output: None }),
         "add" => Operation::add(key, fields.signed("by")?),
         "clear" => Operation::clear(key),
         "clear_prefix" => Operation::ClearRange { range: KeyRange::prefix(key) },
@@ -240,7 +240,7 @@ fn action(mut fields: Fields) -> Result<Action, String> {
             Operation::Set { key, value, lease, wants_previous: false }
         }
     };
-    Ok(Action { operation: Some(operation), expiry, output: None })
+    Ok(ScriptAction { operation: Some(operation), expiry, output: None })
 }
 
 /// The unconsumed fields of a JSON object, and its path for error messages.

@@ -1,7 +1,7 @@
 //! Whole keys, as dumps, restores and mirrors copy them: name, type, content and expiry together.
 //!
-//! [`View`] assembles them from the [rows](super::layout) of one revision, so it can read a cluster
-//! of any release. [`Writer`] replaces them atomically, whatever their size.
+//! [`PinnedView`] assembles them from the [rows](super::layout) of one revision, so it can read a
+//! cluster of any release. [`Writer`] replaces them atomically, whatever their size.
 
 mod key;
 mod processed;
@@ -9,7 +9,7 @@ mod read;
 mod write;
 
 pub(crate) use key::{
-    Key, KeyRows, Part, Trims, Value, collection_cost, element_cost, string_cost,
+    Key, KeyContent, KeyRows, StoredElement, Trims, collection_cost, element_cost, string_cost,
 };
-pub(crate) use read::{Keys, Pin, View, concurrently};
-pub(crate) use write::{Mark, STAGE_BYTES_MAX, Staged, Writer, expire_step, string_steps};
+pub(crate) use read::{Keys, Pin, PinnedView, concurrently};
+pub(crate) use write::{EditMark, STAGE_BYTES_MAX, Staged, Writer, expire_step, string_steps};

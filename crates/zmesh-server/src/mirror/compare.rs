@@ -1,7 +1,7 @@
 //! Shell: Compares the mirrored keys of two clusters, each at one revision.
 
 use crate::kv::mirror::is_of_system;
-use crate::kv::whole::{Key, Keys, Value, View};
+use crate::kv::whole::{Key, KeyContent, Keys, PinnedView};
 use crate::kv::{Error, KeyRange};
 
 /// Iterates over the names that either cluster has, in order.
@@ -20,15 +20,18 @@ pub(super) enum KeyMatch {
 }
 
 struct ComparedSide {
-    view: View,
+    view: PinnedView,
     keys: Keys,
     next: Option<Key>,
 }
 
 impl KeyComparison {
-    pub(super) fn new(source: &View, target: &View, range: &KeyRange) -> Self {
-        let side =
-            |view: &View| ComparedSide { view: view.clone(), keys: view.keys(range), next: None };
+    pub(super) fn new(source: &PinnedView, target: &PinnedView, range: &KeyRange) -> Self {
+        let side = |view: &PinnedView| ComparedSide {
+            view: view.clone(),
+            keys: view.keys(range),
+            next: None,
+        };
         Self { source: side(source), target: side(target) }
     }
 
@@ -53,11 +56,12 @@ impl KeyComparison {
 
     async fn is_same(&self, source: &Key, target: &Key) -> Result<bool, Error> {
         let is_alike = match (&source.value, &target.value) {
-            (Value::String(one), Value::String(other)) => one == other,
-            (Value::Collection { header: one, .. }, Value::Collection { header: other, .. }) => {
-                one.shape() == other.shape()
-            }
-            (Value::Collection { .. } | Value::String(_), _) => false,
+            (KeyContent::String(one), KeyContent::String(other)) => one == other,
+            (
+                KeyContent::Collection { header: one, .. },
+                KeyContent::Collection { header: other, .. },
+            ) => one.shape() == other.shape(),
+            (KeyContent::Collection { .. } | KeyContent::String(_), _) => false,
         };
         // The target would delete a key that is attached to one of its own leases.
         if !is_alike || source.expires_at != target.expires_at || target.lease.is_some() {

@@ -26,7 +26,7 @@ use super::{
 use crate::kv::command::LogTime;
 use crate::kv::command::edit::Step;
 use crate::kv::mirror::is_of_system;
-use crate::kv::whole::{Key, Mark, Value, View, Writer, expire_step};
+use crate::kv::whole::{EditMark, Key, KeyContent, PinnedView, Writer, expire_step};
 use crate::kv::{
     self, EventQuery, Failure, KeyRange, Kv, PAGE_BYTES_MAX, PAGE_LIMIT_MAX, Position, Revision,
 };
@@ -79,7 +79,7 @@ pub(super) async fn copy(
         prefix,
         range: KeyRange::prefix(prefix.to_owned()),
         checkpoint: MirrorCheckpoint::of(&value),
-        writer: Writer::new(target, Some(Mark { key, revision, value })),
+        writer: Writer::new(target, Some(EditMark { key, revision, value })),
     };
     let Err(error) = keys.run(&clusters, is_new).await;
     keys.writer.abandon().await;
@@ -181,7 +181,7 @@ impl KeyMirror<'_> {
     /// After an error, adds what is known about the source to the stored checkpoint. The edit that
     /// would have recorded it may be the one that failed.
     async fn record_source(&self) -> Result<(), kv::Error> {
-        let Some(Mark { key, revision, .. }) = &self.writer.mark else { return Ok(()) };
+        let Some(EditMark { key, revision, .. }) = &self.writer.mark else { return Ok(()) };
         let Some(entry) = self.target.get(key.clone()).await? else { return Ok(()) };
         let stored = MirrorCheckpoint::of(&entry.value);
         let end = stored.end.max(self.checkpoint.end);
@@ -207,8 +207,8 @@ impl KeyMirror<'_> {
         if !Feature::Mirrors.is_enabled_at(self.target.client().agreed_level()) {
             return Err(MirrorError::Outdated);
         }
-        let (source, source_pin) = View::pinned(&self.source).await?;
-        let (target, target_pin) = View::pinned(self.target).await?;
+        let (source, source_pin) = PinnedView::pinned(&self.source).await?;
+        let (target, target_pin) = PinnedView::pinned(self.target).await?;
         self.check_level(&source).await?;
         if self.has_keys(&target).await? {
             if !self.mirror.may_replace() {
@@ -228,12 +228,12 @@ impl KeyMirror<'_> {
         Ok(self.commit().await?)
     }
 
-    async fn has_keys(&self, view: &View) -> Result<bool, kv::Error> {
+    async fn has_keys(&self, view: &PinnedView) -> Result<bool, kv::Error> {
         Ok(next_mirrored(&mut view.keys(&self.range).without_elements()).await?.is_some())
     }
 
     /// Fails if the source has collections or expiry times that the target cannot store.
-    async fn check_level(&self, source: &View) -> Result<(), kv::Error> {
+    async fn check_level(&self, source: &PinnedView) -> Result<(), kv::Error> {
         if source.has_attributes(&self.range, |key| !is_of_system(key)).await? {
             self.target.require_level().await?;
         }
@@ -243,8 +243,8 @@ impl KeyMirror<'_> {
     /// Makes the target's keys equal to the source's, and returns the source revision that was
     /// copied.
     async fn copy_all(&mut self) -> Result<Revision, kv::Error> {
-        let (source, _source_pin) = View::pinned(&self.source).await?;
-        let (target, _target_pin) = View::pinned(self.target).await?;
+        let (source, _source_pin) = PinnedView::pinned(&self.source).await?;
+        let (target, _target_pin) = PinnedView::pinned(self.target).await?;
         self.checkpoint.end = source.revision.number;
         self.check_level(&source).await?;
         (self.checkpoint.is_whole, self.checkpoint.is_catching_up) = (false, true);
@@ -265,7 +265,7 @@ impl KeyMirror<'_> {
                 KeyMatch::Same(key) => {
                     let is_noted =
                         key.revision <= known && self.leases.ttl_of(&key).await?.is_none();
-                    if !is_noted && matches!(key.value, Value::String(_)) {
+                    if !is_noted && matches!(key.value, KeyContent::String(_)) {
                         self.put(&source, &key, None).await?;
                     }
                 }
@@ -297,7 +297,7 @@ impl KeyMirror<'_> {
         // Expired keys are copied like any other: the target decides that they have expired.
         let mut time = LogTime { now: 0, ..self.source.usage().await?.time };
         let mut tracker = KeyTracker::new(self.range.clone());
-        let mut headers = View::of_history(&self.source, from, time).headers(&self.range);
+        let mut headers = PinnedView::of_history(&self.source, from, time).headers(&self.range);
         while let Some(row) = headers.next().await? {
             tracker.add_header(&row);
         }
@@ -354,7 +354,7 @@ impl KeyMirror<'_> {
             }
             for window in windows {
                 let up_to = Revision { number: window.up_to, ..from };
-                self.apply(window, &View::of_history(&self.source, up_to, time)).await?;
+                self.apply(window, &PinnedView::of_history(&self.source, up_to, time)).await?;
             }
         }
     }
@@ -366,7 +366,7 @@ impl KeyMirror<'_> {
         Ok(())
     }
 
-    async fn note_jobs(&mut self, view: &View) -> Result<(), kv::Error> {
+    async fn note_jobs(&mut self, view: &PinnedView) -> Result<(), kv::Error> {
         if self.has_jobs {
             outbox::note_jobs(&mut self.checkpoint.outbox, view).await?;
         }
@@ -379,7 +379,11 @@ impl KeyMirror<'_> {
     }
 
     /// Brings the keys of a window to the state that they have in `view`.
-    async fn apply(&mut self, mut window: ChangeWindow, view: &View) -> Result<(), kv::Error> {
+    async fn apply(
+        &mut self,
+        mut window: ChangeWindow,
+        view: &PinnedView,
+    ) -> Result<(), kv::Error> {
         match self.write(&window, view).await {
             // The target has expired a collection that the source has kept.
             Err(kv::Error::Failed(Failure::NoCollection { .. })) => {
@@ -391,7 +395,7 @@ impl KeyMirror<'_> {
         }
     }
 
-    async fn write(&mut self, window: &ChangeWindow, view: &View) -> Result<(), kv::Error> {
+    async fn write(&mut self, window: &ChangeWindow, view: &PinnedView) -> Result<(), kv::Error> {
         // A window may need several edits. Replaying all of it after a crash is harmless, but
         // replaying only its first revisions would patch collections that are ahead of them.
         self.checkpoint.is_whole = !window.is_merged;
@@ -408,16 +412,16 @@ impl KeyMirror<'_> {
                 continue;
             };
             match (&key.value, patch) {
-                (Value::Collection { header, .. }, Some(patch)) => {
+                (KeyContent::Collection { header, .. }, Some(patch)) => {
                     let patch = patch.step(name.clone(), header.shape());
                     self.put(view, &key, Some(vec![patch, expire_step(name, key.expires_at)]))
                         .await?;
                 }
-                (Value::Collection { .. } | Value::String(_), _) => copies.push(key),
+                (KeyContent::Collection { .. } | KeyContent::String(_), _) => copies.push(key),
             }
         }
         let _pin = if copies.iter().any(is_large) {
-            Some(View::pinned(&self.source).await?)
+            Some(PinnedView::pinned(&self.source).await?)
         } else {
             None
         };
@@ -437,7 +441,7 @@ impl KeyMirror<'_> {
     /// Writes a key of `view` with its note, by the steps of a patch or else as a whole.
     async fn put(
         &mut self,
-        view: &View,
+        view: &PinnedView,
         key: &Key,
         patch: Option<Vec<Step>>,
     ) -> Result<(), kv::Error> {
@@ -492,5 +496,6 @@ async fn skip_unrelated(
 }
 
 fn is_large(key: &Key) -> bool {
-    matches!(&key.value, Value::Collection { header, .. } if header.length > UNPINNED_LENGTH_MAX)
+    let KeyContent::Collection { header, .. } = &key.value else { return false };
+    header.length > UNPINNED_LENGTH_MAX
 }

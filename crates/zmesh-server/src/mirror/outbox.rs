@@ -14,7 +14,7 @@ use super::checkpoint::{self, Jobs, MirrorCheckpoint, OutboxCheckpoint, Promoted
 use super::{MirrorError, REPORT_INTERVAL, What, status, target};
 use crate::kv::command::outbox::{GroupId, Lane};
 use crate::kv::outbox::{PROCESSED, SOURCE, entry_of, entry_rows};
-use crate::kv::whole::View;
+use crate::kv::whole::PinnedView;
 use crate::kv::{self, KeyRange, Kv, Revision};
 use crate::log::relayed::{Run, revision_of};
 
@@ -91,7 +91,10 @@ pub(super) async fn has_jobs(store: &Kv) -> Result<bool, kv::Error> {
 }
 
 /// Notes the jobs that the keys of a view have the effects of.
-pub(super) async fn note_jobs(notes: &mut OutboxCheckpoint, view: &View) -> Result<(), kv::Error> {
+pub(super) async fn note_jobs(
+    notes: &mut OutboxCheckpoint,
+    view: &PinnedView,
+) -> Result<(), kv::Error> {
     let (processed, has_more) = view.processed(JOB_ROWS_MAX).await?;
     let jobs = |(GroupId { topic, name, id }, runs): (GroupId, Vec<Run>)| Jobs {
         topic: String::from_utf8_lossy(&topic).into_owned(),

@@ -23,7 +23,9 @@ use super::compare::{KeyComparison, KeyMatch, next_mirrored};
 use super::revisions::{LeaseTtls, clear_range};
 use super::{MirrorError, What};
 use crate::kv::command::edit::{Expiry, Step};
-use crate::kv::whole::{Value, View, Writer, collection_cost, string_cost, string_steps};
+use crate::kv::whole::{
+    KeyContent, PinnedView, Writer, collection_cost, string_cost, string_steps,
+};
 use crate::kv::{Error, KeyRange, Kv, Operation};
 
 /// How long the manifest is kept once the copy has caught up, and how much longer its keys are.
@@ -57,8 +59,8 @@ impl Replacement {
     pub(super) async fn plan(
         target: &Kv,
         prefix: &str,
-        source_view: &View,
-        target_view: &View,
+        source_view: &PinnedView,
+        target_view: &PinnedView,
     ) -> Result<Step, MirrorError> {
         let (what, range) = (What::Keys(prefix.to_owned()), KeyRange::prefix(prefix.to_owned()));
         let mut comparison = KeyComparison::new(source_view, target_view, &range);
@@ -105,7 +107,7 @@ impl Replacement {
 
     /// Says what [`undo`](Self::undo) would do.
     pub(super) async fn describe_undo(&self, target: &Kv, prefix: &str) -> Result<String, Error> {
-        let (view, pin) = View::pinned(target).await?;
+        let (view, pin) = PinnedView::pinned(target).await?;
         let mut present = view.keys(&KeyRange::prefix(prefix.to_owned())).without_elements();
         let (until, mut added) = (self.until.unwrap_or(u64::MAX), 0);
         while let Some(key) = next_mirrored(&mut present).await? {
@@ -127,8 +129,8 @@ impl Replacement {
         target: &Kv,
         writer: &mut Writer,
         range: &KeyRange,
-        source_view: &View,
-        target_view: &View,
+        source_view: &PinnedView,
+        target_view: &PinnedView,
     ) -> Result<(), Error> {
         if self.keys.is_some() {
             return Ok(());
@@ -195,7 +197,7 @@ impl Replacement {
     /// Deletes the keys that the mirror added and restores those that it replaced, except for keys
     /// written since it ended. Returns the number of restored keys.
     pub(super) async fn undo(self, target: &Kv, range: &KeyRange) -> Result<u64, Error> {
-        let (view, pin) = View::pinned(target).await?;
+        let (view, pin) = PinnedView::pinned(target).await?;
         let mut writer = Writer::new(target, None);
         let restored = self.restore(&view, &mut writer, range).await;
         writer.abandon().await;
@@ -212,7 +214,7 @@ impl Replacement {
 
     async fn restore(
         &self,
-        view: &View,
+        view: &PinnedView,
         writer: &mut Writer,
         range: &KeyRange,
     ) -> Result<u64, Error> {
@@ -227,7 +229,7 @@ impl Replacement {
         }
         let (mut kept, mut restored) = (view.keys(&self.kept()), 0);
         while let (Some(record), Some(key)) = (kept.next().await?, kept.next().await?) {
-            let Value::String(mut name) = record.value else { continue };
+            let KeyContent::String(mut name) = record.value else { continue };
             let expires_at = name.try_get_u64_le().ok().filter(|time| *time > 0);
             if !newer.contains(&name) {
                 let steps = writer.copy(view, &key, name, expires_at).await?;

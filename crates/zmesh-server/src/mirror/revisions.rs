@@ -18,7 +18,7 @@ use zmesh_base::feature::Feature;
 use crate::kv::command::edit::Step;
 use crate::kv::command::{DATABASES, RESERVED};
 use crate::kv::mirror::{REVISIONS, STEM_BYTES, TTL, note_name};
-use crate::kv::whole::{Key, KeyRows, Value, View, concurrently};
+use crate::kv::whole::{Key, KeyContent, KeyRows, PinnedView, concurrently};
 use crate::kv::{
     Condition, Entry, Error, Failure, KEY_BYTES_MAX, KeyRange, Kind, Kv, LEASE_TTL_MIN, Operation,
     Revision, StepResult,
@@ -43,7 +43,11 @@ impl LeaseTtls {
     }
 
     /// Reads the notes of all keys with a prefix, for [`ttl_of`](Self::ttl_of).
-    pub(super) async fn read_all_notes(&mut self, view: &View, prefix: &str) -> Result<(), Error> {
+    pub(super) async fn read_all_notes(
+        &mut self,
+        view: &PinnedView,
+        prefix: &str,
+    ) -> Result<(), Error> {
         self.noted.clear();
         let mut found = view.keys(&notes(prefix.as_bytes())).without_elements();
         while let Some(note) = found.next().await? {
@@ -53,7 +57,11 @@ impl LeaseTtls {
     }
 
     /// Reads the notes of these keys instead.
-    pub(super) async fn read_notes(&mut self, view: &View, keys: &[Bytes]) -> Result<(), Error> {
+    pub(super) async fn read_notes(
+        &mut self,
+        view: &PinnedView,
+        keys: &[Bytes],
+    ) -> Result<(), Error> {
         self.noted.clear();
         let names: BTreeMap<_, _> =
             keys.iter().map(|key| (note_name(key), KeyRows::default())).collect();
@@ -65,7 +73,7 @@ impl LeaseTtls {
     }
 
     fn remember(&mut self, note: &Key) {
-        if let Value::String(text) = &note.value
+        if let KeyContent::String(text) = &note.value
             && let Some((_, Some(ttl))) = parse(text)
         {
             self.noted.insert(Bytes::copy_from_slice(&note.name), (note.revision, ttl));

@@ -12,11 +12,11 @@ use crate::wal::Disk;
 #[derive(Clone)]
 pub(super) struct CustomService {
     pub(super) name: &'static str,
-    start: Arc<Start>,
+    start: Arc<StartReplica>,
 }
 
 /// Starts a replica with a new state machine.
-type Start = dyn Fn(Arc<dyn Disk>, &Node, ReplicaSettings) -> Replica + Send + Sync;
+type StartReplica = dyn Fn(Arc<dyn Disk>, &Node, ReplicaSettings) -> Replica + Send + Sync;
 
 impl CustomService {
     pub(super) fn new<M: Machine + Send + 'static>(

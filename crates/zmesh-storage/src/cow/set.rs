@@ -9,9 +9,9 @@ use super::{Map, SortKey};
 
 /// A sorted set that is cheap to clone.
 #[derive(Clone)]
-pub struct Set<T>(Map<T, ()>);
+pub struct SortedSet<T>(Map<T, ()>);
 
-impl<T: SortKey> Set<T> {
+impl<T: SortKey> SortedSet<T> {
     pub fn len(&self) -> usize {
         self.0.len()
     }
@@ -29,7 +29,7 @@ impl<T: SortKey> Set<T> {
     }
 }
 
-impl<T: Clone + SortKey> Set<T> {
+impl<T: Clone + SortKey> SortedSet<T> {
     pub fn insert(&mut self, item: T) {
         self.0.insert(item, ());
     }
@@ -39,21 +39,21 @@ impl<T: Clone + SortKey> Set<T> {
     }
 }
 
-impl<T: fmt::Debug + SortKey> fmt::Debug for Set<T> {
+impl<T: fmt::Debug + SortKey> fmt::Debug for SortedSet<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_set().entries(self.iter()).finish()
     }
 }
 
-impl<T> Default for Set<T> {
+impl<T> Default for SortedSet<T> {
     fn default() -> Self {
         Self(Map::default())
     }
 }
 
-impl<T: SortKey> Eq for Set<T> {}
+impl<T: SortKey> Eq for SortedSet<T> {}
 
-impl<T: Clone + SortKey> FromIterator<T> for Set<T> {
+impl<T: Clone + SortKey> FromIterator<T> for SortedSet<T> {
     fn from_iter<I: IntoIterator<Item = T>>(items: I) -> Self {
         let mut set = Self::default();
         items.into_iter().for_each(|item| set.insert(item));
@@ -61,7 +61,7 @@ impl<T: Clone + SortKey> FromIterator<T> for Set<T> {
     }
 }
 
-impl<T: SortKey> PartialEq for Set<T> {
+impl<T: SortKey> PartialEq for SortedSet<T> {
     fn eq(&self, other: &Self) -> bool {
         self.iter().eq(other.iter())
     }

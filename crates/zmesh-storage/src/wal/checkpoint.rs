@@ -17,7 +17,7 @@ use bytes::{Buf, BufMut};
 
 use super::disk::{Disk, OpenMode};
 use super::index;
-use super::metadata::Contents;
+use super::metadata::SlotContents;
 use super::segment::{Segment, SegmentName};
 use super::table::EntryTable;
 
@@ -58,7 +58,7 @@ pub(super) fn read(
     disk: &dyn Disk,
     dir: &Path,
     files: &[PathBuf],
-    contents: &Contents,
+    contents: &SlotContents,
 ) -> Option<Checkpoint> {
     let file = disk.open(&dir.join(FILE), OpenMode::Reading).ok()?;
     let length = usize::try_from(file.len().ok()?).ok().filter(|length| *length <= BYTES_MAX)?;

@@ -61,7 +61,7 @@ pub(super) struct WalTail {
 
 /// The contents of a metadata slot.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub(super) struct Contents {
+pub(super) struct SlotContents {
     /// The format version that a build must support to use this directory.
     pub(super) version: u32,
     pub(super) identity: Identity,
@@ -76,7 +76,7 @@ pub(super) struct Contents {
     pub(super) bootstrap: Bytes,
 }
 
-impl Contents {
+impl SlotContents {
     /// The metadata of a WAL that has no segment yet.
     pub(super) fn new(identity: Identity) -> Self {
         Self {
@@ -102,7 +102,7 @@ pub(super) struct MetadataFile {
     file: Box<dyn DiskFile>,
     path: PathBuf,
     generation: u64,
-    contents: Contents,
+    contents: SlotContents,
 }
 
 /// A decoded slot.
@@ -111,7 +111,7 @@ enum MetadataSlot {
     Empty,
     Bad,
     Newer(u32),
-    Valid(u64, Contents),
+    Valid(u64, SlotContents),
 }
 
 /// The state of a slot, without its contents.
@@ -209,7 +209,7 @@ impl MetadataFile {
                 WalError::io("allocate", &path)(error)
             }
         })?;
-        let contents = Contents::new(identity);
+        let contents = SlotContents::new(identity);
         let mut metadata = Self { file, path, generation: 0, contents: contents.clone() };
         metadata.store(contents)?;
         disk.sync_dir(dir).map_err(WalError::io("sync", dir))?;
@@ -217,7 +217,7 @@ impl MetadataFile {
     }
 
     /// The most recently stored contents.
-    pub(super) const fn contents(&self) -> &Contents {
+    pub(super) const fn contents(&self) -> &SlotContents {
         &self.contents
     }
 
@@ -236,7 +236,7 @@ impl MetadataFile {
     /// Durably stores `contents` in the slot that does not hold the current generation. After an
     /// error it is unknown which slot the next process will use, so this process must stop. The
     /// exception is a full disk, after which the same contents may be stored again.
-    pub(super) fn store(&mut self, contents: Contents) -> Result<(), WalError> {
+    pub(super) fn store(&mut self, contents: SlotContents) -> Result<(), WalError> {
         let generation = self.generation + 1;
         self.write(generation, &contents)?;
         self.generation = generation;
@@ -244,7 +244,7 @@ impl MetadataFile {
         Ok(())
     }
 
-    fn write(&self, generation: u64, contents: &Contents) -> Result<(), WalError> {
+    fn write(&self, generation: u64, contents: &SlotContents) -> Result<(), WalError> {
         let bytes = encode(generation, contents);
         let offset = slot_offset(slot_of(generation));
         self.file.write_at(&bytes, offset).map_err(WalError::write(&self.path, bytes.len()))?;
@@ -271,7 +271,7 @@ fn read(file: &dyn DiskFile, path: &Path, slot: u64) -> Result<MetadataSlot, Wal
     Ok(decode(&bytes, slot))
 }
 
-fn encode(generation: u64, contents: &Contents) -> Vec<u8> {
+fn encode(generation: u64, contents: &SlotContents) -> Vec<u8> {
     let node = contents.identity.node.as_str().as_bytes();
     let length = FIXED_BYTES + contents.bootstrap.len();
     let mut bytes = Vec::with_capacity(length);
@@ -327,14 +327,14 @@ fn decode(bytes: &[u8], slot: u64) -> MetadataSlot {
 
 /// Decodes a slot with a verified checksum. `bytes` is cut to the slot's length, at least
 /// [`FIXED_BYTES`].
-fn decode_contents(bytes: &[u8]) -> Option<Contents> {
+fn decode_contents(bytes: &[u8]) -> Option<SlotContents> {
     let node_bytes = usize::try_from(u32_at(bytes, 20)).ok()?;
     let node = bytes[112..FIXED_BYTES].get(..node_bytes)?;
     let node = NodeId::new(std::str::from_utf8(node).ok()?).ok()?;
     let cluster = Uuid::from_slice(&bytes[32..48]).ok()?;
     let blob = &bytes[FIXED_BYTES..];
     (usize::try_from(u32_at(bytes, 108)) == Ok(blob.len())).then_some(())?;
-    Some(Contents {
+    Some(SlotContents {
         version: u32_at(bytes, 16),
         identity: Identity { cluster, node, raft_id: u64_at(bytes, 48) },
         hard_state: HardState {
@@ -363,8 +363,8 @@ mod tests {
 
     use super::*;
 
-    fn contents() -> Contents {
-        Contents {
+    fn contents() -> SlotContents {
+        SlotContents {
             version: FORMAT_VERSION,
             identity: Identity {
                 cluster: Uuid::from_u128(7),
@@ -396,10 +396,10 @@ mod tests {
     /// Earlier builds reject any other version, so a directory they can read must keep version 1.
     #[test]
     fn version_is_the_first_until_more_is_required() {
-        let version = |contents: &Contents| u32_at(&encode(1, contents), 16);
-        assert_eq!(version(&Contents { version: FORMAT_VERSION_MIN, ..contents() }), 1);
+        let version = |contents: &SlotContents| u32_at(&encode(1, contents), 16);
+        assert_eq!(version(&SlotContents { version: FORMAT_VERSION_MIN, ..contents() }), 1);
         assert_eq!(version(&contents()), FORMAT_VERSION);
-        let newer = encode(1, &Contents { version: FORMAT_VERSION + 1, ..contents() });
+        let newer = encode(1, &SlotContents { version: FORMAT_VERSION + 1, ..contents() });
         let newer = [newer, vec![0; SLOT_BYTES]].concat();
         assert!(matches!(decode(&newer[..SLOT_BYTES], 0), MetadataSlot::Newer(_)));
     }

@@ -16,7 +16,7 @@ use super::disk::{Disk, OpenMode};
 use super::error::{WalError, is_full};
 use super::index;
 use super::lock::DirectoryLock;
-use super::metadata::{Contents, MetadataFile, WalTail};
+use super::metadata::{MetadataFile, SlotContents, WalTail};
 use super::read_only::ReadOnlyDisk;
 use super::record::{Step, Walk};
 use super::replay::{Replay, ReplayBasis, Replayed, replay};
@@ -68,7 +68,7 @@ pub(super) fn open(
     delete_unused(&*disk, dir, &all, &sealed);
     // This also repairs a slot that a torn write left invalid.
     let tail = WalTail { sequence: active.name.sequence, offset: replay.offset };
-    metadata.store(Contents { tail, ..metadata.contents().clone() })?;
+    metadata.store(SlotContents { tail, ..metadata.contents().clone() })?;
     reserve(&*disk, dir, options.reserve_bytes)?;
     let last = replay.table.last();
     let recovered = Recovered {
@@ -139,7 +139,7 @@ pub(super) fn segment_files(files: &[PathBuf]) -> Vec<PathBuf> {
 }
 
 /// The derived data in a directory with these `files` that spares the replay some work.
-fn trust(disk: &dyn Disk, dir: &Path, files: &[PathBuf], contents: &Contents) -> ReplayBasis {
+fn trust(disk: &dyn Disk, dir: &Path, files: &[PathBuf], contents: &SlotContents) -> ReplayBasis {
     if files.binary_search(&rescan::path(dir)).is_ok() {
         return ReplayBasis::Nothing;
     }
@@ -193,7 +193,7 @@ pub(super) fn survey(
     disk: &dyn Disk,
     dir: &Path,
     files: &[PathBuf],
-    contents: &Contents,
+    contents: &SlotContents,
     first_opened: u32,
 ) -> Result<Survey, WalError> {
     let mut survey = Survey::default();
@@ -295,7 +295,7 @@ fn check_unused(segment: &Segment) -> Result<(), WalError> {
 fn check_sequence(
     dir: &Path,
     segments: &[ListedSegment],
-    contents: &Contents,
+    contents: &SlotContents,
 ) -> Result<(), WalError> {
     let mut found = segments.iter().map(|segment| (segment.sequence, &segment.path));
     let mut previous: Option<&PathBuf> = None;
@@ -331,7 +331,7 @@ fn first_segment(
     let bytes = segment_bytes(options.segment_bytes.max(u64::from(START)))?;
     let identity = &contents.identity;
     let segment = Segment::create(disk, dir, identity, sequence, contents.compaction, bytes)?;
-    metadata.store(Contents { tail: WalTail { sequence, offset: START }, ..contents })?;
+    metadata.store(SlotContents { tail: WalTail { sequence, offset: START }, ..contents })?;
     Ok(ListedSegment { path: segment.path, sequence })
 }
 

@@ -12,7 +12,7 @@ use super::chunks::Chunks;
 use super::disk::Disk;
 use super::error::WalError;
 use super::index;
-use super::metadata::Contents;
+use super::metadata::SlotContents;
 use super::outline::{Outline, SegmentSummary};
 use super::record::{DamageCause, RecordContent, Step, WalRecord, Walk, classify, encoded_bytes};
 use super::sealed::Sealed;
@@ -55,7 +55,7 @@ pub(super) struct Replayed {
 pub(super) fn replay(
     disk: &dyn Disk,
     segments: &[ListedSegment],
-    contents: &Contents,
+    contents: &SlotContents,
     trust: ReplayBasis,
 ) -> Result<Replayed, WalError> {
     let count = segments.partition_point(|listed| listed.sequence < trust.first_opened());
@@ -124,7 +124,7 @@ impl Replay {
     pub(super) fn segment(
         &mut self,
         segment: &Segment,
-        contents: &Contents,
+        contents: &SlotContents,
     ) -> Result<(), WalError> {
         self.outline = Outline::after(segment.before);
         let mut chunks = Chunks::new(segment, offset_of(START));
@@ -137,7 +137,7 @@ impl Replay {
 
     /// Determines why non-zero bytes follow the last valid record. This reads the whole segment
     /// into memory, but is rare.
-    fn classify_end(&mut self, segment: &Segment, contents: &Contents) -> Result<(), WalError> {
+    fn classify_end(&mut self, segment: &Segment, contents: &SlotContents) -> Result<(), WalError> {
         let bytes = segment.read()?;
         let Step::Damaged { offset, damage } =
             Walk::new(&bytes, segment.seed, offset_of(self.offset)).step()
@@ -215,7 +215,11 @@ impl Replay {
     }
 
     /// Checks that the log contains everything the metadata records as durable.
-    pub(super) fn check_end(&self, active: &Segment, contents: &Contents) -> Result<(), WalError> {
+    pub(super) fn check_end(
+        &self,
+        active: &Segment,
+        contents: &SlotContents,
+    ) -> Result<(), WalError> {
         if cut_any_damage::is_planted() {
             return Ok(());
         }

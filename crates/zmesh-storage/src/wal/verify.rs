@@ -15,7 +15,7 @@ use bytes::Bytes;
 use super::disk::Disk;
 use super::error::WalError;
 use super::index;
-use super::metadata::{Contents, MetadataFile, SlotState};
+use super::metadata::{MetadataFile, SlotContents, SlotState};
 use super::read_only::ReadOnlyDisk;
 use super::recovery::{self, Survey};
 use super::replay::Replay;
@@ -162,7 +162,7 @@ impl LogReport {
         &mut self,
         disk: &dyn Disk,
         dir: &Path,
-        contents: &Contents,
+        contents: &SlotContents,
     ) -> Result<(), WalError> {
         let slots = MetadataFile::describe(disk, dir)?;
         let HardState { term, commit, .. } = contents.hard_state;
@@ -187,7 +187,7 @@ impl LogReport {
         &mut self,
         disk: &dyn Disk,
         survey: &Survey,
-        contents: &Contents,
+        contents: &SlotContents,
     ) -> Result<(), WalError> {
         let mut replay = Replay::after(contents.compaction);
         let (mut whole, mut sealed): (bool, Option<Segment>) = (true, None);
@@ -242,7 +242,7 @@ impl LogReport {
     }
 
     /// Reads the records of a segment and returns whether they are intact.
-    fn segment(&mut self, replay: &mut Replay, segment: &Segment, contents: &Contents) -> bool {
+    fn segment(&mut self, replay: &mut Replay, segment: &Segment, contents: &SlotContents) -> bool {
         replay.torn = 0;
         let read = replay.segment(segment, contents);
         let (first, last) = (segment.name.first_index, replay.table.last().index);

@@ -18,7 +18,7 @@ use zmesh_server::backup::{
 
 use super::dump::{QUORUM, QUORUM_TIMEOUT, with_deadline};
 use crate::cli::connect::client::Client;
-use crate::cli::output::Record;
+use crate::cli::output::TableRow;
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::{Connect, Context, period_above_zero};
 
@@ -183,7 +183,7 @@ impl<'a> Row<'a> {
     }
 }
 
-impl Record for Row<'_> {
+impl TableRow for Row<'_> {
     const COLUMNS: &'static [&'static str] =
         &["name", "member", "revision", "keys", "topics", "records", "bytes"];
 

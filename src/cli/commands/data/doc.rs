@@ -9,8 +9,8 @@ use zmesh::document::{self, Change, Document, Documents, Error, Listed, Unfit};
 use zmesh::kv::Kv;
 use zmesh::protocol::json::InvalidJson;
 
-use super::kv::Store;
-use crate::cli::output::Record;
+use super::kv::StoreSession;
+use crate::cli::output::TableRow;
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::{Connect, Context, interrupted};
 
@@ -82,7 +82,7 @@ pub(crate) async fn run(command: &Command, context: &Context) -> Result<(), Fail
 }
 
 async fn get(args: &GetArgs, context: &Context) -> Result<(), Failure> {
-    let store = Store::connect(&args.connect).await?;
+    let store = StoreSession::connect(&args.connect).await?;
     let document = open(&store, &store.kv(), &args.document).await;
     let view = document.and_then(|document| document.view().map_err(failed));
     store.close().await;
@@ -109,7 +109,7 @@ async fn get(args: &GetArgs, context: &Context) -> Result<(), Failure> {
 }
 
 async fn list(args: &ListArgs, context: &Context) -> Result<(), Failure> {
-    let store = Store::connect(&args.connect).await?;
+    let store = StoreSession::connect(&args.connect).await?;
     let documents = Documents::over(store.kv());
     let listed = store.read(split_store_error(documents.list(&args.prefix))).await;
     store.close().await;
@@ -118,7 +118,7 @@ async fn list(args: &ListArgs, context: &Context) -> Result<(), Failure> {
 
 /// Runs `zmesh doc watch`. The timeout applies to connecting; the watch itself has none.
 async fn watch(args: &WatchArgs, context: &Context) -> Result<(), Failure> {
-    let store = Store::connect(&args.connect).await?;
+    let store = StoreSession::connect(&args.connect).await?;
     let watched = tokio::select! {
         watched = print_changes(&store, args, context) => watched,
         () = interrupted() => match args.limit {
@@ -131,7 +131,11 @@ async fn watch(args: &WatchArgs, context: &Context) -> Result<(), Failure> {
     watched
 }
 
-async fn print_changes(store: &Store, args: &WatchArgs, context: &Context) -> Result<(), Failure> {
+async fn print_changes(
+    store: &StoreSession,
+    args: &WatchArgs,
+    context: &Context,
+) -> Result<(), Failure> {
     let document = open(store, &store.kv(), &args.document).await?;
     let mut changes = document.changes().from_start();
     for _ in 0..args.limit.unwrap_or(u64::MAX) {
@@ -146,7 +150,7 @@ async fn print_changes(store: &Store, args: &WatchArgs, context: &Context) -> Re
     Ok(())
 }
 
-async fn open(store: &Store, kv: &Kv, name: &str) -> Result<Document, Failure> {
+async fn open(store: &StoreSession, kv: &Kv, name: &str) -> Result<Document, Failure> {
     let documents = Documents::over(kv.clone());
     store.read(split_store_error(documents.open(name))).await?.map_err(failed)
 }
@@ -203,7 +207,7 @@ fn input(given: &str, what: &str) -> Result<Value, Failure> {
     })
 }
 
-impl Record for Listed {
+impl TableRow for Listed {
     const COLUMNS: &'static [&'static str] = &["document", "version"];
 
     fn cells(&self) -> Vec<String> {

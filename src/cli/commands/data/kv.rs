@@ -145,13 +145,13 @@ pub(crate) async fn run(command: &Command, context: &Context) -> Result<(), Fail
 }
 
 /// One command's connection to the store.
-pub(crate) struct Store {
+pub(crate) struct StoreSession {
     client: Client,
     /// The deadline after a prompt, whose duration does not count against the timeout.
     resumed: Option<(Clock, Time)>,
 }
 
-impl Store {
+impl StoreSession {
     pub(crate) async fn connect(connect: &Connect) -> Result<Self, Failure> {
         Ok(Self { client: Client::connect(connect).await?, resumed: None })
     }

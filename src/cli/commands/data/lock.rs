@@ -20,7 +20,7 @@ use zmesh::config::Period;
 use zmesh::kv::{Error, Guard, Kv};
 use zmesh::{Address, Clock, ErrorCode};
 
-use super::kv::{Store, write_failed};
+use super::kv::{StoreSession, write_failed};
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::process::signals::{Signals, is_terminating};
 use crate::cli::{Connect, Context, period_above_zero};
@@ -92,7 +92,7 @@ pub(crate) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         Signals::listen().map_err(|error| cannot("install signal handlers", &error))?;
     let clock = Clock::start();
     let store = tokio::select! {
-        store = Store::connect(&args.connect) => store?,
+        store = StoreSession::connect(&args.connect) => store?,
         _ = signals.next() => return Err(interrupted()),
     };
     // Only an explicit `--timeout` limits the wait for the lock. `ZMESH_TIMEOUT` does not, because
@@ -107,7 +107,7 @@ pub(crate) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 }
 
 async fn hold(
-    store: &Store,
+    store: &StoreSession,
     args: &Args,
     wait: Option<Duration>,
     signals: &mut Signals,

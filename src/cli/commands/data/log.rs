@@ -98,7 +98,7 @@ impl LogSession {
     }
 
     /// Awaits a read-only operation and closes the session.
-    async fn read<T, E: Into<LogError>>(
+    async fn read<T, E: Into<LogFailure>>(
         self,
         query: impl Future<Output = Result<T, E>>,
     ) -> Result<T, Failure> {
@@ -116,7 +116,7 @@ impl LogSession {
         match query.await {
             Ok(found) => Ok((self, found)),
             Err(error) => {
-                let failure = LogError::from(error).failure(Effect::None, self.client.timeout());
+                let failure = LogFailure::from(error).failure(Effect::None, self.client.timeout());
                 self.client.close().await;
                 Err(failure.adding("nothing was changed"))
             }
@@ -125,7 +125,7 @@ impl LogSession {
 
     /// Awaits a change and closes the session. A signal cancels the wait but not the change, so the
     /// outcome is reported as unknown.
-    async fn change<T, E: Into<LogError>>(
+    async fn change<T, E: Into<LogFailure>>(
         self,
         change: impl Future<Output = Result<T, E>>,
     ) -> Result<T, Failure> {
@@ -136,7 +136,7 @@ impl LogSession {
     }
 }
 
-async fn changed<T, E: Into<LogError>>(
+async fn changed<T, E: Into<LogFailure>>(
     change: impl Future<Output = Result<T, E>>,
     within: std::time::Duration,
 ) -> Result<T, Failure> {
@@ -160,13 +160,13 @@ fn out_of_limits(option: &str, limits: &str) -> Failure {
 
 /// Why an operation on the log failed.
 #[derive(Debug)]
-struct LogError {
+struct LogFailure {
     code: ErrorCode,
     effect: Effect,
     message: String,
 }
 
-impl LogError {
+impl LogFailure {
     fn failure(&self, effect: Effect, within: std::time::Duration) -> Failure {
         if self.code == ErrorCode::NoReplica {
             let message = format!("no node that runs the log was found within {within:?}");
@@ -206,13 +206,13 @@ fn exit(code: ErrorCode, effect: Effect) -> Exit {
     if limits.contains(&code) { Exit::Refused } else { Exit::of(code, effect) }
 }
 
-impl From<Error> for LogError {
+impl From<Error> for LogFailure {
     fn from(error: Error) -> Self {
         Self { code: error.code(), effect: error.effect(), message: error.to_string() }
     }
 }
 
-impl From<GroupError> for LogError {
+impl From<GroupError> for LogFailure {
     fn from(error: GroupError) -> Self {
         Self { code: error.code(), effect: error.effect(), message: error.to_string() }
     }

@@ -15,7 +15,7 @@ use super::local::{ClusterPlan, LocalCluster, LocalError, LocalNode};
 use crate::cli::commands::operations::status::{ReplicaCells, print_groups};
 use crate::cli::connect::client;
 use crate::cli::output::failure::{Exit, Failure};
-use crate::cli::output::{Record, terminal};
+use crate::cli::output::{TableRow, terminal};
 use crate::cli::{Access, Context, period_above_zero};
 
 /// Port of a new cluster's first node, if it is free. Client commands connect to it by default.
@@ -264,7 +264,7 @@ impl NodeRecord {
     }
 }
 
-impl Record for NodeRecord {
+impl TableRow for NodeRecord {
     const COLUMNS: &'static [&'static str] =
         &["node", "address", "pid", "state", "role", "term", "commit", "in sync", "lag"];
 

@@ -127,13 +127,13 @@ pub(crate) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     })
 }
 
-type Replies = Outcomes<Result<Undecoded, RequestError>>;
+type PeerReplies = Outcomes<Result<Undecoded, RequestError>>;
 
 async fn send(
     message: &MessageArgs,
     payload: OutgoingPayload,
     client: &Client,
-) -> Result<Replies, Failure> {
+) -> Result<PeerReplies, Failure> {
     let shared =
         Arc::new((message.content.sender(client)?, message.content.subject.clone(), payload));
     let request = move |node, within| {
@@ -174,7 +174,7 @@ fn no_json_form(error: &NoJsonForm) -> Failure {
 }
 
 /// Prints one line per node, and returns the first error.
-fn print_all(replies: Replies, out: Output) -> Result<(), Failure> {
+fn print_all(replies: PeerReplies, out: Output) -> Result<(), Failure> {
     let mut first = recipients::missed(&replies);
     for (node, reply) in replies {
         match reply {

@@ -14,7 +14,7 @@ use zmesh::replica::{Admin, ClientError, Roster, RosterMember};
 use zmesh::{Effect, ErrorCode, NodeId};
 
 use crate::cli::connect::client::Client;
-use crate::cli::output::Record;
+use crate::cli::output::TableRow;
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::output::progress::ProgressMeter;
 use crate::cli::{Connect, Context};
@@ -380,7 +380,7 @@ impl<'a> ServiceAdmins<'a> {
     async fn catch_up(&self, node: &NodeId) -> Result<(), Failure> {
         for service in &self.services {
             let mut progress = ProgressMeter::new(self.context.out);
-            let (name, mut round) = (service.service(), CatchUpRound::default());
+            let (name, mut round) = (service.service(), PollRound::default());
             loop {
                 if self.client.time_left().is_zero() {
                     let message =
@@ -419,12 +419,12 @@ impl<'a> ServiceAdmins<'a> {
 
 /// A member's attempt to reach a commit index within [`ROUND_POLLS`].
 #[derive(Debug, Default)]
-struct CatchUpRound {
+struct PollRound {
     target: u64,
     polls_left: u32,
 }
 
-impl CatchUpRound {
+impl PollRound {
     /// Takes the result of a poll, and returns whether the member has reached the target in time.
     fn is_complete(&mut self, commit: u64, lag: u64) -> bool {
         if self.polls_left == 0 {
@@ -439,7 +439,7 @@ impl CatchUpRound {
 fn show_progress(
     roster: &Roster,
     node: &NodeId,
-    round: &mut CatchUpRound,
+    round: &mut PollRound,
     progress: &mut ProgressMeter,
 ) -> bool {
     let Some(member) = roster.member(node) else { return false };
@@ -497,7 +497,7 @@ struct Row {
     member: RosterMember,
 }
 
-impl Record for Row {
+impl TableRow for Row {
     const COLUMNS: &'static [&'static str] =
         &["service", "node", "role", "lag", "state", "directory"];
 

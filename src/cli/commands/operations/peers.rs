@@ -7,7 +7,7 @@ use zmesh::{Direction, Incarnation, NodeId, Unlinked};
 
 use super::unlinked;
 use crate::cli::connect::client::Client;
-use crate::cli::output::Record;
+use crate::cli::output::TableRow;
 use crate::cli::output::failure::Failure;
 use crate::cli::{Connect, Context};
 
@@ -85,7 +85,7 @@ impl Row {
     }
 }
 
-impl Record for Row {
+impl TableRow for Row {
     const COLUMNS: &'static [&'static str] =
         &["node", "address", "direction", "queued", "in flight", "labels"];
 

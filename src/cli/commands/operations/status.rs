@@ -21,7 +21,7 @@ use crate::cli::commands::copies::backup;
 use crate::cli::commands::data::kv::{WHEN_FULL, WHEN_OUT_OF_LEASES};
 use crate::cli::connect::client::{self, Client, KnownNode, NodePlace};
 use crate::cli::output::failure::Failure;
-use crate::cli::output::{Output, Record};
+use crate::cli::output::{Output, TableRow};
 use crate::cli::{Connect, Context};
 
 /// How many remote nodes are named in a remark; `zmesh peers` lists all.
@@ -316,7 +316,7 @@ struct Row {
     failing_tasks: Vec<FailingTask>,
 }
 
-impl Record for Row {
+impl TableRow for Row {
     const COLUMNS: &'static [&'static str] = &[
         "node", "role", "term", "leader", "commit", "applied", "in sync", "lag", "peers", "drops",
         "up",
@@ -343,7 +343,7 @@ struct RaftGroupRow<'a> {
     replica: &'a ReplicaStatus,
 }
 
-impl Record for RaftGroupRow<'_> {
+impl TableRow for RaftGroupRow<'_> {
     const COLUMNS: &'static [&'static str] =
         &["node", "log group", "role", "term", "commit", "applied", "entries", "in sync", "lag"];
 

@@ -6,7 +6,7 @@ use zmesh::{NodeId, Unlinked};
 
 use crate::cli::connect::client;
 use crate::cli::output::failure::Failure;
-use crate::cli::output::{Output, Record};
+use crate::cli::output::{Output, TableRow};
 
 /// One address to which a node has no link.
 #[derive(Debug, Serialize)]
@@ -16,7 +16,7 @@ struct Row<'a> {
     unlinked: &'a Unlinked,
 }
 
-impl Record for Row<'_> {
+impl TableRow for Row<'_> {
     const COLUMNS: &'static [&'static str] = &["node", "not linked to", "cause"];
 
     fn cells(&self) -> Vec<String> {

@@ -9,7 +9,7 @@ use zmesh::replica::{Report, VerifyError, verify};
 use zmesh::wal::{Disk, FileKind, FileReport, RealDisk, Verdict};
 
 use super::compare;
-use crate::cli::output::Record;
+use crate::cli::output::TableRow;
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::{Connect, Context};
 
@@ -177,7 +177,7 @@ struct Row<'a> {
     file: &'a FileReport,
 }
 
-impl Record for Row<'_> {
+impl TableRow for Row<'_> {
     const COLUMNS: &'static [&'static str] = &["file", "kind", "bytes", "content", "verdict"];
 
     fn cells(&self) -> Vec<String> {

@@ -16,7 +16,7 @@ use zmesh::{Effect, ErrorCode, NodeId};
 use zmesh_base::backoff::ExponentialBackoff;
 
 use crate::cli::connect::client::Client;
-use crate::cli::output::Record;
+use crate::cli::output::TableRow;
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::{Connect, Context};
 
@@ -194,7 +194,7 @@ struct Row {
     verdict: &'static str,
 }
 
-impl Record for Row {
+impl TableRow for Row {
     const COLUMNS: &'static [&'static str] =
         &["service", "node", "index", "hash", "bytes", "verdict"];
 

@@ -14,7 +14,7 @@ use zmesh::keys::{
 };
 
 use crate::cli::Context;
-use crate::cli::output::Record;
+use crate::cli::output::TableRow;
 use crate::cli::output::failure::{Exit, Failure};
 
 /// Subcommands of `zmesh key`.
@@ -197,7 +197,7 @@ struct Row {
     key: PublicKey,
 }
 
-impl Record for Row {
+impl TableRow for Row {
     const COLUMNS: &'static [&'static str] = &["node", "role", "key", "until"];
 
     fn cells(&self) -> Vec<String> {

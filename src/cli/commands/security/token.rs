@@ -12,7 +12,7 @@ use super::access::{failed, unread};
 use crate::cli::connect::client::Client;
 use crate::cli::connect::secrets::Hidden;
 use crate::cli::output::failure::{Exit, Failure};
-use crate::cli::output::{Output, Record};
+use crate::cli::output::{Output, TableRow};
 use crate::cli::{Connect, Context, period_above_zero};
 
 /// The longest lifetime of a token that expires.
@@ -199,7 +199,7 @@ impl Row {
     }
 }
 
-impl Record for Row {
+impl TableRow for Row {
     const COLUMNS: &'static [&'static str] = &["id", "role", "name", "until", "uses"];
 
     fn cells(&self) -> Vec<String> {

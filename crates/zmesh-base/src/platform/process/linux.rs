@@ -5,21 +5,21 @@ use std::path::PathBuf;
 
 use rustix::process::{Pid, getpid};
 
-use super::Listed;
+use super::ProcessEntry;
 use crate::platform::fs::boot_id;
 
 /// All running processes, without zombies.
-pub fn all() -> Vec<Listed> {
+pub fn all() -> Vec<ProcessEntry> {
     let Ok(entries) = std::fs::read_dir("/proc") else { return Vec::new() };
     let pids = entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
     pids.filter_map(Pid::from_raw).filter_map(find).collect()
 }
 
 /// The process with this pid, if it is running.
-pub fn find(pid: Pid) -> Option<Listed> {
+pub fn find(pid: Pid) -> Option<ProcessEntry> {
     let fields = stat(pid.as_raw_pid().unsigned_abs())?;
     let number = |field: usize| Pid::from_raw(fields.get(field)?.parse().ok()?);
-    Some(Listed { pid, parent: number(0), group: number(1), session: number(2) })
+    Some(ProcessEntry { pid, parent: number(0), group: number(1), session: number(2) })
 }
 
 /// When a running process started: clock ticks since boot, and the boot id.

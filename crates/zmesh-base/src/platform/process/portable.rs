@@ -6,10 +6,10 @@ use std::process::Command;
 
 use rustix::process::{Pid, getsid};
 
-use super::Listed;
+use super::ProcessEntry;
 
 /// All running processes, without zombies.
-pub fn all() -> Vec<Listed> {
+pub fn all() -> Vec<ProcessEntry> {
     let Ok(output) = Command::new("ps").args(["-axo", "state=,pid=,ppid=,pgid="]).output() else {
         return Vec::new();
     };
@@ -18,13 +18,13 @@ pub fn all() -> Vec<Listed> {
         let is_running = !fields.next()?.starts_with('Z');
         let mut number = || Some(Pid::from_raw(fields.next()?.parse().ok()?));
         let (pid, parent, group) = (number()??, number()?, number()?);
-        is_running.then(|| Listed { pid, parent, group, session: getsid(Some(pid)).ok() })
+        is_running.then(|| ProcessEntry { pid, parent, group, session: getsid(Some(pid)).ok() })
     };
     String::from_utf8_lossy(&output.stdout).lines().filter_map(listed).collect()
 }
 
 /// The process with this pid, if it is running.
-pub fn find(pid: Pid) -> Option<Listed> {
+pub fn find(pid: Pid) -> Option<ProcessEntry> {
     all().into_iter().find(|listed| listed.pid == pid)
 }
 

@@ -19,7 +19,7 @@ const RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
 /// A pinned state of the store.
 #[doc(hidden)]
 #[derive(Clone, Debug)]
-pub struct Snapshot {
+pub struct StoreSnapshot {
     kv: Kv,
     /// `None` if the state could not be pinned, and is readable only while the history has it.
     id: Option<u64>,
@@ -34,7 +34,7 @@ impl Kv {
     /// Pins the current state. A store that accepts no writes, or has members of an earlier release,
     /// cannot pin it and relies on its history.
     #[doc(hidden)]
-    pub async fn snapshot(&self) -> Result<Snapshot, Error> {
+    pub async fn snapshot(&self) -> Result<StoreSnapshot, Error> {
         let (kv, node) = (self.pinned().await?, self.client.node());
         let usage = kv.usage().await?;
         let id = node.unique_id();
@@ -45,7 +45,13 @@ impl Kv {
         };
         let Pinned { revision: number, time } = pinned.unwrap_or_else(unpinned);
         let revision = Revision { cluster: kv.client.cluster(), number };
-        Ok(Snapshot { kv, id: pinned.map(|_| id), renewed: node.clock().now(), revision, time })
+        Ok(StoreSnapshot {
+            kv,
+            id: pinned.map(|_| id),
+            renewed: node.clock().now(),
+            revision,
+            time,
+        })
     }
 
     async fn pin(&self, id: u64) -> Option<Pinned> {
@@ -55,7 +61,7 @@ impl Kv {
     }
 }
 
-impl Snapshot {
+impl StoreSnapshot {
     /// Lists the rows in a range.
     pub fn rows(&self, range: KeyRange) -> List {
         // Revision 0 would select the current state, whereas a store at that revision is empty.

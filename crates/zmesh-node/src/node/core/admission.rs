@@ -12,7 +12,7 @@ use zmesh_protocol::join::{APPLICATION_BYTES_MAX, SUBJECT};
 use super::{Core, Inbound, Output};
 use crate::error::ErrorCode;
 use crate::keys::{AllowList, PublicKey};
-use crate::node::permissions::Sender;
+use crate::node::permissions::Principal;
 use crate::protocol::envelope::{Envelope, Kind, Limits};
 use crate::protocol::headers::Headers;
 use crate::time::Time;
@@ -77,7 +77,7 @@ impl<T> Core<T> {
         let time_left = envelope.time_left.unwrap_or(Duration::MAX).min(APPLICATION_TIME_MAX);
         self.outputs.push(Output::Deliver(Inbound {
             peer: self.settings.identity.node.clone(),
-            sender: Sender::default(),
+            sender: Principal::default(),
             route,
             request: envelope.request,
             payload: [&token.as_bytes()[..], &envelope.payload[..]].concat().into(),

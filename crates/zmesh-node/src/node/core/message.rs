@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::error::ErrorCode;
 use crate::id::{NodeId, RequestId};
-use crate::node::permissions::{Behalf, Sender};
+use crate::node::permissions::{Behalf, Principal};
 use crate::protocol::envelope::{Format, Subject};
 use crate::protocol::headers::Headers;
 use crate::time::Time;
@@ -27,7 +27,7 @@ pub(crate) const FLOW_CONTROL_PREFIX: &str = "_tick.";
 #[derive(Clone, Debug)]
 pub(crate) struct Inbound {
     pub(crate) peer: NodeId,
-    pub(crate) sender: Sender,
+    pub(crate) sender: Principal,
     pub(crate) route: Route,
     /// [`RequestId::NONE`] for a tick.
     pub(crate) request: RequestId,

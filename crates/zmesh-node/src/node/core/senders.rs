@@ -12,7 +12,7 @@ use super::{Core, Message};
 use crate::id::NodeId;
 use crate::keys::{PublicKey, Role};
 use crate::node::error::InvalidMessage;
-use crate::node::permissions::{BEHALF_HEADER, Behalf, MessageOrigin, OwnRights, Sender};
+use crate::node::permissions::{BEHALF_HEADER, Behalf, MessageOrigin, OwnRights, Principal};
 use crate::protocol::headers::Headers;
 use crate::time::Time;
 use crate::transport::Route;
@@ -44,7 +44,7 @@ impl<T> Core<T> {
         route: Route,
         remote: Option<&NodeId>,
         headers: &mut Headers,
-    ) -> Sender {
+    ) -> Principal {
         if headers.is_empty() {
             return self.cached(route, remote, None);
         }
@@ -57,23 +57,23 @@ impl<T> Core<T> {
     }
 
     /// Resolves a sender again, under the current policy and allow-list.
-    pub(crate) fn resolve_sender(&self, sender: &Sender) -> Sender {
+    pub(crate) fn resolve_sender(&self, sender: &Principal) -> Principal {
         let Some(MessageOrigin { route, remote, behalf, .. }) = sender.origin() else {
-            return Sender::default();
+            return Principal::default();
         };
         let current = self.cached(*route, remote.as_ref(), behalf.as_ref().map(Behalf::as_str));
         // The name of a revoked key is no longer known, but its denials should have it.
         match current.origin().zip(sender.identity()) {
             Some((origin, former)) if current.role() == Role::Revoked && behalf.is_none() => {
                 let revoked = Identity::new(former.name().clone(), Role::Revoked);
-                Sender::new(origin.clone(), Some(revoked), self.authority.policy())
+                Principal::new(origin.clone(), Some(revoked), self.authority.policy())
             }
             Some(_) | None => current,
         }
     }
 
     /// A reachable node as a sender, if the policy limits it.
-    pub(crate) fn restricted(&self, node: &str) -> Option<Sender> {
+    pub(crate) fn restricted(&self, node: &str) -> Option<Principal> {
         if !self.authority.policy().is_enforced() {
             return None;
         }
@@ -94,9 +94,9 @@ impl<T> Core<T> {
     }
 
     #[inline]
-    fn cached(&self, route: Route, remote: Option<&NodeId>, behalf: Option<&str>) -> Sender {
+    fn cached(&self, route: Route, remote: Option<&NodeId>, behalf: Option<&str>) -> Principal {
         if behalf.is_none() && self.is_unnamed(route) {
-            Sender::default()
+            Principal::default()
         } else {
             self.look_up(route, remote, behalf)
         }
@@ -107,7 +107,7 @@ impl<T> Core<T> {
         self.authority.is_open() || route == LOOPBACK
     }
 
-    fn look_up(&self, route: Route, remote: Option<&NodeId>, behalf: Option<&str>) -> Sender {
+    fn look_up(&self, route: Route, remote: Option<&NodeId>, behalf: Option<&str>) -> Principal {
         let identify = || {
             if self.is_unnamed(route) {
                 return None;

@@ -91,7 +91,7 @@ struct Reply {
 }
 
 /// The work that is left for the holder of a slot.
-enum Rest {
+enum RemainingWork {
     /// A handler that has to wait.
     Pending(StartedHandler),
     /// A message whose handler has not started.
@@ -153,7 +153,7 @@ impl HandlerLane {
             let (rest, is_current) = if self.begin_unless_slow() {
                 (self.start(message, Some(generation)), self.end(generation))
             } else {
-                (Some(Rest::Waiting(message)), true)
+                (Some(RemainingWork::Waiting(message)), true)
             };
             if let Some(rest) = rest {
                 tokio::spawn(Arc::clone(&self).keep_slot(rest));
@@ -197,15 +197,15 @@ impl HandlerLane {
     }
 
     /// Does the rest of a slot's work away from the lane's task, until no message waits for it.
-    async fn keep_slot(self: Arc<Self>, first: Rest) {
+    async fn keep_slot(self: Arc<Self>, first: RemainingWork) {
         let mut next = Some(first);
         while let Some(rest) = next {
             next = match rest {
-                Rest::Pending(started) => {
+                RemainingWork::Pending(started) => {
                     let waiting = complete(&self.backlog.shared, &self.queue, started, true);
-                    waiting.await.map(Rest::Waiting)
+                    waiting.await.map(RemainingWork::Waiting)
                 }
-                Rest::Waiting(message) => {
+                RemainingWork::Waiting(message) => {
                     blocked_worker::requeue().await;
                     let rest = self.start(message, None);
                     self.flush();
@@ -218,7 +218,7 @@ impl HandlerLane {
     /// Runs the handler of a message that holds a slot until its first await, and the handlers of
     /// further messages while they complete immediately. The lane's task passes its `generation`.
     /// The caller flushes afterwards.
-    fn start(&self, mut message: QueuedJob, generation: Option<u64>) -> Option<Rest> {
+    fn start(&self, mut message: QueuedJob, generation: Option<u64>) -> Option<RemainingWork> {
         let (shared, queue) = (&self.backlog.shared, &self.queue);
         let mut began = shared.clock.now();
         let (until, mut last_subject) = (began + RUN_MAX, None);
@@ -238,7 +238,7 @@ impl HandlerLane {
                 let mut state = self.state.lock();
                 state.record(now - began);
                 state.quick_at = None;
-                return Some(Rest::Pending(started));
+                return Some(RemainingWork::Pending(started));
             };
             let StartedHandler { future, reply_to, held, hold } = started;
             drop((future, held));
@@ -264,7 +264,7 @@ impl HandlerLane {
                 (Some(waiting), None) if continues => message = waiting,
                 (waiting, reply) => {
                     self.state.lock().replies.extend(reply);
-                    return waiting.map(Rest::Waiting);
+                    return waiting.map(RemainingWork::Waiting);
                 }
             }
         }

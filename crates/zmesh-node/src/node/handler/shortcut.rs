@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::Outcome;
 use crate::node::core::{Inbound, ReplyTo};
 use crate::node::error::HandlerError;
-use crate::node::permissions::Sender;
+use crate::node::permissions::Principal;
 use crate::protocol::envelope::Format;
 use crate::time::Time;
 use crate::transport::Route;
@@ -18,13 +18,13 @@ use crate::transport::Route;
 /// A function that either takes a request or leaves it to the handler. It runs in the node's
 /// driver, so it must neither block nor panic. It must also bound the number of requests that it
 /// takes.
-pub(crate) type Shortcut = Arc<dyn Fn(&mut Offer<'_>) + Send + Sync>;
+pub(crate) type Shortcut = Arc<dyn Fn(&mut OfferedRequest<'_>) + Send + Sync>;
 
 /// Sends the outcome of a request.
 pub(crate) type Finish = Arc<dyn Fn(ReplyTo, Outcome) + Send + Sync>;
 
 /// A request that has just arrived.
-pub(crate) struct Offer<'a> {
+pub(crate) struct OfferedRequest<'a> {
     finish: &'a Finish,
     delivery: &'a Inbound,
     is_taken: bool,
@@ -38,18 +38,18 @@ pub(crate) struct Responder {
 
 /// Offers a request to a shortcut, and returns whether it was taken.
 pub(crate) fn offer(shortcut: &Shortcut, finish: &Finish, delivery: &Inbound) -> bool {
-    let mut offer = Offer { finish, delivery, is_taken: false };
+    let mut offer = OfferedRequest { finish, delivery, is_taken: false };
     shortcut(&mut offer);
     offer.is_taken
 }
 
 #[cfg_attr(not(feature = "replica"), expect(dead_code, reason = "only replicas have shortcuts"))]
-impl Offer<'_> {
+impl OfferedRequest<'_> {
     pub(crate) fn payload(&self) -> &Bytes {
         &self.delivery.payload
     }
 
-    pub(crate) fn sender(&self) -> &Sender {
+    pub(crate) fn sender(&self) -> &Principal {
         &self.delivery.sender
     }
 

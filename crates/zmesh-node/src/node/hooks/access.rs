@@ -9,7 +9,7 @@ use crate::keys::KeyPair;
 use crate::node::Node;
 use crate::node::core::Message;
 use crate::node::error::InvalidMessage;
-use crate::node::permissions::{Behalf, OwnRights, Sender};
+use crate::node::permissions::{Behalf, OwnRights, Principal};
 
 impl Node {
     /// Returns another handle to this node that acts on behalf of `identity`. This is for gateways
@@ -49,7 +49,7 @@ impl Node {
 
     /// Returns a handle that passes a message on with the rights of its sender.
     #[cfg_attr(not(feature = "replica"), allow(dead_code, reason = "only replicas use it"))]
-    pub(crate) fn on_behalf_of_sender(&self, sender: &Sender) -> Self {
+    pub(crate) fn on_behalf_of_sender(&self, sender: &Principal) -> Self {
         Self { behalf: sender.identities().cloned(), ..self.itself() }
     }
 
@@ -66,7 +66,7 @@ impl Node {
     }
 
     /// The sender of an earlier message, with the rights that it has now.
-    pub(crate) fn resolve(&self, sender: &Sender) -> Sender {
+    pub(crate) fn resolve(&self, sender: &Principal) -> Principal {
         self.handle.shared.read(|core| core.resolve_sender(sender))
     }
 

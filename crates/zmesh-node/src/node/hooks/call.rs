@@ -11,7 +11,7 @@ use crate::node::core::CALL_SUBJECT;
 use crate::node::error::RequestError;
 use crate::node::handler::Middleware;
 use crate::node::handler::served::{Addressee, ServerUpdate};
-use crate::node::send::body::Body;
+use crate::node::send::body::MessageBody;
 use crate::node::shared::{InFlight, Ticket};
 use crate::time::Time;
 
@@ -22,7 +22,7 @@ impl Node {
         to: &NodeId,
         addressee: Option<Addressee>,
         subject: &str,
-        body: &Body,
+        body: &MessageBody,
         timeout: Duration,
     ) -> Result<InFlight, RequestError> {
         let mut message = body.message(subject, false);

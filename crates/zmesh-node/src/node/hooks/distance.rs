@@ -6,7 +6,7 @@ use crate::id::{Incarnation, NodeId};
 use crate::node::Node;
 use crate::node::core::DRAINING_LABEL;
 use crate::node::peers::{CALLS_WORD, PUBLISH_LABEL, UPLINK_LABEL};
-use crate::node::permissions::Sender;
+use crate::node::permissions::Principal;
 use crate::node::route::ZONE_LABEL;
 use crate::protocol::system::Labels;
 
@@ -33,7 +33,7 @@ impl Node {
     /// the [revision](Self::peers_revision) at which they were seen. `see` must not call the node.
     pub(crate) fn for_each_reachable(
         &self,
-        mut see: impl FnMut(&NodeId, &Labels, Reach, Option<Sender>),
+        mut see: impl FnMut(&NodeId, &Labels, Reach, Option<Principal>),
     ) -> u64 {
         self.handle.shared.read(|core| {
             let zone = core.identity().labels.get(ZONE_LABEL);

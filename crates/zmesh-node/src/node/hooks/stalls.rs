@@ -8,13 +8,13 @@ use crate::id::{NodeId, RequestId};
 use crate::node::Node;
 use crate::node::core::Core;
 use crate::node::shared::Ticket;
-use crate::node::shared::request_mark::{Kind, Mark};
+use crate::node::shared::request_mark::{Kind, RequestMark};
 use crate::protocol::system::Labels;
 use crate::time::Time;
 
 /// The traffic between one watcher and one node.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Traffic {
+pub(crate) struct WatchedTraffic {
     /// When anything last arrived from the node.
     pub(crate) heard: Time,
     /// The send time of the oldest request in flight, other than long polls.
@@ -41,12 +41,12 @@ impl Node {
         &self,
         watcher: u32,
         select: impl Fn(&Labels) -> Option<V>,
-    ) -> (u64, Vec<(NodeId, V, Traffic)>) {
+    ) -> (u64, Vec<(NodeId, V, WatchedTraffic)>) {
         self.handle.shared.with(|core, now| {
             let selected = nodes(core).filter_map(|(node, labels)| {
                 let value = select(labels)?;
                 let heard = if node == self.id() { now } else { core.heard(node) };
-                Some((node.clone(), value, Traffic { heard, ..Traffic::default() }))
+                Some((node.clone(), value, WatchedTraffic { heard, ..WatchedTraffic::default() }))
             });
             let mut selected: Vec<_> = selected.collect();
             for (_, to, sent, mark) in marked(core, watcher) {
@@ -89,7 +89,7 @@ fn nodes(core: &Core<Ticket>) -> impl Iterator<Item = (&NodeId, &Labels)> {
 fn marked(
     core: &Core<Ticket>,
     watcher: u32,
-) -> impl Iterator<Item = (RequestId, &NodeId, Time, Mark)> {
+) -> impl Iterator<Item = (RequestId, &NodeId, Time, RequestMark)> {
     core.own_requests().filter_map(move |(request, to, sent, ticket)| {
         let Ticket::Watched(_, mark) = ticket else { return None };
         (mark.watcher == watcher).then_some((request, to, sent, *mark))

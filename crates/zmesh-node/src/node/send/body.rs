@@ -11,7 +11,7 @@ use crate::protocol::payload;
 
 /// The encoded payload and the headers of an outgoing message.
 #[derive(Clone, Debug)]
-pub(crate) struct Body {
+pub(crate) struct MessageBody {
     pub(crate) format: Format,
     pub(crate) payload: Bytes,
     pub(crate) headers: Headers,
@@ -21,9 +21,9 @@ pub(crate) struct Body {
 }
 
 /// A body that can be sent, or the reason why it is invalid.
-pub(crate) type Encoded = Result<Body, InvalidMessage>;
+pub(crate) type Encoded = Result<MessageBody, InvalidMessage>;
 
-impl Body {
+impl MessageBody {
     pub(crate) fn message_pack<P>(value: &P, headers: Headers, behalf: Option<Behalf>) -> Encoded
     where
         P: serde::Serialize + ?Sized,
@@ -78,7 +78,7 @@ macro_rules! header_methods {
         /// Sends the message only to a peer that supports headers. Otherwise the call fails with
         /// `NoHeaders`, and nothing is sent.
         pub fn require_headers(mut self) -> Self {
-            self.body = self.body.map(Body::needing_headers);
+            self.body = self.body.map(MessageBody::needing_headers);
             self
         }
     };

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use super::body::Body;
+use super::body::MessageBody;
 use crate::error::ErrorCode;
 use crate::id::NodeId;
 use crate::node::error::RequestError;
@@ -22,7 +22,7 @@ pub(super) struct Failover {
     pub(super) filter: Filter,
     pub(super) choice: Choice,
     pub(super) subject: Box<str>,
-    pub(super) body: Body,
+    pub(super) body: MessageBody,
     pub(super) system: bool,
     pub(super) timeout: Duration,
     pub(super) deadline: Time,

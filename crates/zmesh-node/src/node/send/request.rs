@@ -11,14 +11,14 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
 
-use super::body::{Body, Encoded, header_methods};
+use super::body::{Encoded, MessageBody, header_methods};
 use super::failover::Failover;
 use crate::id::NodeId;
 use crate::node::core::Reply;
 use crate::node::error::RequestError;
 use crate::node::peers::RequiredLabel;
 use crate::node::route::{Choice, Filter};
-use crate::node::shared::request_mark::Mark;
+use crate::node::shared::request_mark::RequestMark;
 use crate::node::shared::{InFlight, Shared, Ticket};
 use crate::node::trace::Span;
 use crate::protocol::envelope::Format;
@@ -40,7 +40,7 @@ pub struct Request<R> {
     pub(crate) timeout: Duration,
     pub(crate) system: bool,
     pub(crate) provided: Option<RequiredLabel>,
-    pub(crate) mark: Option<Mark>,
+    pub(crate) mark: Option<RequestMark>,
     pub(crate) decode: fn(Reply) -> Result<R, RequestError>,
 }
 

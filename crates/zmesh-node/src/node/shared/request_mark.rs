@@ -4,7 +4,7 @@
 
 /// Marks a request as watched. It is small, because every request in flight has space for one.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Mark {
+pub(crate) struct RequestMark {
     pub(crate) watcher: u32,
     pub(crate) kind: Kind,
     /// The size of the payload, in KiB.

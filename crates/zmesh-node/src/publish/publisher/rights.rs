@@ -11,13 +11,13 @@ use zmesh_protocol::access::{Denied, Verb};
 
 use super::{Publisher, SubscribedNode};
 use crate::id::NodeId;
-use crate::node::Sender;
+use crate::node::Principal;
 use crate::protocol::handlers::Pattern;
 
 impl Publisher {
     /// Sets the linked nodes that the policy limits, after [`linked`](Self::linked). A node without
     /// a link is checked again when it returns.
-    pub(in crate::publish) fn restrict(&mut self, restricted: BTreeMap<NodeId, Sender>) {
+    pub(in crate::publish) fn restrict(&mut self, restricted: BTreeMap<NodeId, Principal>) {
         self.restricted = restricted;
         let is_outdated = |(node, peer): &(&NodeId, &SubscribedNode)| {
             peer.disconnected.is_none() && !peer.subscriber.is_same(&self.subscriber(node))
@@ -60,7 +60,7 @@ impl Publisher {
         peer.subscriber = subscriber;
     }
 
-    fn subscriber(&self, node: &NodeId) -> Sender {
+    fn subscriber(&self, node: &NodeId) -> Principal {
         self.restricted.get(node).cloned().unwrap_or_default()
     }
 }

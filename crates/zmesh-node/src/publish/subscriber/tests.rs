@@ -2,8 +2,8 @@
 
 use super::publishers::RETRY_DELAY;
 use super::*;
+use crate::node::distance::Distance;
 use crate::node::journal::REMOVED_KEPT;
-use crate::node::reach::Distance;
 use crate::protocol::envelope::{Format, Subject};
 use crate::protocol::headers::Headers;
 use crate::publish::publisher::LinkedNode;

@@ -12,7 +12,7 @@ use super::parallel::Parallel;
 use super::{Client, answered};
 use crate::error::ErrorCode;
 use crate::id::NodeId;
-use crate::node::mark::Kind;
+use crate::node::request_mark::Kind;
 use crate::replica::ack::{self, AckLevel, Acks, Applied};
 use crate::replica::error::ClientError;
 use crate::replica::operation::{self, OperationKind};

@@ -13,7 +13,7 @@ use super::{Client, answered};
 use crate::error::{Effect, ErrorCode};
 use crate::id::NodeId;
 use crate::node::Node;
-use crate::node::mark::Kind;
+use crate::node::request_mark::Kind;
 use crate::replica::ack::Applied;
 use crate::replica::caller::has_caller_left;
 use crate::replica::error::ClientError;

@@ -13,9 +13,9 @@ use zmesh_protocol::replica::owner;
 use zmesh_replica::__private::{Enforcer, inspection};
 use zmesh_replica::{Checked, Inspection, Inspector};
 
-use crate::guard::Guard;
+use crate::guard::PolicyGuard;
 use crate::keys::Role;
-use crate::node::{HandlerError, Node, Sender};
+use crate::node::{HandlerError, Node, Principal};
 use crate::replica::ack::{self, Applied};
 use crate::replica::operation::{OperationKind, split_followers};
 use crate::replica::submission::{self, Outcome};
@@ -23,7 +23,7 @@ use crate::replica::submission::{self, Outcome};
 /// The checks of one replicated service.
 pub(super) struct AccessCheck {
     name: &'static str,
-    guard: Arc<Guard>,
+    guard: Arc<PolicyGuard>,
     /// Without one, every operation needs the right to call the service.
     inspector: Option<&'static dyn Inspector>,
 }
@@ -33,7 +33,7 @@ pub(super) struct AccessCheck {
 pub(super) enum Asker {
     /// A handle of this node, with whomever it acts for.
     Local,
-    Remote(Sender),
+    Remote(Principal),
 }
 
 /// An operation that may run.
@@ -81,7 +81,7 @@ impl Asker {
 impl AccessCheck {
     pub(super) fn new(
         name: &'static str,
-        guard: Arc<Guard>,
+        guard: Arc<PolicyGuard>,
         inspector: Option<&'static dyn Inspector>,
     ) -> Self {
         Self { name, guard, inspector }
@@ -111,7 +111,7 @@ impl AccessCheck {
     #[inline]
     pub(super) fn admit_sender(
         &self,
-        sender: &Sender,
+        sender: &Principal,
         operation: OperationKind,
         bytes: Bytes,
         purpose: Purpose,
@@ -254,7 +254,7 @@ impl AccessCheck {
     }
 }
 
-impl Enforcer for Guard {
+impl Enforcer for PolicyGuard {
     fn charge(&self, rights: &Rights, uses: &[(Verb, Bytes)]) -> Result<(), Denied> {
         Self::charge(self, rights, uses)
     }
@@ -264,6 +264,6 @@ impl Enforcer for Guard {
     }
 }
 
-fn is_client(sender: &Sender) -> bool {
+fn is_client(sender: &Principal) -> bool {
     matches!(sender.role(), Role::Client | Role::Revoked)
 }

@@ -39,7 +39,7 @@ use super::state::ReplicaState;
 use crate::error::{Effect, ErrorCode};
 use crate::id::NodeId;
 use crate::keys::Role;
-use crate::node::shortcut::Offer;
+use crate::node::shortcut::OfferedRequest;
 use crate::node::{Call, HandlerError, Node, RegisterError, RequestError};
 use crate::replica::ack::{self, Acks};
 use crate::replica::caller::has_caller_left;
@@ -121,7 +121,8 @@ pub(super) fn register(node: &Node, shared: &Arc<ReplicaState>) -> Result<(), Re
             let replica = replica.clone();
             let service = OperationHandler { operation, node: node.bare(), replica };
             let fast_path = Arc::new(service.clone());
-            let shortcut = Arc::new(move |offer: &mut Offer<'_>| fast_path.take(offer, direct));
+            let shortcut =
+                Arc::new(move |offer: &mut OfferedRequest<'_>| fast_path.take(offer, direct));
             let handler = move |call: Call| service.clone().handle(call, direct);
             for_role(operation.needs(), &subject).shortcut(shortcut).request_raw(handler)?;
         }

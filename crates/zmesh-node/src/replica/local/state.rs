@@ -95,7 +95,7 @@ mod tests {
     /// always fits.
     #[tokio::test]
     async fn held_operations_are_limited_in_bytes_and_released_when_answered() {
-        let guard = Arc::new(crate::guard::Guard::new(Clock::start()));
+        let guard = Arc::new(crate::guard::PolicyGuard::new(Clock::start()));
         let admission = AccessCheck::new("s", guard, None);
         let shared =
             ReplicaState::new("s", DriverHandle::new(Clock::start(), Vec::new()), admission, None);

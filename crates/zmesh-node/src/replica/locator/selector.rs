@@ -21,7 +21,7 @@
 use std::time::Duration;
 
 use crate::id::NodeId;
-use crate::node::watched::Traffic;
+use crate::node::stalls::WatchedTraffic;
 use crate::time::Time;
 
 /// The interval between two [steps](ReplicaSelector::step), and the age at which a request is stalled.
@@ -76,7 +76,7 @@ pub(super) struct ProbePlan {
 struct KnownReplica {
     node: NodeId,
     claims: bool,
-    traffic: Traffic,
+    traffic: WatchedTraffic,
     /// When the last probe was sent, and whether it is still in flight.
     probed: Option<(Time, bool)>,
     answer: Option<ProbeAnswer>,
@@ -106,7 +106,7 @@ struct Doubt {
 
 impl ReplicaSelector {
     /// Replaces the set of replicas, each with whether it claims leadership.
-    pub(super) fn observe(&mut self, seen: Vec<(NodeId, bool, Traffic)>) {
+    pub(super) fn observe(&mut self, seen: Vec<(NodeId, bool, WatchedTraffic)>) {
         let mut before = std::mem::take(&mut self.replicas);
         for (node, claims, traffic) in seen {
             let known = before.iter().position(|it| it.node == node);
@@ -215,7 +215,7 @@ impl KnownReplica {
         Self {
             node,
             claims: false,
-            traffic: Traffic::default(),
+            traffic: WatchedTraffic::default(),
             probed: None,
             answer: None,
             doubt: None,
@@ -238,7 +238,7 @@ impl KnownReplica {
     }
 
     fn is_stalled(&self, now: Time) -> bool {
-        let Traffic { heard, oldest, requests, .. } = self.traffic;
+        let WatchedTraffic { heard, oldest, requests, .. } = self.traffic;
         let is_late = |sent| now - sent >= STALL_MAX || now - heard.max(sent) >= STEP;
         oldest.is_some_and(is_late) || (requests > 0 && now - heard >= POLL_SILENCE)
     }

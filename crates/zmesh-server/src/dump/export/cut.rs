@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use super::ExportError;
 use super::groups::DumpedGroups;
 use crate::dump::outbox::source_of;
-use crate::kv::whole::{Pin, View, concurrently};
+use crate::kv::whole::{Pin, PinnedView, concurrently};
 use crate::kv::{self, Kv};
 use crate::log::{self, Log, PAGE_ROWS_MAX, Refusal, Topic, TopicView};
 
@@ -34,10 +34,10 @@ pub(super) struct Cut {
 
 impl Cut {
     /// Returns a cut with the pinned store.
-    pub(super) async fn take(kv: &Kv, log: &Log) -> Result<(Self, View, Pin), ExportError> {
+    pub(super) async fn take(kv: &Kv, log: &Log) -> Result<(Self, PinnedView, Pin), ExportError> {
         for _ in 0..=RETRIES_MAX {
             let groups = DumpedGroups::read(kv, log, list(log).await?).await.map_err(flatten)?;
-            let (view, pin) = View::pinned(kv).await?;
+            let (view, pin) = PinnedView::pinned(kv).await?;
             match Self::at(kv, log, &view, groups).await {
                 Ok(Some(cut)) => return Ok((cut, view, pin)),
                 outcome => {
@@ -53,7 +53,7 @@ impl Cut {
     async fn at(
         kv: &Kv,
         log: &Log,
-        view: &View,
+        view: &PinnedView,
         mut groups: DumpedGroups,
     ) -> Result<Option<Self>, kv::Error> {
         // If the store has no id even after the listing, the topics have nothing from it.

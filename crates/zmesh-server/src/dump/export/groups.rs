@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use zmesh_base::feature::Feature;
 
 use crate::dump::group::DumpedGroup;
-use crate::kv::whole::{View, concurrently};
+use crate::kv::whole::{PinnedView, concurrently};
 use crate::kv::{self, Kv};
 use crate::log::position::client::positions;
 use crate::log::relayed::Lineage;
@@ -63,7 +63,7 @@ impl DumpedGroups {
     pub(super) async fn add_processed(
         &mut self,
         log: &Log,
-        view: &View,
+        view: &PinnedView,
     ) -> Result<bool, kv::Error> {
         for (id, runs) in view.processed(usize::MAX).await?.0 {
             let topic = String::from_utf8_lossy(&id.topic).into_owned();

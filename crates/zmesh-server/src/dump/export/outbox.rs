@@ -14,14 +14,14 @@ use crate::dump::line::{Blob, FeedLine, Line, PendingLine, RecordLine};
 use crate::kv::KeyRange;
 use crate::kv::command::outbox::{Feed, Lane, LaneEntry};
 use crate::kv::outbox::{FEEDS, QUEUES, entry_of, entry_rows};
-use crate::kv::whole::View;
+use crate::kv::whole::PinnedView;
 use crate::log;
 use crate::log::relayed::{revision_of, sequence};
 
 /// The outbox at the revision of the dumped keys.
 #[derive(Debug)]
 pub(super) struct OutboxExport<'a> {
-    view: View,
+    view: PinnedView,
     cut: &'a Cut,
     source: u64,
     feeds: Vec<Feed>,
@@ -31,7 +31,7 @@ pub(super) struct OutboxExport<'a> {
 
 impl<'a> OutboxExport<'a> {
     /// Returns `None` if there are neither feeds nor waiting records.
-    pub(super) async fn read(view: &View, cut: &'a Cut) -> Result<Option<Self>, ExportError> {
+    pub(super) async fn read(view: &PinnedView, cut: &'a Cut) -> Result<Option<Self>, ExportError> {
         let Some(source) = cut.source else { return Ok(None) };
         let (mut feeds, mut rows) = (Vec::new(), view.rows([KeyRange::prefix(FEEDS)]));
         while let Some(mut row) = rows.next().await? {

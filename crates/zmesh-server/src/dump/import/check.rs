@@ -15,7 +15,7 @@ use crate::dump::{DumpError, Reader};
 use crate::kv::command::LogTime;
 use crate::kv::mirror::{MARKS, is_of_system};
 use crate::kv::whole::{
-    KeyRows, STAGE_BYTES_MAX, Value, View, collection_cost, element_cost, string_cost,
+    KeyContent, KeyRows, PinnedView, STAGE_BYTES_MAX, collection_cost, element_cost, string_cost,
 };
 use crate::kv::{self, KeyRange, Kv};
 use crate::log::Log;
@@ -143,7 +143,7 @@ async fn mirrored_prefixes(kv: &Kv) -> Result<Vec<Bytes>, kv::Error> {
 }
 
 async fn replaced<R: BufRead>(kv: &Kv, mut pieces: WholeKeys<R>) -> Result<Replaced, ImportError> {
-    let (view, pin) = View::pinned(kv).await?;
+    let (view, pin) = PinnedView::pinned(kv).await?;
     let (mut replaced, mut names) = (Replaced::default(), BTreeMap::new());
     while let Some(piece) = pieces.next()? {
         names.extend(piece.key().map(|key| (key.clone(), KeyRows::default())));
@@ -157,13 +157,17 @@ async fn replaced<R: BufRead>(kv: &Kv, mut pieces: WholeKeys<R>) -> Result<Repla
 }
 
 impl Replaced {
-    async fn add(&mut self, view: &View, names: BTreeMap<Bytes, KeyRows>) -> Result<(), kv::Error> {
+    async fn add(
+        &mut self,
+        view: &PinnedView,
+        names: BTreeMap<Bytes, KeyRows>,
+    ) -> Result<(), kv::Error> {
         let mut keys: Vec<_> = view.find(names).await?.into_iter().filter_map(|it| it.1).collect();
         view.read_ahead(keys.iter_mut().collect()).await?;
         for key in keys {
             let bytes = view.cost(&key).await?;
             self.bytes += bytes;
-            if matches!(key.value, Value::Collection { .. }) {
+            if matches!(key.value, KeyContent::Collection { .. }) {
                 self.largest = self.largest.max(bytes);
             }
         }

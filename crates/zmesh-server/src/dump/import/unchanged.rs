@@ -9,7 +9,7 @@ use bytes::Bytes;
 use crate::dump::elements::{CollectionBuilder, line_of};
 use crate::dump::piece::Piece;
 use crate::kv::command::edit::Shape;
-use crate::kv::whole::{Key, Keys, Part, Pin, Value, View};
+use crate::kv::whole::{Key, KeyContent, Keys, Pin, PinnedView, StoredElement};
 use crate::kv::{self, KeyRange, Kv};
 
 /// How many keys of the store are passed over before reading starts again at the wanted one.
@@ -19,7 +19,7 @@ const PASSED_MAX: usize = 256;
 #[derive(Debug, Default)]
 pub(super) struct Present {
     prefixes: Vec<Bytes>,
-    view: Option<(View, Pin)>,
+    view: Option<(PinnedView, Pin)>,
     /// The last name that was looked up, the first key from there on, and the keys after that.
     cursor: Option<(Bytes, Option<Key>, Keys)>,
     /// The sum of the hashes of the dump's elements since its last key.
@@ -29,12 +29,12 @@ pub(super) struct Present {
 impl Present {
     pub(super) async fn read(kv: &Kv) -> Result<Self, kv::Error> {
         let prefixes = Vec::from_iter(kv.feeds().await?.into_iter().map(|feed| feed.prefix));
-        let view = if prefixes.is_empty() { None } else { Some(View::pinned(kv).await?) };
+        let view = if prefixes.is_empty() { None } else { Some(PinnedView::pinned(kv).await?) };
         Ok(Self { prefixes, view, ..Self::default() })
     }
 
     /// Notes an element of the dump's next collection.
-    pub(super) fn add_element(&mut self, element: &Part) {
+    pub(super) fn add_element(&mut self, element: &StoredElement) {
         if self.view.is_some() {
             self.elements = self.elements.wrapping_add(hash(element));
         }
@@ -47,7 +47,9 @@ impl Present {
         expires_at: Option<u64>,
     ) -> Result<bool, kv::Error> {
         let key = self.find(name, expires_at).await?;
-        Ok(key.is_some_and(|key| matches!(&key.value, Value::String(present) if present == value)))
+        Ok(key.is_some_and(
+            |key| matches!(&key.value, KeyContent::String(present) if present == value),
+        ))
     }
 
     /// Whether the store has the collection with the elements that were noted.
@@ -60,7 +62,7 @@ impl Present {
         let wanted = std::mem::take(&mut self.elements);
         let key = self.find(name, expires_at).await?;
         let (Some(key), Some((view, _))) = (&key, &self.view) else { return Ok(false) };
-        let Value::Collection { header, .. } = &key.value else { return Ok(false) };
+        let KeyContent::Collection { header, .. } = &key.value else { return Ok(false) };
         if (header.kind, header.shape().length) != (shape.kind, shape.length) {
             return Ok(false);
         }
@@ -115,7 +117,7 @@ fn add(sum: u64, piece: Piece) -> u64 {
     if let Piece::Element(element) = piece { sum.wrapping_add(hash(&element)) } else { sum }
 }
 
-fn hash(element: &Part) -> u64 {
+fn hash(element: &StoredElement) -> u64 {
     let mut hasher = DefaultHasher::new();
     element.hash(&mut hasher);
     hasher.finish()

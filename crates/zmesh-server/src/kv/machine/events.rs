@@ -33,7 +33,7 @@ pub(super) enum Lens {
 }
 
 /// A key after and before a change.
-type Change<'a> = (&'a [u8], Option<FoundKey<'a>>, Option<FoundKey<'a>>);
+type KeyTransition<'a> = (&'a [u8], Option<FoundKey<'a>>, Option<FoundKey<'a>>);
 
 impl Store {
     /// Reads a page of changes, starting at the query's position, of the rows that are shown.
@@ -139,7 +139,7 @@ impl Store {
 
     /// The change of a logical key for which this change of a row stands. If a key's string and its
     /// header change together, the row that holds the key afterwards stands for both.
-    fn key_change<'a>(&'a self, event: &'a history::HistoryEvent) -> Option<Change<'a>> {
+    fn key_change<'a>(&'a self, event: &'a history::HistoryEvent) -> Option<KeyTransition<'a>> {
         let (revision, row) = (event.revision(), Row::of(event.key()));
         let key = row.key()?;
         let collection =
@@ -230,7 +230,7 @@ impl Lens {
 }
 
 /// The change of a row, unless the row exists neither before nor after it.
-fn row_change(event: &history::HistoryEvent) -> Option<Change<'_>> {
+fn row_change(event: &history::HistoryEvent) -> Option<KeyTransition<'_>> {
     let now = Some(&event.now).filter(|now| !now.is_clear()).map(FoundKey::plain);
     let before = event.replaced().map(FoundKey::plain);
     (now.is_some() || before.is_some()).then_some((event.key(), now, before))

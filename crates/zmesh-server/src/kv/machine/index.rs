@@ -12,7 +12,7 @@ use super::scan_order::ScanOrder;
 use super::store::Store;
 use super::timers::{ExpiryTimer, ExpiryTimers};
 use super::version::Version;
-use crate::cow::Set;
+use crate::cow::SortedSet;
 use crate::kv::command::{Eviction, KeyRange, RESERVED, is_internal};
 use crate::kv::layout::{
     DATABASE_COUNT, EXPIRIES, GARBAGE, HEADERS, Header, NOTIFIED, Row, TRIMS, is_inner, split_key,
@@ -40,7 +40,7 @@ pub(super) struct StoreIndex {
     pub(super) backlogs: Backlogs,
     pub(super) feeds: Feeds,
     /// If eviction is on, the keys that have an expiry, by the revision of their header.
-    pub(super) evictable: Option<Set<(u64, Key)>>,
+    pub(super) evictable: Option<SortedSet<(u64, Key)>>,
 }
 
 /// The totals of one Redis database, including expired keys that no tick has deleted yet.

@@ -50,7 +50,7 @@ pub(super) fn run(
     let mut db = Db::new(keyspace, batch.seed);
     db.is_query = !may_write;
     db.draft.database = batch.database.unwrap_or(0);
-    let mut replies = Replies { is_resp3: batch.is_resp3, ..Replies::default() };
+    let mut replies = BatchReplies { is_resp3: batch.is_resp3, ..BatchReplies::default() };
     let end = match &batch.watched {
         None => pipeline(&mut db, &batch.commands, may_write, &mut replies, scripting),
         Some(watched) => {
@@ -77,7 +77,7 @@ fn pipeline(
     db: &mut Db<'_>,
     commands: &[Vec<Bytes>],
     may_write: bool,
-    replies: &mut Replies,
+    replies: &mut BatchReplies,
     scripting: &mut Scripting,
 ) -> End {
     let is_extended = db.draft.supports(Feature::ExtendedRedis);
@@ -126,7 +126,7 @@ fn transaction(
     db: &mut Db<'_>,
     watched: &[(u64, Bytes)],
     commands: &[Vec<Bytes>],
-    replies: &mut Replies,
+    replies: &mut BatchReplies,
     scripting: &mut Scripting,
 ) -> End {
     let has_changed = watched.iter().any(|(version, key)| db.has_changed(key, *version));
@@ -181,14 +181,14 @@ fn call(
 
 /// The encoded replies of a batch.
 #[derive(Default)]
-struct Replies {
+struct BatchReplies {
     is_resp3: bool,
     all: Vec<Bytes>,
     bytes: usize,
     buffer: BytesMut,
 }
 
-impl Replies {
+impl BatchReplies {
     fn push(&mut self, reply: &Reply) -> Result<(), Error> {
         if self.buffer.capacity() < 256 {
             self.buffer = BytesMut::with_capacity(4_096);

@@ -3,7 +3,7 @@
 //! Pure. The queue is derived from the keys and leases, so snapshots do not contain it.
 
 use super::key::Key;
-use crate::cow::Set;
+use crate::cow::SortedSet;
 
 /// What ends when a timer fires.
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -15,9 +15,9 @@ pub(super) enum ExpiryTimer {
 /// The timers, each with the last log time at which its key or lease exists.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(super) struct ExpiryTimers {
-    keys: Set<(u64, ExpiryTimer)>,
+    keys: SortedSet<(u64, ExpiryTimer)>,
     /// Kept apart, so that a lease does not wait behind a million keys that expire together.
-    leases: Set<(u64, ExpiryTimer)>,
+    leases: SortedSet<(u64, ExpiryTimer)>,
 }
 
 impl ExpiryTimers {
@@ -55,7 +55,7 @@ impl ExpiryTimers {
         self.keys.len()
     }
 
-    fn lane(&mut self, timer: &ExpiryTimer) -> &mut Set<(u64, ExpiryTimer)> {
+    fn lane(&mut self, timer: &ExpiryTimer) -> &mut SortedSet<(u64, ExpiryTimer)> {
         match timer {
             ExpiryTimer::Lease(_) => &mut self.leases,
             ExpiryTimer::Key(_) => &mut self.keys,

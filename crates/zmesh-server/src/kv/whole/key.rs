@@ -15,13 +15,13 @@ const ROW_OVERHEAD: usize = 100;
 const HEADER_BYTES: usize = 1 + 4 * size_of::<u64>();
 
 /// An element of a collection as it is stored: its part and its value.
-pub(crate) type Part = (Bytes, Bytes);
+pub(crate) type StoredElement = (Bytes, Bytes);
 
 /// A key of any type.
 #[derive(Clone, Debug)]
 pub(crate) struct Key {
     pub(crate) name: Bytes,
-    pub(crate) value: Value,
+    pub(crate) value: KeyContent,
     /// In milliseconds since the Unix epoch.
     pub(crate) expires_at: Option<u64>,
     pub(crate) revision: u64,
@@ -33,7 +33,7 @@ pub(crate) struct Key {
 
 /// The content of a key.
 #[derive(Clone, Debug)]
-pub(crate) enum Value {
+pub(crate) enum KeyContent {
     String(Bytes),
     Collection {
         header: Header,
@@ -71,10 +71,12 @@ impl KeyRows {
         }
         let of_header = self.header.as_ref().and_then(Option::as_ref).map_or(0, |row| row.revision);
         let (row, value) = match header.filter(Header::is_collection) {
-            Some(header) => (self.header.flatten()?, Value::Collection { header, first: None }),
+            Some(header) => {
+                (self.header.flatten()?, KeyContent::Collection { header, first: None })
+            }
             None => {
                 let row = self.string.flatten()?;
-                let value = Value::String(row.value.clone());
+                let value = KeyContent::String(row.value.clone());
                 (row, value)
             }
         };
@@ -96,7 +98,7 @@ impl Trims {
     }
 
     /// Whether an element was deleted by a trim.
-    pub(crate) fn hide(&self, header: &Header, element: &Part) -> bool {
+    pub(crate) fn hide(&self, header: &Header, element: &StoredElement) -> bool {
         let (part, value) = element;
         if self.ends.is_empty() {
             return false;
@@ -119,7 +121,7 @@ pub(crate) fn collection_cost(name_bytes: usize) -> u64 {
 }
 
 /// The bytes that an element counts against the store's limit.
-pub(crate) fn element_cost(element: &Part) -> u64 {
+pub(crate) fn element_cost(element: &StoredElement) -> u64 {
     let (part, value) = element;
     (ELEMENTS.len() + size_of::<u64>() + part.len() + value.len() + ROW_OVERHEAD) as u64
 }
@@ -142,7 +144,7 @@ mod tests {
     #[test]
     fn collection_takes_precedence_over_a_string_of_the_same_name() {
         let found = key(Header { kind: Kind::Hash, ..Header::default() }, row("v")).unwrap();
-        assert!(matches!(found.value, Value::Collection { .. }));
+        assert!(matches!(found.value, KeyContent::Collection { .. }));
     }
 
     #[test]

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use super::read::View;
+use super::read::PinnedView;
 use crate::kv::command::outbox::GroupId;
 use crate::kv::outbox::{PROCESSED, processed_of};
 use crate::kv::{Error, KeyRange};
 use crate::log::relayed::Run;
 
-impl View {
+impl PinnedView {
     /// The runs of each consumer group, from at most `rows_max` rows, and whether there are more.
     pub(crate) async fn processed(
         &self,

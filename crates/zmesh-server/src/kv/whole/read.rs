@@ -11,7 +11,9 @@ use bytes::Bytes;
 use tokio::sync::{OnceCell, oneshot};
 use tokio::task::{JoinHandle, JoinSet};
 
-use super::key::{Key, KeyRows, Part, Trims, Value, collection_cost, element_cost, string_cost};
+use super::key::{
+    Key, KeyContent, KeyRows, StoredElement, Trims, collection_cost, element_cost, string_cost,
+};
 use crate::kv::command::LogTime;
 use crate::kv::layout::{
     ELEMENTS, HEADERS, Header, Row, TRIMS, element_row, header_row, header_rows, string_rows,
@@ -37,7 +39,7 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The store at one revision.
 #[derive(Clone, Debug)]
-pub(crate) struct View {
+pub(crate) struct PinnedView {
     rows: Kv,
     pub(crate) revision: Revision,
     /// Decides which keys have expired.
@@ -72,13 +74,13 @@ pub(crate) struct Elements {
 /// The rows of some ranges, in order.
 #[derive(Debug)]
 pub(crate) struct Rows {
-    view: View,
+    view: PinnedView,
     /// What is still to be read.
     ranges: VecDeque<KeyRange>,
     page: VecDeque<Entry>,
 }
 
-impl View {
+impl PinnedView {
     /// Pins the current state. See [`Kv::snapshot`] for stores that cannot do that.
     pub(crate) async fn pinned(kv: &Kv) -> Result<(Self, Pin), Error> {
         let mut snapshot = kv.snapshot().await?;
@@ -110,7 +112,7 @@ impl View {
 
     /// The elements of a collection. A string has none.
     pub(crate) fn elements(&self, key: &Key) -> Elements {
-        let Value::Collection { header, first } = &key.value else {
+        let KeyContent::Collection { header, first } = &key.value else {
             return Elements { header: Header::default(), rows: self.rows([]) };
         };
         let mut rows = self.rows([element_rows(header)]);
@@ -165,7 +167,7 @@ impl View {
     pub(crate) async fn read_ahead(&self, keys: Vec<&mut Key>) -> Result<(), Error> {
         let (mut reads, mut places) = (Vec::new(), Vec::new());
         for key in keys {
-            if let Value::Collection { header, first } = &mut key.value {
+            if let KeyContent::Collection { header, first } = &mut key.value {
                 let list = self.list(element_rows(header)).bytes_max(AHEAD_BYTES_MAX);
                 reads.push(list.into_future());
                 places.push(first);
@@ -180,7 +182,7 @@ impl View {
     /// revision.
     pub(crate) async fn is_written_after(&self, key: &Key, revision: u64) -> Result<bool, Error> {
         let mut is_written = key.written > revision;
-        if let Value::Collection { header, .. } = &key.value
+        if let KeyContent::Collection { header, .. } = &key.value
             && header.kind == Kind::Stream
         {
             let of_groups =
@@ -195,7 +197,7 @@ impl View {
 
     /// The bytes that a key counts against the store's limit.
     pub(crate) async fn cost(&self, key: &Key) -> Result<u64, Error> {
-        if let Value::String(value) = &key.value {
+        if let KeyContent::String(value) = &key.value {
             return Ok(string_cost(key.name.len(), value.len(), key.expires_at.is_some()));
         }
         let (mut elements, mut cost) = (self.elements(key), collection_cost(key.name.len()));
@@ -280,7 +282,7 @@ impl Keys {
             let mut bytes = 0;
             while self.ahead.len() < AHEAD_KEYS_MAX && bytes < PAGE_BYTES_MAX as usize {
                 let Some(key) = self.merge().await? else { break };
-                bytes += if let Value::String(value) = &key.value { value.len() } else { 0 };
+                bytes += if let KeyContent::String(value) = &key.value { value.len() } else { 0 };
                 self.ahead.push_back(key);
             }
             if self.reads_elements {
@@ -322,7 +324,7 @@ impl Keys {
 }
 
 impl Elements {
-    pub(crate) async fn next(&mut self) -> Result<Option<Part>, Error> {
+    pub(crate) async fn next(&mut self) -> Result<Option<StoredElement>, Error> {
         while let Some(row) = self.rows.next().await? {
             let element = (row.key.slice(ELEMENTS.len() + size_of::<u64>()..), row.value);
             if !element.0.is_empty() && !self.rows.view.trims().await?.hide(&self.header, &element)

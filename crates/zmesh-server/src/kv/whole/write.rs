@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::key::{Key, Part, Value};
-use super::read::View;
+use super::key::{Key, KeyContent, StoredElement};
+use super::read::PinnedView;
 use crate::kv::command::edit::{Edit, Expiry, STEPS_MAX, Shape, Step};
 use crate::kv::{Condition, Error, Kv, OPERATIONS_MAX, Operation, Txn};
 
@@ -32,7 +32,7 @@ const DISCARD_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub(crate) struct Writer {
     kv: Kv,
-    pub(crate) mark: Option<Mark>,
+    pub(crate) mark: Option<EditMark>,
     steps: Vec<Step>,
     bytes: usize,
     /// The pushes in `steps`, and those that were applied.
@@ -45,7 +45,7 @@ pub(crate) struct Writer {
 /// A key that every edit sets, provided that nobody else has. Otherwise the edit fails with
 /// [`Error::Conflict`].
 #[derive(Debug)]
-pub(crate) struct Mark {
+pub(crate) struct EditMark {
     pub(crate) key: Bytes,
     pub(crate) revision: u64,
     pub(crate) value: Bytes,
@@ -57,12 +57,12 @@ pub(crate) struct Staged {
     id: u64,
     is_first: bool,
     /// The elements that are not sent yet.
-    elements: Vec<Part>,
+    elements: Vec<StoredElement>,
     bytes: usize,
 }
 
 impl Writer {
-    pub(crate) fn new(kv: &Kv, mark: Option<Mark>) -> Self {
+    pub(crate) fn new(kv: &Kv, mark: Option<EditMark>) -> Self {
         let (steps, staged) = Default::default();
         Self { kv: kv.clone(), mark, steps, bytes: 0, pending: 0, written: 0, staged }
     }
@@ -100,7 +100,7 @@ impl Writer {
     pub(crate) async fn commit(&mut self) -> Result<(), Error> {
         let (mut edit, pending) = (Edit::default(), take(&mut self.pending));
         self.bytes = 0;
-        if let Some(Mark { key, revision, value }) = &self.mark {
+        if let Some(EditMark { key, revision, value }) = &self.mark {
             edit.conditions.push(Condition::revision(key.clone(), *revision));
             edit.then.push(Step::Operation(Operation::set(key.clone(), value.clone())));
         }
@@ -122,14 +122,14 @@ impl Writer {
     /// Returns the steps that make `name` a copy of `key`, which is read from `view`.
     pub(crate) async fn copy(
         &mut self,
-        view: &View,
+        view: &PinnedView,
         key: &Key,
         name: Bytes,
         expires_at: Option<u64>,
     ) -> Result<Vec<Step>, Error> {
         let shape = match &key.value {
-            Value::String(value) => return Ok(string_steps(name, value.clone(), expires_at)),
-            Value::Collection { header, .. } => header.shape(),
+            KeyContent::String(value) => return Ok(string_steps(name, value.clone(), expires_at)),
+            KeyContent::Collection { header, .. } => header.shape(),
         };
         let (mut elements, mut staged) = (view.elements(key), self.new_collection());
         while let Some(element) = elements.next().await? {
@@ -144,7 +144,11 @@ impl Writer {
     }
 
     /// Adds an element to a collection. Sends the earlier ones first if the stage is full.
-    pub(crate) async fn stage(&mut self, staged: &mut Staged, element: Part) -> Result<(), Error> {
+    pub(crate) async fn stage(
+        &mut self,
+        staged: &mut Staged,
+        element: StoredElement,
+    ) -> Result<(), Error> {
         let bytes = element_size(&element.0, Some(&element.1));
         if staged.bytes > 0 && staged.bytes + bytes > STAGE_BYTES_MAX {
             self.staged.insert(staged.id);

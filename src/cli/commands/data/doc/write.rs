@@ -5,7 +5,7 @@ use zmesh::document::{Document, Documents, Edit, Error};
 use zmesh::kv::Kv;
 
 use super::{failed, input, open, split_store_error};
-use crate::cli::commands::data::kv::Store;
+use crate::cli::commands::data::kv::StoreSession;
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::{Connect, Context};
 
@@ -71,7 +71,7 @@ async fn change(
     context: &Context,
     edit: impl FnOnce(&Document) -> Edit,
 ) -> Result<(), Failure> {
-    let store = Store::connect(connect).await?;
+    let store = StoreSession::connect(connect).await?;
     let kv = store.kv();
     let changed = match open(&store, &kv, name).await {
         Ok(document) => {
@@ -91,7 +91,7 @@ async fn change(
 
 /// Runs `zmesh doc delete`.
 pub(super) async fn delete(args: &DeleteArgs, context: &Context) -> Result<(), Failure> {
-    let store = Store::connect(&args.connect).await?;
+    let store = StoreSession::connect(&args.connect).await?;
     let kv = store.kv();
     let deleted = write(&store, &kv, Documents::over(kv.clone()).delete(&args.document)).await;
     store.close().await;
@@ -104,7 +104,7 @@ pub(super) async fn delete(args: &DeleteArgs, context: &Context) -> Result<(), F
 }
 
 async fn write<T>(
-    store: &Store,
+    store: &StoreSession,
     kv: &Kv,
     change: impl IntoFuture<Output = Result<T, Error>>,
 ) -> Result<T, Failure> {

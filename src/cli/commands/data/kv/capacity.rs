@@ -6,7 +6,7 @@ use zmesh::config::Size;
 use zmesh::kv::{Eviction, Limits, State, Usage};
 
 use super::review::{Review, preview};
-use super::{Store, print};
+use super::{StoreSession, print};
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::{Connect, Context};
 
@@ -62,7 +62,7 @@ pub(crate) struct CompactArgs {
 
 /// Runs `zmesh kv state`.
 pub(super) async fn state(args: &StateArgs, context: &Context) -> Result<(), Failure> {
-    let store = Store::connect(&args.connect).await?;
+    let store = StoreSession::connect(&args.connect).await?;
     let printed = print_usage(&store, context).await;
     store.close().await;
     printed
@@ -70,7 +70,7 @@ pub(super) async fn state(args: &StateArgs, context: &Context) -> Result<(), Fai
 
 /// Runs `zmesh kv limits`.
 pub(super) async fn limits(args: &LimitsArgs, context: &Context) -> Result<(), Failure> {
-    let mut store = Store::connect(&args.connect).await?;
+    let mut store = StoreSession::connect(&args.connect).await?;
     let set = set_limits(&mut store, args, context).await;
     store.close().await;
     set
@@ -78,14 +78,14 @@ pub(super) async fn limits(args: &LimitsArgs, context: &Context) -> Result<(), F
 
 /// Runs `zmesh kv compact`.
 pub(super) async fn compact(args: &CompactArgs, context: &Context) -> Result<(), Failure> {
-    let mut store = Store::connect(&args.connect).await?;
+    let mut store = StoreSession::connect(&args.connect).await?;
     let compacted = discard_history(&mut store, args, context).await;
     store.close().await;
     compacted
 }
 
 async fn set_limits(
-    store: &mut Store,
+    store: &mut StoreSession,
     args: &LimitsArgs,
     context: &Context,
 ) -> Result<(), Failure> {
@@ -164,7 +164,7 @@ fn loss(usage: &Usage, limits: Limits, eviction: Eviction) -> Option<String> {
 }
 
 async fn discard_history(
-    store: &mut Store,
+    store: &mut StoreSession,
     args: &CompactArgs,
     context: &Context,
 ) -> Result<(), Failure> {
@@ -189,7 +189,7 @@ async fn discard_history(
     print_usage(store, context).await
 }
 
-async fn print_usage(store: &Store, context: &Context) -> Result<(), Failure> {
+async fn print_usage(store: &StoreSession, context: &Context) -> Result<(), Failure> {
     print::usage(&store.read(store.kv().usage()).await?, context)
 }
 

@@ -7,7 +7,7 @@ use zmesh::config::Period;
 use zmesh::kv::{Error, Settled, StepResult};
 
 use super::write::Conditions;
-use super::{KeyCoding, Store, not_found, parse_ttl, print};
+use super::{KeyCoding, StoreSession, not_found, parse_ttl, print};
 use crate::cli::output::failure::Failure;
 use crate::cli::{Connect, Context};
 
@@ -67,7 +67,7 @@ pub(super) async fn persist(args: &PersistArgs, context: &Context) -> Result<(),
 /// Runs `zmesh kv ttl`.
 pub(super) async fn ttl(args: &TtlArgs, context: &Context) -> Result<(), Failure> {
     let key = args.coding.key(&args.key)?;
-    let store = Store::connect(&args.connect).await?;
+    let store = StoreSession::connect(&args.connect).await?;
     let found = store.read(store.kv().get(key.clone()).with_attributes()).await;
     store.close().await;
     let (entry, attributes) = found?.ok_or_else(|| not_found(&args.key))?;
@@ -94,7 +94,7 @@ async fn change(
     context: &Context,
 ) -> Result<(), Failure> {
     let key = args.coding.key(name)?;
-    let store = Store::connect(&args.connect).await?;
+    let store = StoreSession::connect(&args.connect).await?;
     let kv = store.fenced_kv(&args.conditions.fenced);
     let txn = args.conditions.on(&key).into_iter().fold(kv.txn(), |txn, it| txn.when(it));
     let write = async {

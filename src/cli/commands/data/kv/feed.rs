@@ -4,8 +4,8 @@ use serde::Serialize;
 use serde_json::json;
 use zmesh::kv::Feed;
 
-use super::{KeyCoding, Store, print};
-use crate::cli::output::Record;
+use super::{KeyCoding, StoreSession, print};
+use crate::cli::output::TableRow;
 use crate::cli::output::failure::Failure;
 use crate::cli::{Connect, Context};
 
@@ -64,7 +64,7 @@ struct Row {
     feed: Feed,
 }
 
-impl Record for Row {
+impl TableRow for Row {
     const COLUMNS: &'static [&'static str] = &["name", "prefix", "topic", "state"];
 
     fn cells(&self) -> Vec<String> {
@@ -79,7 +79,7 @@ pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Fail
     let report = match command {
         Command::Create(args) => {
             let prefix = args.coding.key(&args.prefix)?;
-            let store = Store::connect(&args.connect).await?;
+            let store = StoreSession::connect(&args.connect).await?;
             let kv = store.kv();
             let create = kv.create_feed(&args.name, prefix, &store.log().topic(&args.topic));
             let create = if args.current_keys { create.with_current_keys() } else { create };
@@ -88,14 +88,14 @@ pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Fail
             created.map(|()| json!({ "name": args.name, "topic": args.topic }))?
         }
         Command::Delete(args) => {
-            let store = Store::connect(&args.connect).await?;
+            let store = StoreSession::connect(&args.connect).await?;
             let kv = store.kv();
             let deleted = store.write(&kv, kv.delete_feed(&args.name)).await;
             store.close().await;
             json!({ "name": args.name, "deleted": deleted? })
         }
         Command::List(args) => {
-            let store = Store::connect(&args.connect).await?;
+            let store = StoreSession::connect(&args.connect).await?;
             let feeds = store.read(store.kv().feeds()).await;
             store.close().await;
             let rows = feeds?.into_iter().map(|feed| Row { json: feed.to_json(), feed });

@@ -7,9 +7,9 @@ use serde_json::json;
 use zmesh::config::Period;
 use zmesh::kv::{self, LEASE_TTL_MAX, LEASE_TTL_MIN, Lease};
 
-use super::Store;
+use super::StoreSession;
 use super::review::preview;
-use crate::cli::output::Record;
+use crate::cli::output::TableRow;
 use crate::cli::output::failure::Failure;
 use crate::cli::{Connect, Context};
 
@@ -87,7 +87,7 @@ struct Row {
     keys: u64,
 }
 
-impl Record for Row {
+impl TableRow for Row {
     const COLUMNS: &'static [&'static str] = &["id", "time to live", "keys"];
 
     fn cells(&self) -> Vec<String> {
@@ -100,14 +100,14 @@ impl Record for Row {
 pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Failure> {
     match command {
         Command::Grant(args) => {
-            let store = Store::connect(&args.connect).await?;
+            let store = StoreSession::connect(&args.connect).await?;
             let kv = store.kv();
             let lease = store.write(&kv, kv.grant(args.ttl.0)).await;
             store.close().await;
             print(&lease?, context)
         }
         Command::Keep(args) => {
-            let store = Store::connect(&args.connect).await?;
+            let store = StoreSession::connect(&args.connect).await?;
             let kv = store.kv();
             let lease = store.write(&kv, kv.keep_alive(args.id)).await;
             store.close().await;
@@ -115,7 +115,7 @@ pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Fail
         }
         Command::List(args) => list(args, context).await,
         Command::Revoke(args) => {
-            let store = Store::connect(&args.lease.connect).await?;
+            let store = StoreSession::connect(&args.lease.connect).await?;
             let revoked = revoke(&store, args, context).await;
             store.close().await;
             revoked
@@ -123,7 +123,7 @@ pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Fail
     }
 }
 
-async fn revoke(store: &Store, args: &RevokeArgs, context: &Context) -> Result<(), Failure> {
+async fn revoke(store: &StoreSession, args: &RevokeArgs, context: &Context) -> Result<(), Failure> {
     let (kv, id) = (store.kv(), args.lease.id);
     let find = async {
         let found = kv.leases(id.saturating_sub(1), 1).await?.into_iter().find(|it| it.id == id);
@@ -143,7 +143,7 @@ async fn revoke(store: &Store, args: &RevokeArgs, context: &Context) -> Result<(
 }
 
 async fn list(args: &ListArgs, context: &Context) -> Result<(), Failure> {
-    let store = Store::connect(&args.connect).await?;
+    let store = StoreSession::connect(&args.connect).await?;
     let (mut rows, mut after) = (Vec::new(), 0);
     let leases = loop {
         let leases = match store.read(store.kv().leases(after, PAGE)).await {

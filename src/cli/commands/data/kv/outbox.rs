@@ -6,8 +6,8 @@ use zmesh::config::Size;
 use zmesh::kv::{Backlog, PendingRecord};
 
 use super::review::{Review, preview};
-use super::{Store, print};
-use crate::cli::output::Record;
+use super::{StoreSession, print};
+use crate::cli::output::TableRow;
 use crate::cli::output::failure::Failure;
 use crate::cli::{Connect, Context};
 
@@ -25,7 +25,7 @@ pub(crate) struct Args {
     connect: Connect,
 }
 
-impl Record for Backlog {
+impl TableRow for Backlog {
     const COLUMNS: &'static [&'static str] = &["topic", "records", "acks", "size", "state"];
 
     fn cells(&self) -> Vec<String> {
@@ -47,7 +47,7 @@ struct Row {
     pending: PendingRecord,
 }
 
-impl Record for Row {
+impl TableRow for Row {
     const COLUMNS: &'static [&'static str] = &["revision", "key", "value"];
 
     fn cells(&self) -> Vec<String> {
@@ -59,7 +59,7 @@ impl Record for Row {
 
 /// Runs `zmesh kv outbox`.
 pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
-    let mut store = Store::connect(&args.connect).await?;
+    let mut store = StoreSession::connect(&args.connect).await?;
     let done = match (&args.topic, args.discard_through) {
         (Some(topic), Some(revision)) => {
             discard(&mut store, topic, revision, &args.review, context).await
@@ -79,7 +79,7 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 }
 
 async fn discard(
-    store: &mut Store,
+    store: &mut StoreSession,
     topic: &str,
     revision: u64,
     review: &Review,

@@ -12,7 +12,7 @@ use zmesh_server::kv::layout::{Header, header_rows};
 use zmesh_server::kv::mirror::{MARKS, is_of_system};
 
 use super::review::{Review, preview};
-use super::{Fenced, Store, print};
+use super::{Fenced, StoreSession, print};
 use crate::cli::Context;
 use crate::cli::output::failure::{Exit, Failure};
 
@@ -23,7 +23,7 @@ const MIRROR_STATE: [&[u8]; 3] = [MARKS, b"_mirror/topics/", b"_mirror/undo/"];
 
 /// Deletes all keys with a prefix, and prints how many.
 pub(super) async fn clear(
-    store: &mut Store,
+    store: &mut StoreSession,
     prefix: &Bytes,
     fenced: &Fenced,
     acks: Acks,
@@ -85,7 +85,7 @@ pub(super) async fn clear(
 
 /// Describes the deletion of an empty prefix, which is usually an unset shell variable. Returns
 /// `None` for an empty store.
-pub(super) async fn loss_of_everything(store: &Store) -> Result<Option<String>, Failure> {
+pub(super) async fn loss_of_everything(store: &StoreSession) -> Result<Option<String>, Failure> {
     let state = store.read(store.kv().state()).await?;
     Ok((state.keys > 0).then(|| {
         format!(
@@ -97,7 +97,7 @@ pub(super) async fn loss_of_everything(store: &Store) -> Result<Option<String>, 
 }
 
 /// Fails if the prefix covers the state of a mirror without naming it.
-async fn refuse_mirror_state(store: &Store, prefix: &Bytes) -> Result<(), Failure> {
+async fn refuse_mirror_state(store: &StoreSession, prefix: &Bytes) -> Result<(), Failure> {
     for state in MIRROR_STATE.into_iter().filter(|it| it.starts_with(prefix) && it != prefix) {
         if store.read(store.kv().count(KeyRange::prefix(state))).await? > 0 {
             let message = "the prefix covers the state of a mirror, or the keys that one has \
@@ -113,7 +113,7 @@ async fn refuse_mirror_state(store: &Store, prefix: &Bytes) -> Result<(), Failur
 }
 
 /// Fails if Redis collections remain, which only the Redis port deletes below feature level 4.
-async fn refuse_collections(store: &Store, range: &KeyRange) -> Result<(), Failure> {
+async fn refuse_collections(store: &StoreSession, range: &KeyRange) -> Result<(), Failure> {
     let mut pages = store.kv().rows().list(header_rows(range)).pages();
     while let Some(page) = store.read(pages.next()).await? {
         let mut headers = page.entries.iter().filter_map(|row| Header::decode(&row.value).ok());
@@ -128,7 +128,7 @@ async fn refuse_collections(store: &Store, range: &KeyRange) -> Result<(), Failu
 }
 
 /// Fails if a mirror protects a key with the prefix.
-async fn refuse_mirrored(store: &Store, prefix: &Bytes) -> Result<(), Failure> {
+async fn refuse_mirrored(store: &StoreSession, prefix: &Bytes) -> Result<(), Failure> {
     if is_of_system(prefix) {
         return Ok(());
     }

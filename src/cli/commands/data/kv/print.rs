@@ -9,7 +9,7 @@ use zmesh::kv::{Attributes, Entry, Eviction, Kind, State, Usage};
 use zmesh::protocol::json::encoded;
 
 use crate::cli::Context;
-use crate::cli::output::Record;
+use crate::cli::output::TableRow;
 use crate::cli::output::failure::Failure;
 
 /// One key in a list.
@@ -44,7 +44,7 @@ impl Row {
     }
 }
 
-impl Record for Row {
+impl TableRow for Row {
     const COLUMNS: &'static [&'static str] = &["key", "revision", "version", "lease", "value"];
 
     fn cells(&self) -> Vec<String> {
@@ -52,7 +52,7 @@ impl Record for Row {
     }
 }
 
-impl Record for WideRow {
+impl TableRow for WideRow {
     const COLUMNS: &'static [&'static str] =
         &["key", "type", "ttl", "revision", "version", "lease", "value"];
 

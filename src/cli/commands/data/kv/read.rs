@@ -8,7 +8,7 @@ use serde_json::json;
 use zmesh::kv::{self, Attributes, Entry, KeyRange, Kind};
 
 use super::watch::print_event;
-use super::{KeyCoding, Store, not_found, print};
+use super::{KeyCoding, StoreSession, not_found, print};
 use crate::cli::output::failure::Failure;
 use crate::cli::output::terminal;
 use crate::cli::{Connect, Context};
@@ -85,7 +85,7 @@ pub(crate) struct HistoryArgs {
 /// Runs `zmesh kv get`.
 pub(super) async fn get(args: &GetArgs, context: &Context) -> Result<(), Failure> {
     let key = args.coding.key(&args.key)?;
-    let store = Store::connect(&args.connect).await?;
+    let store = StoreSession::connect(&args.connect).await?;
     let shows_ttl = context.out.is_json() || context.out.is_terminal();
     let found = if args.stale {
         store.read(read_stale(&store, key, shows_ttl)).await
@@ -117,7 +117,11 @@ struct FoundString {
     index: Option<u64>,
 }
 
-async fn read(store: &Store, key: Bytes, args: &GetArgs) -> Result<Option<FoundString>, kv::Error> {
+async fn read(
+    store: &StoreSession,
+    key: Bytes,
+    args: &GetArgs,
+) -> Result<Option<FoundString>, kv::Error> {
     let mut get = store.kv().get(key).at(args.revision.unwrap_or(0));
     if let Some(revision) = args.at_least {
         get = get.at_least(revision).on(&store.client.peer);
@@ -131,7 +135,7 @@ async fn read(store: &Store, key: Bytes, args: &GetArgs) -> Result<Option<FoundS
 }
 
 async fn read_stale(
-    store: &Store,
+    store: &StoreSession,
     key: Bytes,
     with_ttl: bool,
 ) -> Result<Option<FoundString>, kv::Error> {
@@ -155,7 +159,7 @@ async fn read_stale(
 pub(super) async fn list(args: &ListArgs, context: &Context) -> Result<(), Failure> {
     let prefix = args.coding.key(args.prefix.as_deref().unwrap_or_default())?;
     let range = if prefix.is_empty() { KeyRange::all() } else { KeyRange::prefix(prefix) };
-    let store = Store::connect(&args.connect).await?;
+    let store = StoreSession::connect(&args.connect).await?;
     if args.count {
         let count = store.read(store.kv().count(range)).await;
         store.close().await;
@@ -200,7 +204,7 @@ pub(super) async fn list(args: &ListArgs, context: &Context) -> Result<(), Failu
 /// Runs `zmesh kv history`.
 pub(super) async fn history(args: &HistoryArgs, context: &Context) -> Result<(), Failure> {
     let key = args.coding.key(&args.key)?;
-    let store = Store::connect(&args.connect).await?;
+    let store = StoreSession::connect(&args.connect).await?;
     let print = async {
         for event in store.read(store.kv().history(key, args.after, args.limit)).await?.events {
             print_event(&store, &event, context).await?;

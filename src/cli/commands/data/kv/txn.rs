@@ -5,7 +5,7 @@ use zmesh::ErrorCode;
 use zmesh::kv::script::Script;
 use zmesh::kv::{KeyRange, Operation, Settled, StepResult};
 
-use super::{Fenced, Store, prefix, print, stdin, typed};
+use super::{Fenced, StoreSession, prefix, print, stdin, typed};
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::{Connect, Context};
 
@@ -54,13 +54,17 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     if let Some(fence) = &args.fenced.fence {
         script = script.fenced_by(fence);
     }
-    let store = Store::connect(&args.connect).await?;
+    let store = StoreSession::connect(&args.connect).await?;
     let report = transact(&store, &script, &args.fenced).await;
     store.close().await;
     context.out.json(&report?)
 }
 
-async fn transact(store: &Store, script: &Script, fenced: &Fenced) -> Result<Value, Failure> {
+async fn transact(
+    store: &StoreSession,
+    script: &Script,
+    fenced: &Fenced,
+) -> Result<Value, Failure> {
     let everything = Operation::ClearRange { range: KeyRange::all() };
     if script.operations().any(|(_, operation)| *operation == everything)
         && let Some(loss) = prefix::loss_of_everything(store).await?
@@ -97,7 +101,7 @@ fn counters(script: &Script) -> String {
     counters.collect::<Vec<_>>().join(", ")
 }
 
-async fn report(store: &Store, settled: &Settled) -> Value {
+async fn report(store: &StoreSession, settled: &Settled) -> Value {
     let mut results = Vec::new();
     for result in &settled.results {
         results.push(match result {

@@ -6,16 +6,16 @@
 use serde_json::Value;
 use zmesh::kv::{Attributes, Entry, Kind};
 
-use super::{Store, print};
+use super::{StoreSession, print};
 
 /// Returns an entry as JSON. It was current just before or just after `revision`.
-pub(super) async fn json(store: &Store, entry: &Entry, revision: u64) -> Value {
+pub(super) async fn json(store: &StoreSession, entry: &Entry, revision: u64) -> Value {
     print::entry(entry, &attributes(store, entry, revision).await)
 }
 
 /// Returns the entry's type and length. If the store cannot confirm that a description is a string,
 /// it counts as a collection, so that it is never taken for a value.
-async fn attributes(store: &Store, entry: &Entry, revision: u64) -> Attributes {
+async fn attributes(store: &StoreSession, entry: &Entry, revision: u64) -> Attributes {
     let Some(described) = described(&entry.value) else { return Attributes::default() };
     let kv = store.kv().with_timeout(store.client.timeout());
     for at in [revision.saturating_sub(1).max(entry.revision), revision] {

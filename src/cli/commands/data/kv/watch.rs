@@ -3,7 +3,7 @@
 use serde_json::json;
 use zmesh::kv::{Error, Event, KeyRange, Revision, Watch};
 
-use super::{KeyCoding, Store, print, read_failed, typed};
+use super::{KeyCoding, StoreSession, print, read_failed, typed};
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::{Connect, Context, interrupted};
 
@@ -39,7 +39,7 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         (Some(key), true) => KeyRange::prefix(key),
         (Some(key), false) => KeyRange::key(key),
     };
-    let store = Store::connect(&args.connect).await?;
+    let store = StoreSession::connect(&args.connect).await?;
     let watched = tokio::select! {
         watched = watch(&store, range, args, context) => watched,
         () = interrupted() => match args.limit {
@@ -53,7 +53,7 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 }
 
 async fn watch(
-    store: &Store,
+    store: &StoreSession,
     range: KeyRange,
     args: &Args,
     context: &Context,
@@ -78,7 +78,7 @@ async fn watch(
 
 /// Prints a change as `REVISION set KEY VALUE`, `REVISION clear KEY`, or one line of JSON.
 pub(super) async fn print_event(
-    store: &Store,
+    store: &StoreSession,
     event: &Event,
     context: &Context,
 ) -> Result<(), Failure> {

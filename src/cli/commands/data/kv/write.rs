@@ -9,7 +9,7 @@ use zmesh::kv::{Condition, Fence, Written};
 use zmesh::replica::{AckLevel, Acks};
 
 use super::review::Review;
-use super::{Fenced, KeyCoding, Store, parse_ttl, prefix, print, typed, value};
+use super::{Fenced, KeyCoding, StoreSession, parse_ttl, prefix, print, typed, value};
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::{Connect, Context};
 
@@ -122,7 +122,7 @@ impl Conditions {
 pub(super) async fn set(args: &SetArgs, context: &Context) -> Result<(), Failure> {
     let key = args.coding.key(&args.key)?;
     let value = value(&args.value)?;
-    let store = Store::connect(&args.connect).await?;
+    let store = StoreSession::connect(&args.connect).await?;
     let kv = store.fenced_kv(&args.conditions.fenced).acks(args.acks.unwrap_or_default());
     let conditions = args.conditions.on(&key);
     let mut set = conditions.into_iter().fold(kv.set(key.clone(), value), |set, it| set.when(it));
@@ -146,7 +146,7 @@ pub(super) async fn clear(args: &ClearArgs, context: &Context) -> Result<(), Fai
         return Err(Failure::new(Exit::Usage, "--dry-run needs --prefix; nothing was done")
             .next("read a single key with `zmesh kv get`"));
     }
-    let mut store = Store::connect(&args.connect).await?;
+    let mut store = StoreSession::connect(&args.connect).await?;
     if args.prefix {
         let (fenced, acks) = (&args.conditions.fenced, args.acks.unwrap_or_default());
         let cleared = prefix::clear(&mut store, &key, fenced, acks, &args.review, context).await;
@@ -166,7 +166,7 @@ pub(super) async fn clear(args: &ClearArgs, context: &Context) -> Result<(), Fai
 /// Runs `zmesh kv add`.
 pub(super) async fn add(args: &AddArgs, context: &Context) -> Result<(), Failure> {
     let key = args.coding.key(&args.key)?;
-    let store = Store::connect(&args.connect).await?;
+    let store = StoreSession::connect(&args.connect).await?;
     let kv = store.fenced_kv(&args.conditions.fenced);
     let conditions = args.conditions.on(&key);
     let add = kv.add(key.clone(), args.delta);
@@ -189,7 +189,7 @@ pub(super) async fn add(args: &AddArgs, context: &Context) -> Result<(), Failure
 
 /// Disconnects and prints the result of a write.
 async fn finish(
-    store: Store,
+    store: StoreSession,
     key: &Bytes,
     written: Result<Written, Failure>,
     with_previous: bool,

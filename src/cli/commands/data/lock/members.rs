@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 
-use crate::cli::process::{self, Listed};
+use crate::cli::process::{self, ProcessEntry};
 
 /// The variable that marks the command and its descendants. Its value is unique to each run.
 pub(super) const MARK: &str = "ZMESH_LOCK_JOB";
@@ -33,21 +33,21 @@ pub(super) struct JobProcesses {
 
 impl JobProcesses {
     /// Returns the running processes.
-    pub(super) fn running(&self) -> Vec<Listed> {
+    pub(super) fn running(&self) -> Vec<ProcessEntry> {
         let mark = self.mark.as_deref();
         let is_marked = |pid| mark.is_some_and(|mark| process::has_variable(pid, MARK, mark));
         self.among(&process::all(), is_marked)
     }
 
-    fn among(&self, all: &[Listed], is_marked: impl Fn(Pid) -> bool) -> Vec<Listed> {
-        let is_known = |it: &&Listed| {
+    fn among(&self, all: &[ProcessEntry], is_marked: impl Fn(Pid) -> bool) -> Vec<ProcessEntry> {
+        let is_known = |it: &&ProcessEntry| {
             it.group == Some(self.group) || (it.session == self.session && is_marked(it.pid))
         };
         let known = all.iter().filter(is_known).map(|it| it.pid);
         let mut family: BTreeSet<_> =
             known.chain(self.ancestors.iter().copied()).map(Pid::as_raw_pid).collect();
         loop {
-            let is_new = |it: &&Listed| {
+            let is_new = |it: &&ProcessEntry| {
                 let is_child = it.parent.is_some_and(|it| family.contains(&it.as_raw_pid()));
                 is_child && !family.contains(&it.pid.as_raw_pid())
             };
@@ -58,7 +58,7 @@ impl JobProcesses {
             }
             family.extend(children);
         }
-        let belongs = |it: &&Listed| {
+        let belongs = |it: &&ProcessEntry| {
             let is_related = it.session == self.session && family.contains(&it.pid.as_raw_pid());
             is_related && !self.supervisors.contains(&it.pid)
         };
@@ -110,7 +110,7 @@ mod tests {
     #[test]
     fn group_and_descendants_belong_to_the_command_and_daemons_do_not() {
         let pid = |number| Pid::from_raw(number).unwrap();
-        let listed = |number, parent, group, session| Listed {
+        let listed = |number, parent, group, session| ProcessEntry {
             pid: pid(number),
             parent: Pid::from_raw(parent),
             group: Some(pid(group)),

@@ -33,7 +33,7 @@ use zmesh::config::Period;
 use super::members::{JobProcesses, MARK};
 use super::terminal::Terminal;
 use crate::cli::Connect;
-use crate::cli::commands::data::kv::Store;
+use crate::cli::commands::data::kv::StoreSession;
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::process::{self, Process};
 
@@ -307,7 +307,7 @@ impl LockExpiry {
 /// Renews the lock in place of `zmesh lock`.
 async fn renew(args: Args, until: Arc<LockExpiry>) {
     loop {
-        if let Ok(store) = Store::connect(&args.connect).await {
+        if let Ok(store) = StoreSession::connect(&args.connect).await {
             let kv = store.kv().with_timeout(args.connect.timeout.0);
             let kv = args.cluster_id.map_or_else(|| kv.clone(), |cluster| kv.of_cluster(cluster));
             loop {

@@ -16,7 +16,7 @@ use zmesh::replica::Acks;
 
 use super::input::{InputFormat, InputReader, InputRecord};
 use super::scheduled::{self, DueArgs};
-use super::{LogError, LogSession, change_interrupted};
+use super::{LogFailure, LogSession, change_interrupted};
 use crate::cli::arguments::headers::HeaderArgs;
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::{Connect, Context, interrupted};
@@ -77,9 +77,10 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let topic = log.topic(args.topic.clone());
     let topic = if args.existing { topic.existing() } else { topic };
     let within = session.client.timeout();
-    let mut writer = BatchAppender { topic, args, context, headers, within, count: 0, ends: None };
+    let mut writer =
+        SequentialAppender { topic, args, context, headers, within, count: 0, ends: None };
     let result = if is_stdin { writer.append_input().await } else { writer.append_values().await };
-    let BatchAppender { count, ends, .. } = writer;
+    let SequentialAppender { count, ends, .. } = writer;
     session.client.close().await;
     match result {
         // Scheduled records were printed batch by batch.
@@ -94,7 +95,7 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 }
 
 /// Appends batches to a topic sequentially.
-struct BatchAppender<'a> {
+struct SequentialAppender<'a> {
     topic: Topic,
     args: &'a Args,
     context: &'a Context,
@@ -107,7 +108,7 @@ struct BatchAppender<'a> {
     ends: Option<(Accepted, Accepted)>,
 }
 
-impl BatchAppender<'_> {
+impl SequentialAppender<'_> {
     async fn append_values(&mut self) -> Result<(), Failure> {
         let records = self.args.values.iter().map(|value| {
             let record = match &self.args.key {
@@ -228,7 +229,7 @@ impl BatchAppender<'_> {
     }
 
     fn failed(&self, error: Error) -> Failure {
-        LogError::from(error).change_failed(self.within)
+        LogFailure::from(error).change_failed(self.within)
     }
 }
 

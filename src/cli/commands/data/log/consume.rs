@@ -20,7 +20,7 @@ use zmesh::kv::{Kv, OutboxTxn};
 use zmesh::log::Stored;
 use zmesh::log::groups::{Delivery, Group, GroupError, Job, JobError, Worker};
 
-use super::{Effect, LogError, LogSession, print};
+use super::{Effect, LogFailure, LogSession, print};
 use crate::cli::output::Output;
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::process::interrupt;
@@ -86,7 +86,7 @@ async fn consume(args: &Args, session: &LogSession, out: Output) -> Result<(), F
     let within = session.client.timeout();
     let failed = |error: GroupError| {
         let is_replaced = [ErrorCode::OtherCluster, ErrorCode::TopicRemade].contains(&error.code());
-        let failure = LogError::from(error).failure(Effect::None, within);
+        let failure = LogFailure::from(error).failure(Effect::None, within);
         if is_replaced {
             failure.next("run the command again to consume the new topic")
         } else {

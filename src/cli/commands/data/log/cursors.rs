@@ -8,7 +8,7 @@ use zmesh::log::Topic;
 
 use super::LogSession;
 use super::count::{self, RecordCount};
-use crate::cli::output::Record;
+use crate::cli::output::TableRow;
 use crate::cli::output::failure::Failure;
 use crate::cli::{Connect, Context};
 
@@ -123,7 +123,7 @@ struct Row {
     lag: RecordCount,
 }
 
-impl Record for Row {
+impl TableRow for Row {
     const COLUMNS: &'static [&'static str] = &["cursor", "offset", "lag"];
 
     fn cells(&self) -> Vec<String> {

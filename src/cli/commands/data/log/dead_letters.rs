@@ -4,10 +4,10 @@ use serde::Serialize;
 use serde_json::json;
 use zmesh::log::groups::{BATCH_MAX, DeadLetter, DeadRecord, Group, GroupError, Outcome};
 
-use super::{Effect, ErrorCode, LogError, LogSession};
+use super::{Effect, ErrorCode, LogFailure, LogSession};
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::output::terminal::one_line;
-use crate::cli::output::{Output, Record};
+use crate::cli::output::{Output, TableRow};
 use crate::cli::{Connect, Context};
 
 /// Selects dead letters of a consumer group.
@@ -43,7 +43,7 @@ pub(super) fn print(letters: Vec<DeadLetter>, context: &Context) -> Result<(), F
 pub(super) async fn inspect(args: &OffsetArgs, context: &Context) -> Result<(), Failure> {
     let session = LogSession::open(&args.connect).await?;
     let within = session.client.timeout();
-    let failed = |error: GroupError| LogError::from(error).failure(Effect::None, within);
+    let failed = |error: GroupError| LogFailure::from(error).failure(Effect::None, within);
     let group = session.long_running().topic(args.topic.clone()).group(args.group.clone());
     let inspecting = async {
         for &offset in &args.offsets {
@@ -137,7 +137,7 @@ fn not_dead(args: &OffsetArgs, offset: u64) -> Failure {
 #[serde(transparent)]
 struct Dead(DeadLetter);
 
-impl Record for Dead {
+impl TableRow for Dead {
     const COLUMNS: &'static [&'static str] = &["offset", "tries"];
 
     fn cells(&self) -> Vec<String> {
@@ -151,7 +151,7 @@ struct SettledRow {
     outcome: Outcome,
 }
 
-impl Record for SettledRow {
+impl TableRow for SettledRow {
     const COLUMNS: &'static [&'static str] = &["offset", "outcome"];
 
     fn cells(&self) -> Vec<String> {

@@ -12,7 +12,7 @@ use zmesh::log::groups::{GroupError, GroupOptions, GroupStatus, MemberStatus, PE
 use super::dead_letters::{self, OffsetArgs, Settle};
 use super::from::StartPosition;
 use super::{LogSession, count, out_of_limits};
-use crate::cli::output::Record;
+use crate::cli::output::TableRow;
 use crate::cli::output::failure::Failure;
 use crate::cli::{Connect, Context};
 
@@ -327,7 +327,7 @@ fn print_done(group: &str, context: &Context) -> Result<(), Failure> {
 #[serde(transparent)]
 struct Row(GroupStatus);
 
-impl Record for Row {
+impl TableRow for Row {
     const COLUMNS: &'static [&'static str] =
         &["group", "lag", "floor", "next", "in flight", "waiting", "dead", "members"];
 

@@ -7,7 +7,7 @@ use zmesh::config::Period;
 use zmesh::log::{Cursor, Error, Lag, OnLag, ReadLimits, Refusal, Start, Stored, Tail, Topic};
 
 use super::from::StartPosition;
-use super::{Effect, LogError, LogSession, exit, print};
+use super::{Effect, LogFailure, LogSession, exit, print};
 use crate::cli::output::Output;
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::{Connect, Context, interrupted};
@@ -369,7 +369,7 @@ impl TopicPrinter {
             return Failure::coded(exit(code, Effect::None), code, error.to_string())
                 .next("resume with --from or --cursor, or use --policy drop-oldest");
         }
-        let failure = LogError::from(error.clone()).failure(Effect::None, self.within);
+        let failure = LogFailure::from(error.clone()).failure(Effect::None, self.within);
         match (error, &self.cursor) {
             (Error::Refused(Refusal::OffsetTooOld { first }), Some((_, cursor))) => {
                 let topic = self.topic.name();

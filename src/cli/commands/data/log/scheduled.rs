@@ -11,7 +11,7 @@ use zmesh::log::{
 use zmesh_base::timestamp::parse_due;
 
 use super::LogSession;
-use crate::cli::output::Record;
+use crate::cli::output::TableRow;
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::{Connect, Context};
 
@@ -160,7 +160,7 @@ impl Serialize for Row {
     }
 }
 
-impl Record for Row {
+impl TableRow for Row {
     const COLUMNS: &'static [&'static str] = &["id", "due", "key", "value"];
 
     fn cells(&self) -> Vec<String> {

@@ -8,7 +8,7 @@ use zmesh::log::{Compaction, TopicOptions, TopicView};
 
 use super::count::{self, RecordCount};
 use super::{Log, LogSession, out_of_limits};
-use crate::cli::output::Record;
+use crate::cli::output::TableRow;
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::{Connect, Context};
 
@@ -209,7 +209,7 @@ impl Row {
     }
 }
 
-impl Record for Row {
+impl TableRow for Row {
     const COLUMNS: &'static [&'static str] =
         &["topic", "records", "first", "next", "bytes", "keeps", "cursors", "scheduled"];
 

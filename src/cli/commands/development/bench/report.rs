@@ -12,7 +12,7 @@ use super::plot::{self, Panel};
 use super::recorder::Figures;
 use super::{Args, OWN_PROCESS, ParameterSweep, Scenario};
 use crate::cli::Context;
-use crate::cli::output::Record;
+use crate::cli::output::TableRow;
 use crate::cli::output::failure::{Exit, Failure};
 
 /// The result of one measurement.
@@ -46,7 +46,7 @@ pub(super) struct BenchReport {
     pub(super) machine: Machine,
 }
 
-impl Record for BenchReport {
+impl TableRow for BenchReport {
     const COLUMNS: &'static [&'static str] = &[
         "scenario",
         "at once",

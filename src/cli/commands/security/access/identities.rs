@@ -6,7 +6,7 @@ use zmesh::access::{Account, Change, Quota, Scope, Who};
 use zmesh::keys::{PublicKey, Role};
 
 use super::{ExpiryArgs, Nothing, PolicySession, time};
-use crate::cli::output::Record;
+use crate::cli::output::TableRow;
 use crate::cli::output::failure::{Exit, Failure};
 
 /// Arguments of `zmesh access add`.
@@ -61,7 +61,7 @@ struct Row {
     until: Option<String>,
 }
 
-impl Record for Row {
+impl TableRow for Row {
     const COLUMNS: &'static [&'static str] = &["name", "role", "keys", "tokens", "until"];
 
     fn cells(&self) -> Vec<String> {

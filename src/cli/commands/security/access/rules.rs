@@ -10,7 +10,7 @@ use zmesh::config::Size;
 use zmesh::keys::Role;
 
 use super::PolicySession;
-use crate::cli::output::Record;
+use crate::cli::output::TableRow;
 use crate::cli::output::failure::{Exit, Failure};
 
 /// Arguments of `zmesh access grant` and `withdraw`.
@@ -72,7 +72,7 @@ struct Row<'a> {
     what: &'a str,
 }
 
-impl Record for Row<'_> {
+impl TableRow for Row<'_> {
     const COLUMNS: &'static [&'static str] = &["who", "verb", "what"];
 
     fn cells(&self) -> Vec<String> {
@@ -80,7 +80,7 @@ impl Record for Row<'_> {
     }
 }
 
-impl Record for Quota {
+impl TableRow for Quota {
     const COLUMNS: &'static [&'static str] = &["scope", "bytes", "rate"];
 
     fn cells(&self) -> Vec<String> {

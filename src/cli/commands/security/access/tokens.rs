@@ -7,7 +7,7 @@ use zmesh::access::{Change, TokenHash};
 
 use super::{ExpiryArgs, Nothing, PolicySession, With, failed, time};
 use crate::cli::Context;
-use crate::cli::output::Record;
+use crate::cli::output::TableRow;
 use crate::cli::output::failure::Failure;
 
 /// Subcommands of `zmesh access token`.
@@ -45,7 +45,7 @@ struct Row {
     until: Option<String>,
 }
 
-impl Record for Row {
+impl TableRow for Row {
     const COLUMNS: &'static [&'static str] = &["id", "name", "until"];
 
     fn cells(&self) -> Vec<String> {

@@ -14,7 +14,7 @@ use crate::id::NodeId;
 use crate::keys::PublicKey;
 use crate::node::peers::Peers;
 use crate::node::permissions::cache::{CacheSlot, CheckCache};
-use crate::node::permissions::{Behalf, MessageOrigin, OwnRights, Sender};
+use crate::node::permissions::{Behalf, MessageOrigin, OwnRights, Principal};
 use crate::transport::Route;
 
 /// The cache is emptied at this size, because peers choose the names in it.
@@ -49,9 +49,9 @@ struct PrincipalCache {
 
 #[derive(Debug)]
 struct CachedNode {
-    itself: Sender,
+    itself: Principal,
     /// By the value of the header that names on whose behalf a message is sent.
-    on_behalf: BTreeMap<Box<str>, Sender>,
+    on_behalf: BTreeMap<Box<str>, Principal>,
 }
 
 impl Principals {
@@ -100,7 +100,7 @@ impl Principals {
         peers: &Peers,
         policy: &Policy,
         identify: impl Fn() -> Option<Identity>,
-    ) -> Sender {
+    ) -> Principal {
         let cache = &mut *self.cache.borrow_mut();
         if cache.revision != peers.revision() || cache.len >= CACHED_MAX {
             *cache = PrincipalCache { revision: peers.revision(), ..PrincipalCache::default() };
@@ -109,7 +109,7 @@ impl Principals {
             cache.len += 1;
             let origin =
                 MessageOrigin { route, remote: remote.cloned(), behalf, epoch: self.epoch };
-            Sender::new(origin, identify(), policy)
+            Principal::new(origin, identify(), policy)
         };
         let cached = cache.nodes.entry((route, remote.cloned()));
         let cached = cached

@@ -13,8 +13,8 @@ use super::{
     Forwarder, OPERATIONS_MAX, OperationHandler, is_gone, refusal, should_retry, submit,
     time_to_work,
 };
-use crate::node::Sender;
-use crate::node::shortcut::{Offer, Responder};
+use crate::node::Principal;
+use crate::node::shortcut::{OfferedRequest, Responder};
 use crate::replica::local::admission::{Admitted, Asker, Purpose};
 use crate::replica::local::state::{HELD_BYTES_MAX, HeldBytes};
 use crate::replica::operation::{OperationKind, OperationResponse};
@@ -26,7 +26,7 @@ const HELD_BYTES_MIN: usize = HELD_BYTES_MAX / OPERATIONS_MAX;
 
 impl OperationHandler {
     /// Accepts a request on the fast path if this replica is the leader.
-    pub(super) fn take(self: &Arc<Self>, offer: &mut Offer<'_>, direct: bool) {
+    pub(super) fn take(self: &Arc<Self>, offer: &mut OfferedRequest<'_>, direct: bool) {
         let Some(shared) = self.replica.upgrade().filter(|shared| shared.driver.leads()) else {
             return;
         };
@@ -59,7 +59,7 @@ impl OperationHandler {
 /// An operation that the leader's driver responds to directly.
 struct FastOperation {
     service: Arc<OperationHandler>,
-    sender: Sender,
+    sender: Principal,
     review: Option<Rights>,
     direct: bool,
     /// The operation as its caller sent it.

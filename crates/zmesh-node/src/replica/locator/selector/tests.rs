@@ -5,12 +5,13 @@ use super::*;
 /// A selector of the replicas `a`, `b` and `c`, of which `a` leads term 5.
 struct Harness {
     selector: ReplicaSelector,
-    replicas: Vec<(NodeId, bool, Traffic)>,
+    replicas: Vec<(NodeId, bool, WatchedTraffic)>,
 }
 
 impl Harness {
     fn new() -> Self {
-        let replicas = ["a", "b", "c"].map(|name| (id(name), name == "a", Traffic::default()));
+        let replicas =
+            ["a", "b", "c"].map(|name| (id(name), name == "a", WatchedTraffic::default()));
         let mut harness = Self { selector: ReplicaSelector::default(), replicas: replicas.into() };
         harness.selector.hear_of(5);
         harness.step(0);
@@ -20,18 +21,19 @@ impl Harness {
     /// The leader has had a request since 0 ms, was probed at 100 ms, and the others at 200 ms.
     fn stalled() -> Self {
         let mut harness = Self::new();
-        *harness.traffic("a") = Traffic { oldest: Some(at(0)), requests: 1, ..Traffic::default() };
+        *harness.traffic("a") =
+            WatchedTraffic { oldest: Some(at(0)), requests: 1, ..WatchedTraffic::default() };
         assert_eq!(harness.step(99), nothing());
         assert_eq!(harness.step(100), probe("a"));
         assert_eq!(harness.step(200), probe("bc"));
         harness
     }
 
-    fn replica(&mut self, name: &str) -> &mut (NodeId, bool, Traffic) {
+    fn replica(&mut self, name: &str) -> &mut (NodeId, bool, WatchedTraffic) {
         self.replicas.iter_mut().find(|it| it.0 == id(name)).unwrap()
     }
 
-    fn traffic(&mut self, name: &str) -> &mut Traffic {
+    fn traffic(&mut self, name: &str) -> &mut WatchedTraffic {
         &mut self.replica(name).2
     }
 
@@ -98,7 +100,7 @@ fn silent_leader_is_bypassed_until_it_answers_a_probe() {
     harness.confirm(201, "b", 5);
     assert_eq!(harness.abandoned(299), "");
     assert_eq!(harness.abandoned(300), "a");
-    *harness.traffic("a") = Traffic::default();
+    *harness.traffic("a") = WatchedTraffic::default();
     harness.selector.probed(at(1_100), &id("a"), Probed::Unanswered);
     assert_eq!(harness.step(1_100), probe("a"));
     assert!(!harness.chosen().contains('a'));
@@ -148,7 +150,8 @@ fn distant_replica_is_suspected_only_once() {
 fn of_two_claimants_the_one_that_answers_wins() {
     let mut harness = Harness::new();
     harness.selector = ReplicaSelector::default();
-    *harness.replica("b") = (id("b"), true, Traffic { heard: at(400), ..Traffic::default() });
+    *harness.replica("b") =
+        (id("b"), true, WatchedTraffic { heard: at(400), ..WatchedTraffic::default() });
     assert_eq!(harness.step(500), probe("ab"));
     assert_eq!(harness.chosen(), "bb", "it was heard last");
     harness.confirm(501, "b", 6);
@@ -161,7 +164,8 @@ fn of_two_claimants_the_one_that_answers_wins() {
 #[test]
 fn new_leader_is_not_deposed_by_its_own_term() {
     let mut harness = Harness::stalled();
-    *harness.replica("b") = (id("b"), true, Traffic { heard: at(450), ..Traffic::default() });
+    *harness.replica("b") =
+        (id("b"), true, WatchedTraffic { heard: at(450), ..WatchedTraffic::default() });
     harness.confirm(451, "c", 6);
     harness.step(451);
     assert_eq!(harness.chosen(), "bb");
@@ -191,7 +195,8 @@ fn suspect_is_the_last_resort() {
 #[test]
 fn long_poll_causes_a_probe_only_if_its_replica_is_silent() {
     let mut harness = Harness::new();
-    *harness.traffic("b") = Traffic { requests: 1, heard: at(2_000), ..Traffic::default() };
+    *harness.traffic("b") =
+        WatchedTraffic { requests: 1, heard: at(2_000), ..WatchedTraffic::default() };
     assert_eq!(harness.step(4_000), nothing());
     assert_eq!(harness.step(4_500), probe("b"));
     assert_eq!(harness.step(4_600), probe("ac"));

@@ -45,7 +45,7 @@ const FLAGS: [&str; 5] =
     ["allow-cross-slot-keys", "allow-oom", "allow-stale", "no-cluster", "no-writes"];
 
 /// Runs a command for a script, in RESP3 if the flag is set. `Err` ends the script.
-pub(super) type Call<'a> = dyn FnMut(Vec<Bytes>, bool) -> Answer<Bytes> + 'a;
+pub(super) type ScriptCall<'a> = dyn FnMut(Vec<Bytes>, bool) -> Answer<Bytes> + 'a;
 
 /// A Lua state that is created when it is first needed.
 #[derive(Default)]
@@ -127,7 +127,7 @@ impl Interpreter {
         &self,
         script: &Compiled,
         invocation: &Invocation<'_>,
-        call: &mut Call<'_>,
+        call: &mut ScriptCall<'_>,
     ) -> Answer<Bytes> {
         let mut slot = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let state = slot.take().ok_or(NO_SCRIPT)?;
@@ -188,7 +188,7 @@ impl LuaState {
         &self,
         script: &Compiled,
         invocation: &Invocation<'_>,
-        call: &mut Call<'_>,
+        call: &mut ScriptCall<'_>,
     ) -> mlua::Result<Bytes> {
         let lua = &self.lua;
         let (keys, args) = (strings(lua, invocation.keys)?, strings(lua, invocation.args)?);

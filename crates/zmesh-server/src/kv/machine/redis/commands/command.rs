@@ -7,7 +7,7 @@ use super::super::db::Db;
 use super::super::reply::Answer;
 use crate::kv::machine::capacity::SpacePriority;
 
-type Run = fn(&mut Db<'_>, &mut Args<'_>) -> Answer;
+type CommandFn = fn(&mut Db<'_>, &mut Args<'_>) -> Answer;
 
 /// A command. If it returns an error, its changes are rolled back.
 #[derive(Debug)]
@@ -24,7 +24,7 @@ pub struct Command {
     pub is_extended: bool,
     /// Whether the command may run a script.
     pub(in crate::kv::machine) is_script: bool,
-    pub(crate) run: Run,
+    pub(crate) run: CommandFn,
 }
 
 impl Command {
@@ -34,7 +34,7 @@ impl Command {
     }
 }
 
-pub(super) const fn read(name: &'static str, arity: i8, run: Run) -> Command {
+pub(super) const fn read(name: &'static str, arity: i8, run: CommandFn) -> Command {
     Command {
         name,
         arity,
@@ -47,26 +47,26 @@ pub(super) const fn read(name: &'static str, arity: i8, run: Run) -> Command {
     }
 }
 
-pub(super) const fn write(name: &'static str, arity: i8, run: Run) -> Command {
+pub(super) const fn write(name: &'static str, arity: i8, run: CommandFn) -> Command {
     Command { is_write: true, ..read(name, arity, run) }
 }
 
 /// A command about scripts. It counts as a write, because the leader prepares only those.
-pub(super) const fn scripted(name: &'static str, arity: i8, run: Run) -> Command {
+pub(super) const fn scripted(name: &'static str, arity: i8, run: CommandFn) -> Command {
     Command { is_script: true, ..write(name, arity, run).extended() }
 }
 
 /// A write that deletes data.
-pub(super) const fn shrink(name: &'static str, arity: i8, run: Run) -> Command {
+pub(super) const fn shrink(name: &'static str, arity: i8, run: CommandFn) -> Command {
     Command { shrinks: true, ..consume(name, arity, run) }
 }
 
 /// A write by which a consumer drains a queue.
-pub(super) const fn consume(name: &'static str, arity: i8, run: Run) -> Command {
+pub(super) const fn consume(name: &'static str, arity: i8, run: CommandFn) -> Command {
     Command { priority: SpacePriority::Consumer, ..write(name, arity, run) }
 }
 
 /// A write that takes a lock or sets an expiry.
-pub(super) const fn transient(name: &'static str, arity: i8, run: Run) -> Command {
+pub(super) const fn transient(name: &'static str, arity: i8, run: CommandFn) -> Command {
     Command { priority: SpacePriority::Transient, ..write(name, arity, run) }
 }

@@ -12,7 +12,7 @@ use super::groups::{PendingEntry, StreamGroup};
 use super::rdb::{self, RdbValue};
 use super::scores::ScoreRange;
 use super::stream_id::numbers;
-use super::streams::{Stream, admit_name};
+use super::streams::{RedisStream, admit_name};
 use super::{lists, members, scores};
 use crate::kv::command::KeyRange;
 
@@ -36,13 +36,13 @@ fn dump(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
 }
 
 fn export_stream(db: &mut Db<'_>, key: &Bytes) -> Answer<rdb::RdbStream> {
-    let stream = Stream::open(db, key)?;
+    let stream = RedisStream::open(db, key)?;
     let ids = stream.ids(db, &KeyRange::all(), false);
     let entries = ids.filter_map(|id| Some((id, stream.fields(db, id)?))).collect();
     let groups =
         StreamGroup::names(db, &stream).into_iter().map(|name| export_group(db, key, name));
     let groups = groups.collect::<Answer<_>>()?;
-    let Stream { last, last_deleted, added, .. } = stream;
+    let RedisStream { last, last_deleted, added, .. } = stream;
     Ok(rdb::RdbStream { entries, last, last_deleted, added, groups })
 }
 
@@ -110,7 +110,7 @@ fn import(db: &mut Db<'_>, key: &Bytes, value: RdbValue) -> Answer<Object> {
         }
         RdbValue::Stream(rdb::RdbStream { entries, last, last_deleted, added, groups }) => {
             let object = db.empty(key, Kind::Stream);
-            let mut stream = Stream { object, last, last_deleted, added };
+            let mut stream = RedisStream { object, last, last_deleted, added };
             entries.iter().for_each(|(id, fields)| stream.put(db, *id, fields));
             stream.save(db);
             groups.into_iter().try_for_each(|group| import_group(db, key, group))?;

@@ -19,7 +19,7 @@ use super::super::db::{Db, Object};
 use super::super::reply::{Answer, Error, OK, Reply, require, shown};
 use super::command::{Command, consume, read, shrink};
 use super::stream_id::{Id, Reading, numbers, packed};
-use super::streams::{Stream, found_or_wait};
+use super::streams::{RedisStream, found_or_wait};
 use crate::kv::command::KeyRange;
 use crate::kv::machine::notifications::Flags;
 
@@ -47,7 +47,7 @@ const UNKNOWN: u64 = u64::MAX;
 const BAD_COUNT: &str = "ERR COUNT must be > 0";
 
 pub(super) struct StreamGroup {
-    pub(super) stream: Stream,
+    pub(super) stream: RedisStream,
     pub(super) name: Bytes,
 }
 
@@ -63,7 +63,7 @@ pub(super) struct PendingEntry {
 impl StreamGroup {
     pub(super) fn named(db: &mut Db<'_>, key: &Bytes, name: &Bytes) -> Answer<Self> {
         require(name.len() <= 1_024, "ERR the name of a group has at most 1024 bytes")?;
-        Ok(Self { stream: Stream::open(db, key)?, name: name.clone() })
+        Ok(Self { stream: RedisStream::open(db, key)?, name: name.clone() })
     }
 
     pub(super) fn existing(db: &mut Db<'_>, key: &Bytes, name: &Bytes) -> Answer<Self> {
@@ -75,7 +75,7 @@ impl StreamGroup {
     }
 
     /// The names of a stream's consumer groups.
-    pub(super) fn names(db: &Db<'_>, stream: &Stream) -> Vec<Bytes> {
+    pub(super) fn names(db: &Db<'_>, stream: &RedisStream) -> Vec<Bytes> {
         let names = db.elements(stream.object.element(&[b"g"]), &KeyRange::all(), false);
         names.map(|(name, _)| db.copy(name)).collect()
     }

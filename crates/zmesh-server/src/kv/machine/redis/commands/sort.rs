@@ -124,9 +124,9 @@ impl<'a> SortOptions<'a> {
 }
 
 /// The keys of a command: its source, the prefixes of those that it looks up, and its target.
-type Keys<'a> = (&'a Bytes, Vec<&'a [u8]>, Option<&'a Bytes>);
+type SortKeys<'a> = (&'a Bytes, Vec<&'a [u8]>, Option<&'a Bytes>);
 
-pub(super) fn keys<'a>(args: &mut Args<'a>) -> Answer<Keys<'a>> {
+pub(super) fn keys<'a>(args: &mut Args<'a>) -> Answer<SortKeys<'a>> {
     let (key, SortOptions { by, gets, target, .. }) =
         (args.word()?, SortOptions::read(args, true)?);
     let prefixes = gets.into_iter().chain([by]).filter_map(|pattern| match pattern {

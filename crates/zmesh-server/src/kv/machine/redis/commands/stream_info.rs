@@ -10,7 +10,7 @@ use super::super::reply::{Answer, Reply};
 use super::command::{Command, read};
 use super::groups::{PendingEntry, StreamGroup, help};
 use super::stream_id::{Id, numbers};
-use super::streams::Stream;
+use super::streams::RedisStream;
 use crate::kv::command::KeyRange;
 
 pub(super) const COMMANDS: &[Command] = &[read("xinfo", -2, info)];
@@ -25,7 +25,7 @@ const USAGE: &[&str] = &[
     "XINFO STREAM <key> [FULL [COUNT <count>]]",
 ];
 
-type Field = (&'static str, Reply);
+type InfoField = (&'static str, Reply);
 
 fn info(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     if db.draft.supports(Feature::ExtendedRedis) && args.flag("HELP") {
@@ -34,7 +34,7 @@ fn info(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let about =
         args.option(&["STREAM", "GROUPS", "CONSUMERS"]).ok_or_else(|| args.unknown_subcommand())?;
     let key = args.word()?;
-    let stream = Stream::existing(db, key)?;
+    let stream = RedisStream::existing(db, key)?;
     let names = StreamGroup::names(db, &stream);
     let groups = |db: &mut Db<'_>| -> Answer<Vec<StreamGroup>> {
         names.iter().map(|name| StreamGroup::existing(db, key, name)).collect()
@@ -56,7 +56,7 @@ fn info(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     args.end().map(|()| reply)
 }
 
-fn summary(stream: &Stream, first: Option<Id>) -> impl Iterator<Item = Field> + use<> {
+fn summary(stream: &RedisStream, first: Option<Id>) -> impl Iterator<Item = InfoField> + use<> {
     [
         ("length", stream.object.length.into()),
         // Clients expect these two fields, although there is no radix tree here.
@@ -70,7 +70,7 @@ fn summary(stream: &Stream, first: Option<Id>) -> impl Iterator<Item = Field> + 
     .into_iter()
 }
 
-fn progress(db: &Db<'_>, group: &StreamGroup) -> [Field; 3] {
+fn progress(db: &Db<'_>, group: &StreamGroup) -> [InfoField; 3] {
     let last = group.last(db).unwrap_or_default();
     let (read, lag) = if group.is_uncounted(db) {
         let lag = group.stream.ids(db, &last.later(), false).take(LAG_MAX).count();
@@ -83,7 +83,7 @@ fn progress(db: &Db<'_>, group: &StreamGroup) -> [Field; 3] {
     [("last-delivered-id", last.into()), ("entries-read", read.into()), ("lag", lag.into())]
 }
 
-fn describe_stream(db: &Db<'_>, stream: &Stream, groups: usize) -> Reply {
+fn describe_stream(db: &Db<'_>, stream: &RedisStream, groups: usize) -> Reply {
     let [first, last] =
         [false, true].map(|is_last| stream.ids(db, &KeyRange::all(), is_last).next());
     Reply::map(summary(stream, first).chain([
@@ -119,7 +119,7 @@ fn describe_consumers(db: &Db<'_>, group: &StreamGroup) -> Reply {
     }))
 }
 
-fn list_stream(db: &Db<'_>, stream: &Stream, groups: &[StreamGroup], count: usize) -> Reply {
+fn list_stream(db: &Db<'_>, stream: &RedisStream, groups: &[StreamGroup], count: usize) -> Reply {
     let ids = || stream.ids(db, &KeyRange::all(), false);
     Reply::map(summary(stream, ids().next()).chain([
         ("entries", stream.entries(db, ids().take(count))),

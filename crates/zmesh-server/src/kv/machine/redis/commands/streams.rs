@@ -35,7 +35,7 @@ pub const TOPIC_PREFIX: &[u8] = b"zmesh:";
 const TRIMMED_MAX: usize = 10_000;
 
 /// A stream.
-pub(super) struct Stream {
+pub(super) struct RedisStream {
     pub(super) object: Object,
     pub(super) last: Id,
     pub(super) last_deleted: Id,
@@ -43,7 +43,7 @@ pub(super) struct Stream {
     pub(super) added: u64,
 }
 
-impl Stream {
+impl RedisStream {
     pub(super) fn open(db: &mut Db<'_>, key: &Bytes) -> Answer<Self> {
         let object = db.open(key, Kind::Stream)?;
         let ids = db.draft.get(&object.element(&[b"i"])).unwrap_or_default();
@@ -181,7 +181,7 @@ impl StreamTrim {
         Ok(Some(Self { length, least, limit: limit.unwrap_or(usize::MAX) }))
     }
 
-    fn apply(&self, db: &mut Db<'_>, stream: &mut Stream) -> usize {
+    fn apply(&self, db: &mut Db<'_>, stream: &mut RedisStream) -> usize {
         let count = stream.object.length.saturating_sub(self.length).min(self.limit);
         let access = db.draft.access;
         if db.draft.supports(Feature::ExtendedRedis) {
@@ -208,7 +208,7 @@ fn add(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let (key, must_exist, trim) = (args.word()?, args.flag("NOMKSTREAM"), StreamTrim::read(args)?);
     let (must_exist, id, fields) =
         (must_exist | args.flag("NOMKSTREAM"), args.word()?, args.pairs()?);
-    let mut stream = Stream::open(db, key)?;
+    let mut stream = RedisStream::open(db, key)?;
     (stream.last, stream.added) =
         (stream.next_id(id, db.moment.time.to_wall(db.now))?, stream.added.saturating_add(1));
     if must_exist && db.find(key).is_none() {
@@ -221,7 +221,7 @@ fn add(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
 }
 
 fn delete(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    let (mut stream, mut deleted) = (Stream::open(db, args.word()?)?, 0_usize);
+    let (mut stream, mut deleted) = (RedisStream::open(db, args.word()?)?, 0_usize);
     for word in args.rest() {
         let id = Id::parse(word)?;
         if stream.remove(db, id) {
@@ -236,7 +236,7 @@ fn delete(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
 
 fn trim(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let (mut stream, trim) =
-        (Stream::open(db, args.word()?)?, StreamTrim::read(args)?.ok_or(Error::SYNTAX)?);
+        (RedisStream::open(db, args.word()?)?, StreamTrim::read(args)?.ok_or(Error::SYNTAX)?);
     args.end()?;
     let trimmed = trim.apply(db, &mut stream);
     if trimmed > 0 {
@@ -256,7 +256,7 @@ fn set_id(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
         }
     }
     args.end()?;
-    let stream = Stream::existing(db, key)?;
+    let stream = RedisStream::existing(db, key)?;
     let top =
         stream.ids(db, &KeyRange::all(), true).next().max(deleted).max(Some(stream.last_deleted));
     require(
@@ -266,13 +266,13 @@ fn set_id(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let (added, last_deleted) =
         (added.unwrap_or(stream.added), deleted.unwrap_or(stream.last_deleted));
     require(added >= stream.object.length as u64, "ERR entries_added is smaller than the stream")?;
-    Stream { last, added, last_deleted, ..stream }.save(db);
+    RedisStream { last, added, last_deleted, ..stream }.save(db);
     Ok(OK)
 }
 
 fn range(db: &mut Db<'_>, args: &mut Args<'_>, is_reverse: bool) -> Answer {
     let (stream, (first, last, count)) =
-        (Stream::open(db, args.word()?)?, interval(args, is_reverse)?);
+        (RedisStream::open(db, args.word()?)?, interval(args, is_reverse)?);
     Ok(stream.entries(db, stream.ids(db, &first.to(last), is_reverse).take(count)))
 }
 
@@ -282,7 +282,7 @@ fn follow(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let (mut found, mut again) =
         (Vec::new(), args.all[..args.all.len() - reading.ids.len()].to_vec());
     for (key, id) in reading.keys.iter().zip(reading.ids) {
-        let stream = Stream::open(db, key)?;
+        let stream = RedisStream::open(db, key)?;
         let after = match &id[..] {
             b"$" => stream.last,
             b"+" => stream
