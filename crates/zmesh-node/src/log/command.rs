@@ -1,7 +1,7 @@
 //! The commands of the first release, for programs that drive the state machine themselves.
 //!
-//! Clients and replicas use the [table](super::table), which has every command. Pure; decoding never
-//! panics and copies nothing.
+//! Clients and replicas use the [table](super::table), which has every command. Pure; decoding
+//! never panics and copies nothing.
 
 pub mod answer;
 pub mod query;

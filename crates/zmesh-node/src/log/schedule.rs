@@ -57,8 +57,8 @@ pub struct Listing {
     pub cancelled: u64,
     /// Whether more records follow the page.
     pub more: bool,
-    /// Batches of one record, with its id as the base and its due time as the timestamp. The records
-    /// are empty unless requested.
+    /// Batches of one record, with its id as the base and its due time as the timestamp. The
+    /// records are empty unless requested.
     #[wire(with = Batches)]
     pub items: Vec<Batch>,
 }

@@ -4,8 +4,8 @@
 //! its rights in `log/machine/inspector.rs` of `zmesh-server`. A row whose body is plain bytes is
 //! built and decoded only by the server.
 //!
-//! The bytes are specified in `docs/internals/wire-store.md`. Pure; decoding never panics and copies
-//! no record.
+//! The bytes are specified in `docs/internals/wire-store.md`. Pure; decoding never panics and
+//! copies no record.
 
 use bytes::Bytes;
 
@@ -67,8 +67,8 @@ zmesh_protocol::table! {
     /// Starts a compaction round, which responds with its end, or performs one step.
     [11] Initial => CompactTopic { step: Bytes as Rest } -> Answer;
 
-    /// Appends records from another cluster to a mirror whose next offset is `next`. They keep their
-    /// offsets, between which there may be gaps.
+    /// Appends records from another cluster to a mirror whose next offset is `next`. They keep
+    /// their offsets, between which there may be gaps.
     #[wire(ensure = |it: &Self| it.batches.first().is_some_and(|first| first.base >= it.next))]
     [12] Mirrors => CopyRecords {
         topic: ValidName, id: u64, next: u64, batches: Vec<Batch> as Batches
@@ -146,7 +146,8 @@ zmesh_protocol::table! {
     /// Carries a [`ConsumerQuery`](super::consumers::table::ConsumerQuery) and its response.
     [7] Initial => QueryGroups { topic: ValidName, query: Bytes as Rest }
         -> Bytes as Tagged<8, Rest>;
-    /// The parts to relocate, so that the Raft log has at most twice the retained bytes plus `slack`.
+    /// The parts to relocate, so that the Raft log has at most twice the retained bytes plus
+    /// `slack`.
     [8] Initial => NextRelocation { slack: u64 } -> Bytes as AsProposal;
     /// The first topic after a name that is due for compaction.
     [9] Initial => NextDirty { after: NamePrefix } -> Option<Dirty> as Tagged<10, Trailing>;
@@ -194,8 +195,8 @@ zmesh_protocol::table! {
 }
 
 impl LogCommand {
-    /// Decodes a command whose feature the Raft group `has` at this feature level, and the id of the
-    /// topic to which it is restricted, if any.
+    /// Decodes a command whose feature the Raft group `has` at this feature level, and the id of
+    /// the topic to which it is restricted, if any.
     ///
     /// # Errors
     ///

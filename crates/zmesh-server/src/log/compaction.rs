@@ -1,8 +1,8 @@
 //! Key compaction: drops records that are superseded by a later record with the same key.
 //!
 //! A compaction round sweeps a topic from its oldest record, one index point (a small run of
-//! records, see [`IndexPoint`]) after another. It rewrites the surviving records of each point at the
-//! end of the Raft log. The leader selects the survivors
+//! records, see [`IndexPoint`]) after another. It rewrites the surviving records of each point at
+//! the end of the Raft log. The leader selects the survivors
 //! ([`Latest`](crate::log::index::key_offsets::Latest)) and proposes them in steps. Each step lists
 //! the points that it replaces, called its sources. A replica accepts a step only if the sources
 //! match by index and checksum, and the step does nothing but drop records.
@@ -59,8 +59,8 @@ pub(crate) struct SourcePoint {
     pub(crate) point: IndexPoint,
     /// The offset at which the point ends.
     pub(crate) end: u64,
-    /// Upper bounds on the [`timestamp`](IndexPoint::timestamp) and [`stamp`](IndexPoint::stamp) of the
-    /// point's newest record.
+    /// Upper bounds on the [`timestamp`](IndexPoint::timestamp) and [`stamp`](IndexPoint::stamp) of
+    /// the point's newest record.
     pub(crate) newest: (u64, u32),
 }
 

@@ -1,5 +1,5 @@
-//! Digests of what release a3273874 answers, at each feature level, to a seeded [`corpus`] of valid,
-//! truncated and mutated commands and queries.
+//! Digests of what release a3273874 answers, at each feature level, to a seeded [`corpus`] of
+//! valid, truncated and mutated commands and queries.
 //!
 //! Members of different releases apply the same Raft log, so a digest below the current level must
 //! never change. This file uses only the released API, so that it compiles against a release.

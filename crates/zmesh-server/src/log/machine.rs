@@ -380,7 +380,7 @@ impl LogMachine {
     }
 
     fn existing(&self, name: &Bytes) -> Result<&TopicState, Refusal> {
-        Ok(self.topics.get(name).ok_or(Refusal::TopicUnknown)?)
+        self.topics.get(name).map(Arc::as_ref).ok_or(Refusal::TopicUnknown)
     }
 
     fn list_topics(

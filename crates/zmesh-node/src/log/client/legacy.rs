@@ -28,8 +28,8 @@ impl Topic {
         Ok(self.client_of(Some(origin), began).await?.command(command).await?)
     }
 
-    /// Resets a cursor to 0 if the topic was recreated before `offset` was stored, so that no record
-    /// of the new topic is skipped.
+    /// Resets a cursor to 0 if the topic was recreated before `offset` was stored, so that no
+    /// record of the new topic is skipped.
     pub(super) async fn undo_if_recreated(
         &self,
         origin: TopicOrigin,

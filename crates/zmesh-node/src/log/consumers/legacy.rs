@@ -33,9 +33,9 @@ impl WheelKind {
         timeout / self.steps()
     }
 
-    /// Whether the full timeout has passed from an event in `round` to the round `now`. The first is
-    /// not counted, because it started before the event. Expiry is therefore up to one round late,
-    /// but never early.
+    /// Whether the full timeout has passed from an event in `round` to the round `now`. The first
+    /// is not counted, because it started before the event. Expiry is therefore up to one round
+    /// late, but never early.
     #[doc(hidden)]
     pub fn has_expired(self, round: u64, now: u64) -> bool {
         now.saturating_sub(round) > u64::from(self.steps())

@@ -402,7 +402,7 @@ impl Groups {
     }
 
     fn find(&self, name: &str) -> Result<&GroupState, Refusal> {
-        Ok(self.groups.get(name).ok_or(Refusal::NoGroup)?)
+        self.groups.get(name).map(Arc::as_ref).ok_or(Refusal::NoGroup)
     }
 
     fn group(&mut self, name: &str, now: Option<u64>) -> Result<&mut GroupState, Refusal> {

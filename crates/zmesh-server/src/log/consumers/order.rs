@@ -2,8 +2,8 @@
 //!
 //! Each key with unfinished records has a [`KeyLane`]. Only its head can be delivered, and the next
 //! record becomes the head when that one is done. A lane queues a bounded number of offsets. Of the
-//! records beyond them it keeps only the range, and finds them again by a [scan](ScannedKeys) of the topic.
-//! So the consumer group can read past any number of records of a blocked key.
+//! records beyond them it keeps only the range, and finds them again by a [scan](ScannedKeys) of
+//! the topic. So the consumer group can read past any number of records of a blocked key.
 //!
 //! The state never reads the log. Keys arrive in commands: with the append if the consumer group has
 //! read all earlier records, and otherwise from the leader, which proposes what it has scanned.

@@ -3,8 +3,8 @@
 //! On the replicated clock, a timer's time is the first log time at which it is due. Below feature
 //! level 4 it is a round of a [wheel](super::legacy).
 //!
-//! Pure and deterministic. Invariant: with a [`GroupClock`], the wheels are stopped, and its queue has
-//! exactly the times of the consumers and of the records in flight or delayed.
+//! Pure and deterministic. Invariant: with a [`GroupClock`], the wheels are stopped, and its queue
+//! has exactly the times of the consumers and of the records in flight or delayed.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Every command and query of the log in the released format, written without the codecs under test.
+//! Every command and query of the log in the released format, written without the codecs under
+//! test.
 
 use std::collections::BTreeMap;
 

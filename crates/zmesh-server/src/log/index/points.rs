@@ -235,7 +235,8 @@ mod tests {
     }
 
     proptest! {
-            /// The index behaves as a queue across chunk boundaries, and changes do not affect clones.
+            /// The index behaves as a queue across chunk boundaries, and changes do not affect
+            /// clones.
             #[test]
             fn points_are_a_queue(steps in prop::collection::vec((0_usize..700, 0_usize..700), 1..6)) {
                 let (mut points, mut model) = (Points::default(), VecDeque::new());

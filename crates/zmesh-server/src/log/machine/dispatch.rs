@@ -33,7 +33,8 @@ impl LogMachine {
         effects: &mut Effects,
     ) -> Bytes {
         let parsed = LogCommand::parse(bytes, effects.level(), |it| self.has(it, effects));
-        // Relocating small records would otherwise write enough pages to make another relocation due.
+        // Relocating small records would otherwise write enough pages to make another relocation
+        // due.
         let is_outside_extent = matches!(
             &parsed, Ok((LogCommand::MoveIndexPage(it), _)) if Paging::of(it).is_ok()
         );

@@ -75,7 +75,8 @@ mod tests {
         #[test]
         fn no_bytes_panic(bytes in prop::collection::vec(any::<u8>(), 0..80)) {
             let (offset, index, timestamp, stamp) = (0, 2, 0, 0);
-            let point = IndexPoint { offset, index, timestamp, stamp, bytes: 6, span: 0, checksum: 0 };
+            let point =
+                IndexPoint { offset, index, timestamp, stamp, bytes: 6, span: 0, checksum: 0 };
             for part in RelocationPart::all(Bytes::from(bytes)) {
                 drop(part.batches_of(&point, 1));
             }

@@ -89,7 +89,8 @@ proptest! {
                         model.extend(offsets.map(|offset| (offset, name(&value))));
                     }
                     let end = other.end().unwrap();
-                    let copy = CopyRecords { topic: valid("m"), id, next, batches: vec![one, other] };
+                    let batches = vec![one, other];
+                    let copy = CopyRecords { topic: valid("m"), id, next, batches };
                     let answer = world.apply_bytes(copy.request().unwrap(), &mut effects());
                     prop_assert_eq!(answer, Answer::Appended { id, first: next, next: end });
                     (next, last) = (end, Some(copy));
