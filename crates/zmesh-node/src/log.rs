@@ -42,7 +42,7 @@ pub mod groups {
 pub use bookmark::{Bookmark, InvalidBookmark};
 pub use client::ScheduleCommand;
 #[doc(hidden)]
-pub use client::consumers::claim::{Claim, GroupId, Job};
+pub use client::consumers::claim::{Claim, ClaimedJob, GroupId};
 pub use client::{
     Accepted, Appended, Cursor, Lag, Log, OnLag, ReadLimits, Records, Stored, Tail, Topic,
 };

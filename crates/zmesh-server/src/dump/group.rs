@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::line::{BacklogLine, GroupLine};
 use crate::kv::command::outbox::GroupId;
 use crate::kv::{self, Kv};
-use crate::log::control::{self, Action, Control};
+use crate::log::control::{self, MirrorAction, MirrorControl};
 use crate::log::groups::{Backoff, DeadLetter, GroupOptions, GroupPolicy};
 use crate::log::position::{GroupPosition, KeyBacklog};
 use crate::log::{self, Log, is_name, request};
@@ -96,8 +96,8 @@ impl DumpedGroup {
     /// keys have the effects.
     pub(super) async fn restore(self, kv: &Kv, log: &Log) -> Result<bool, kv::Error> {
         let (topic, name) = (log.topic(self.topic), self.position.name.clone());
-        let (id, action) = (topic.view().await?.id, Action::Place(self.position));
-        let command = Control { topic: topic.name_bytes(), id, action }.encode();
+        let (id, action) = (topic.view().await?.id, MirrorAction::Place(self.position));
+        let command = MirrorControl { topic: topic.name_bytes(), id, action }.encode();
         let answer = topic.client().await?.command(command).await.map_err(log::Error::from)?;
         let is_placed = request::decode(answer, control::count)? == 0;
         let limit = log::CONSUMER_GROUPS_MAX as u64;

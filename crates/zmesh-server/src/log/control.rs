@@ -22,19 +22,19 @@ pub(crate) const GUARDED: u64 = 1;
 /// A command of a mirror process or of its operator.
 #[derive(Clone, Debug, Eq, PartialEq, Wire)]
 #[wire(error = InvalidCommand)]
-pub(crate) struct Control {
+pub(crate) struct MirrorControl {
     #[wire(with = ValidName)]
     pub(crate) topic: Bytes,
     /// The topic's id, or 0 if it does not exist.
     pub(crate) id: u64,
-    pub(crate) action: Action,
+    pub(crate) action: MirrorAction,
 }
 
-/// What a [`Control`] does. A name under which a topic is set aside must be unused, and belong to
-/// the same Raft group.
+/// What a [`MirrorControl`] does. A name under which a topic is set aside must be unused, and
+/// belong to the same Raft group.
 #[derive(Clone, Debug, Eq, PartialEq, Wire)]
 #[wire(error = InvalidCommand, ensure = Self::is_valid)]
-pub(crate) enum Action {
+pub(crate) enum MirrorAction {
     /// Makes the topic an empty mirror. With `aside`, the present topic is renamed first; without,
     /// it must be missing or never have had a record, and its id is not checked.
     #[wire(tag = 0)]
@@ -75,7 +75,7 @@ pub(crate) enum Action {
     Place(GroupPosition),
 }
 
-impl Control {
+impl MirrorControl {
     pub(crate) fn encode(&self) -> Bytes {
         ControlMirror { control: self.to_bytes() }.request().expect("the row has no check")
     }
@@ -96,7 +96,7 @@ pub(crate) fn view(response: &Bytes) -> Option<TopicView> {
     AsView::decode(response.clone()).ok()
 }
 
-impl Action {
+impl MirrorAction {
     fn is_valid(&self) -> bool {
         // This leaves a topic and its consumer groups far from overflow.
         let is_offset = |offset: &u64| *offset < u64::MAX / 4;
@@ -118,8 +118,8 @@ mod tests {
     use crate::log::table::{self, CopyRecords};
     use proptest::prelude::*;
 
-    fn peek(command: &Bytes) -> Option<Control> {
-        Control::of(&table::peek(command)?)
+    fn peek(command: &Bytes) -> Option<MirrorControl> {
+        MirrorControl::of(&table::peek(command)?)
     }
 
     #[test]
@@ -149,16 +149,16 @@ mod tests {
             dead,
         };
         for action in [
-            Action::Begin { aside: None, options: TopicOptions::default() },
-            Action::Begin { aside: Some("old".into()), options: TopicOptions::default() },
-            Action::Advance { first: 1, next: 2 },
-            Action::Cursors { cursors: vec![("c".into(), 4)], groups: vec!["g".into()] },
-            Action::Group(group.clone()),
-            Action::Place(group),
-            Action::Promote { next: 9 },
-            Action::Restore { from: "old".into(), aside: "new".into() },
+            MirrorAction::Begin { aside: None, options: TopicOptions::default() },
+            MirrorAction::Begin { aside: Some("old".into()), options: TopicOptions::default() },
+            MirrorAction::Advance { first: 1, next: 2 },
+            MirrorAction::Cursors { cursors: vec![("c".into(), 4)], groups: vec!["g".into()] },
+            MirrorAction::Group(group.clone()),
+            MirrorAction::Place(group),
+            MirrorAction::Promote { next: 9 },
+            MirrorAction::Restore { from: "old".into(), aside: "new".into() },
         ] {
-            let control = Control { topic: "t".into(), id: 7, action };
+            let control = MirrorControl { topic: "t".into(), id: 7, action };
             let bytes = control.encode();
             assert_eq!(peek(&bytes.slice(..bytes.len() - 1)), None);
             assert_eq!(peek(&bytes), Some(control));

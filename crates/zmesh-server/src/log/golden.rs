@@ -21,9 +21,9 @@ const STEPS: usize = 1_500;
 
 /// Every command that was ever submitted, from log index 1.
 #[derive(Default)]
-struct Entries(Vec<Bytes>);
+struct SubmittedCommands(Vec<Bytes>);
 
-impl AppliedLog for Entries {
+impl AppliedLog for SubmittedCommands {
     fn commands(&self, from: u64, _: u64) -> Result<AppliedCommands, AppliedLogError> {
         let later = self.0.iter().skip(usize::try_from(from).unwrap() - 1);
         let commands: Vec<_> = (from..).zip(later.cloned()).take(64).collect();
@@ -32,9 +32,9 @@ impl AppliedLog for Entries {
 }
 
 #[derive(Default)]
-struct Replay {
+struct CorpusRun {
     machine: LogMachine,
-    log: Entries,
+    log: SubmittedCommands,
     corpus: Corpus,
     /// Commands that the state machine has asked the leader to propose.
     requested: Vec<Bytes>,
@@ -46,7 +46,7 @@ struct Replay {
     decoded: u32,
 }
 
-impl Replay {
+impl CorpusRun {
     fn run(&mut self, level: u32, has_clock: bool, steps: usize) {
         for step in 0..steps {
             if has_clock {
@@ -137,7 +137,7 @@ fn note(digest: &mut u32, value: &impl Debug) {
 #[test]
 fn each_level_answers_as_released() {
     let digests = [1, 2, 3, 4].map(|level| {
-        let mut replay = Replay::default();
+        let mut replay = CorpusRun::default();
         replay.run(level, false, STEPS);
         (replay.applied, replay.decoded)
     });
@@ -152,7 +152,7 @@ fn each_level_answers_as_released() {
 
 #[test]
 fn upgraded_log_answers_as_released() {
-    let mut replay = Replay::default();
+    let mut replay = CorpusRun::default();
     replay.fill(1);
     for level in 1..=4 {
         replay.run(level, false, STEPS / 10);

@@ -11,7 +11,7 @@
 use super::checkpoint::{self, Promoted};
 use super::{Mirror, MirrorError, target};
 use crate::kv::Kv;
-use crate::log::control::Action;
+use crate::log::control::MirrorAction;
 use crate::log::{Error, Log, NAME_BYTES_MAX, PAGE_ROWS_MAX, Topic, TopicView, group_of};
 
 const REPLACED: &str = "replaced";
@@ -67,7 +67,8 @@ impl Siblings {
         from: &str,
     ) -> Result<(TopicView, Option<String>), Error> {
         let (id, aside) = (target::view(topic).await?.map(|view| view.id), self.unused(UNDONE));
-        let action = Action::Restore { from: from.to_owned().into(), aside: aside.clone().into() };
+        let action =
+            MirrorAction::Restore { from: from.to_owned().into(), aside: aside.clone().into() };
         Ok((target::change(topic, id.unwrap_or(0), action).await?, id.map(|_| aside)))
     }
 
@@ -94,7 +95,7 @@ pub(super) async fn skip_used(present: &Topic, restored: &Topic) -> Result<(), E
     let (next, id) = (present.view().await?.next, restored.view().await?.id);
     // Only a mirror can skip offsets.
     target::mark(restored).store(0).await?;
-    target::count(restored, id, Action::Promote { next }).await.map(drop)
+    target::count(restored, id, MirrorAction::Promote { next }).await.map(drop)
 }
 
 /// Shortens a name so that a suffix fits, and keeps it distinct.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::{MirrorError, What, target};
-use crate::log::control::Action;
+use crate::log::control::MirrorAction;
 use crate::log::groups::{DeadLetter, GroupError, GroupStatus};
 use crate::log::position::GroupPosition;
 use crate::log::position::client::positions;
@@ -35,7 +35,7 @@ pub(super) struct PositionSender {
 }
 
 struct SentPositions {
-    action: Action,
+    action: MirrorAction,
     left_out: u64,
 }
 
@@ -82,12 +82,14 @@ impl Positions {
     }
 
     /// The commands that reproduce the positions in a copy that ends at `end`.
-    fn actions(&self, end: u64) -> impl Iterator<Item = (String, Action)> {
+    fn actions(&self, end: u64) -> impl Iterator<Item = (String, MirrorAction)> {
         let cursor = |(name, offset): &(String, u64)| (Bytes::from(name.clone()), end.min(*offset));
         let cursors = self.cursors.iter().map(cursor).collect();
-        let cursors = Action::Cursors { cursors, groups: self.groups.keys().cloned().collect() };
+        let cursors =
+            MirrorAction::Cursors { cursors, groups: self.groups.keys().cloned().collect() };
         let groups = self.groups.iter();
-        let groups = groups.map(move |(name, at)| (name.clone(), Action::Group(at.within(0..end))));
+        let groups =
+            groups.map(move |(name, at)| (name.clone(), MirrorAction::Group(at.within(0..end))));
         std::iter::once((String::new(), cursors)).chain(groups)
     }
 }
@@ -126,7 +128,7 @@ impl PositionSender {
     }
 }
 
-impl Action {
+impl MirrorAction {
     fn has_positions(&self) -> bool {
         !matches!(self, Self::Cursors { cursors, .. } if cursors.is_empty())
     }

@@ -16,7 +16,7 @@ use super::checks::{Clusters, check_start, first_contact, has_data};
 use super::replaced::Replacement;
 use super::{Mirror, MirrorError, RETRY_DELAY, What, aside, keys, outbox, target, topic};
 use crate::kv::{self, Condition, Fence, KeyRange, Kv, OPERATIONS_MAX, Operation, Txn};
-use crate::log::control::Action;
+use crate::log::control::MirrorAction;
 use crate::log::{self, Bookmark, Log, Refusal, Topic, TopicView};
 use crate::node::Node;
 
@@ -280,7 +280,7 @@ async fn marked(topic: Option<&Topic>) -> Result<Option<(&Topic, TopicView)>, Mi
 /// Makes a topic writable from the offset `next` on, and returns the end of what was copied.
 async fn release(topic: &Topic, view: &TopicView, next: u64) -> Result<u64, MirrorError> {
     if target::has_controls(topic).await? {
-        return Ok(target::count(topic, view.id, Action::Promote { next }).await?);
+        return Ok(target::count(topic, view.id, MirrorAction::Promote { next }).await?);
     }
     target::mark(topic).clear().await?;
     Ok(view.next)

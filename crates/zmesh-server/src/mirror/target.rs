@@ -8,7 +8,7 @@ use zmesh_base::feature::Feature;
 use super::OPERATION_TIMEOUT;
 use crate::id::NodeId;
 use crate::log::batch::Batch;
-use crate::log::control::{self, Action, Control, MARK};
+use crate::log::control::{self, MARK, MirrorAction, MirrorControl};
 use crate::log::groups::{GroupError, GroupStatus};
 use crate::log::record::{self, InvalidRecord, WithHeaders};
 use crate::log::table::CopyRecords;
@@ -111,7 +111,7 @@ pub(super) async fn may_mirror(topic: &Topic) -> Result<bool, Error> {
     Ok(Feature::Mirrors.is_enabled_at(topic.client().await?.agreed_level()))
 }
 
-/// Whether the agreed feature level has the [control commands](Control).
+/// Whether the agreed feature level has the [control commands](MirrorControl).
 pub(super) async fn has_controls(topic: &Topic) -> Result<bool, Error> {
     Ok(Feature::MirrorPromotion.is_enabled_at(topic.client().await?.agreed_level()))
 }
@@ -129,17 +129,21 @@ pub(super) async fn gains_controls(topic: &Topic) -> Result<bool, Error> {
 }
 
 /// Submits an action that is answered with a topic.
-pub(super) async fn change(topic: &Topic, id: u64, action: Action) -> Result<TopicView, Error> {
+pub(super) async fn change(
+    topic: &Topic,
+    id: u64,
+    action: MirrorAction,
+) -> Result<TopicView, Error> {
     request::decode(submit(topic, id, action).await?, control::view)
 }
 
 /// Submits an action that is answered with a number.
-pub(super) async fn count(topic: &Topic, id: u64, action: Action) -> Result<u64, Error> {
+pub(super) async fn count(topic: &Topic, id: u64, action: MirrorAction) -> Result<u64, Error> {
     request::decode(submit(topic, id, action).await?, control::count)
 }
 
-async fn submit(topic: &Topic, id: u64, action: Action) -> Result<(NodeId, Applied), Error> {
-    let control = Control { topic: topic.name_bytes(), id, action };
+async fn submit(topic: &Topic, id: u64, action: MirrorAction) -> Result<(NodeId, Applied), Error> {
+    let control = MirrorControl { topic: topic.name_bytes(), id, action };
     Ok(topic.client().await?.command(control.encode()).await?)
 }
 

@@ -16,7 +16,7 @@ use super::positions::{PositionSender, Positions};
 use super::tombstones::Tombstones;
 use super::{Mirror, MirrorError, REPORT_INTERVAL, target};
 use crate::kv::{self, Kv};
-use crate::log::control::Action;
+use crate::log::control::MirrorAction;
 use crate::log::{Bookmark, Error, ReadLimits, Refusal, Stored, Tail, Topic, TopicView};
 use crate::protocol::headers::Headers;
 
@@ -228,7 +228,7 @@ impl TopicMirror<'_> {
     }
 
     async fn advance(&self, first: u64, next: u64) -> Result<(), Error> {
-        target::count(&self.target, self.id, Action::Advance { first, next }).await?;
+        target::count(&self.target, self.id, MirrorAction::Advance { first, next }).await?;
         self.next.fetch_max(next, Ordering::Relaxed);
         Ok(())
     }

@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 use super::{InvalidCommand, KEY_BYTES_MAX, Settled};
 use crate::codec::{Key, List, Malformed, Name, NonDefault, Optional, Plain, Reader, Tagged, Wire};
 use crate::log::relayed::Parcel;
-pub use crate::log::{GroupId, Job};
+pub use crate::log::{ClaimedJob, GroupId};
 use crate::log::{ValidName, is_name};
 
 /// Maximum topics per branch of a transaction, and maximum deliveries.
@@ -65,7 +65,7 @@ pub struct Backlog {
 #[derive(Clone, Debug, Default, Eq, PartialEq, Wire)]
 pub struct Output {
     pub parcels: Vec<Parcel>,
-    pub jobs: Vec<Job>,
+    pub jobs: Vec<ClaimedJob>,
 }
 
 /// One queue of the outbox. Lanes do not wait for each other.
@@ -94,7 +94,7 @@ pub enum LaneItem {
     #[wire(tag = 1)]
     Change(Parcel),
     #[wire(tag = 2)]
-    Ack(Job),
+    Ack(ClaimedJob),
 }
 
 /// The backlogs, sorted by topic, and the store's revision.

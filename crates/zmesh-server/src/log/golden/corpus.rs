@@ -13,16 +13,16 @@ const TOPICS: [&str; 5] = ["a", "b", "c", "m", "old"];
 
 /// Concatenates fields.
 macro_rules! fields {
-    ($($field:expr),* $(,)?) => { [$(Field::bytes(&$field)),*].concat() };
+    ($($field:expr),* $(,)?) => { [$(CorpusField::bytes(&$field)),*].concat() };
 }
 
-trait Field {
+trait CorpusField {
     fn bytes(&self) -> Vec<u8>;
 }
 
 macro_rules! numbers {
     ($($number:ty),*) => {$(
-        impl Field for $number {
+        impl CorpusField for $number {
             fn bytes(&self) -> Vec<u8> {
                 self.to_le_bytes().into()
             }
@@ -32,13 +32,13 @@ macro_rules! numbers {
 
 numbers!(u8, u16, u32, u64, u128, f64);
 
-impl Field for &str {
+impl CorpusField for &str {
     fn bytes(&self) -> Vec<u8> {
         [&[u8::try_from(self.len()).unwrap()], self.as_bytes()].concat()
     }
 }
 
-impl Field for Vec<u8> {
+impl CorpusField for Vec<u8> {
     fn bytes(&self) -> Vec<u8> {
         self.clone()
     }
@@ -46,7 +46,7 @@ impl Field for Vec<u8> {
 
 /// What the responses have revealed about a topic, so that commands hit existing state.
 #[derive(Clone, Copy, Default)]
-struct Known {
+struct SeenTopic {
     id: u64,
     next: u64,
     group: u64,
@@ -62,7 +62,7 @@ pub(super) struct Corpus {
     state: u64,
     elapsed: u64,
     revision: u64,
-    known: BTreeMap<&'static str, Known>,
+    known: BTreeMap<&'static str, SeenTopic>,
 }
 
 impl Corpus {
@@ -94,8 +94,8 @@ impl Corpus {
         command.into()
     }
 
-    fn since_level_4(&mut self, topic: &'static str, known: Known) -> Vec<u8> {
-        let Known { id, next, scheduled, .. } = known;
+    fn since_level_4(&mut self, topic: &'static str, known: SeenTopic) -> Vec<u8> {
+        let SeenTopic { id, next, scheduled, .. } = known;
         let (flag, now) = (self.pick(&[0_u8, 1]), START + self.elapsed);
         match self.below(20) {
             0..=3 => fields![16_u8, topic, flag, 1_u8, self.below(9_000), 1_u32, self.record()],
@@ -117,8 +117,8 @@ impl Corpus {
         }
     }
 
-    fn group_command(&mut self, known: Known) -> Vec<u8> {
-        let Known { member, offset, delivery, .. } = known;
+    fn group_command(&mut self, known: SeenTopic) -> Vec<u8> {
+        let SeenTopic { member, offset, delivery, .. } = known;
         let (group, settled) = (self.pick(&["g", "g", "g", "h"]), fields![1_u32, offset, delivery]);
         let start = self.pick(&[vec![0], vec![1], fields![2_u8, offset]]);
         let verdict = self.pick(&[vec![0], fields![1_u8, 900_u64], vec![2], vec![3], vec![4]]);
@@ -146,7 +146,7 @@ impl Corpus {
         }
     }
 
-    fn action(&mut self, known: Known) -> Vec<u8> {
+    fn action(&mut self, known: SeenTopic) -> Vec<u8> {
         let dead = fields![1_u32, 1_u64, 2_u32];
         let backlog = fields![1_u32, 9_u64, 1_u8, 1_u64, 2_u64, 3_u64, 1_u64];
         let keys = self.pick(&[fields![0_u32], backlog]);
@@ -258,7 +258,7 @@ impl Corpus {
         }
     }
 
-    fn topic(&mut self) -> (&'static str, Known) {
+    fn topic(&mut self) -> (&'static str, SeenTopic) {
         let topic = self.pick(&TOPICS);
         (topic, self.known.get(topic).copied().unwrap_or_default())
     }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::corpus::Corpus;
 use crate::codec::{Row, Wire};
 use crate::log::consumers::table as groups;
-use crate::log::control::Control;
+use crate::log::control::MirrorControl;
 use crate::log::table::{self, peek};
 
 /// Checks each of the requests that is an `R`, and that there is one.
@@ -54,6 +54,9 @@ fn rows_encode_the_released_bytes() {
         ListGroups GetGroup ListConsumers ListDead HasRecords ListPolicies NextPosition);
 
     for command in commands.iter().filter_map(peek::<table::ControlMirror>) {
-        assert!(Control::of(&command).is_none_or(|it| it.to_bytes().starts_with(&command.control)));
+        assert!(
+            MirrorControl::of(&command)
+                .is_none_or(|it| it.to_bytes().starts_with(&command.control))
+        );
     }
 }

@@ -7,7 +7,7 @@ use zmesh_protocol::access::Denied;
 use zmesh_protocol::access::Verb::{self, Append, Consume, Manage};
 
 use crate::log::consumers::table::ConsumerCommand;
-use crate::log::control::{Action, Control, MARK};
+use crate::log::control::{MARK, MirrorAction, MirrorControl};
 use crate::log::position::HOLD;
 use crate::log::table::{self, LogCommand, LogQuery};
 use crate::replica::{Checked, FEATURE_LEVEL, Inspection, Inspector};
@@ -124,17 +124,17 @@ fn check_control(
     inspection: &mut Inspection<'_>,
     command: &table::ControlMirror,
 ) -> Result<(), Denied> {
-    let Some(Control { topic, action, .. }) = Control::of(command) else {
+    let Some(MirrorControl { topic, action, .. }) = MirrorControl::of(command) else {
         return upkeep(inspection);
     };
     let others = match action {
-        Action::Begin { aside, .. } => Vec::from_iter(aside),
-        Action::Restore { from, aside } => vec![from, aside],
-        Action::Advance { .. }
-        | Action::Cursors { .. }
-        | Action::Group(_)
-        | Action::Place(_)
-        | Action::Promote { .. } => Vec::new(),
+        MirrorAction::Begin { aside, .. } => Vec::from_iter(aside),
+        MirrorAction::Restore { from, aside } => vec![from, aside],
+        MirrorAction::Advance { .. }
+        | MirrorAction::Cursors { .. }
+        | MirrorAction::Group(_)
+        | MirrorAction::Place(_)
+        | MirrorAction::Promote { .. } => Vec::new(),
     };
     [topic].iter().chain(&others).try_for_each(|topic| require_all(inspection, topic))
 }

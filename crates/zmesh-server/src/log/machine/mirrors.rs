@@ -15,7 +15,7 @@ use super::{CONSUMER_GROUPS_MAX, CURSORS_MAX, LogMachine, TOPICS_MAX};
 use crate::log::command::Expected;
 use crate::log::command::answer::{Answer, AppendedRange};
 use crate::log::command::refusal::Refusal;
-use crate::log::control::{Action, Control, GUARDED, MARK};
+use crate::log::control::{GUARDED, MARK, MirrorAction, MirrorControl};
 use crate::log::options::TopicOptions;
 use crate::log::position::GroupPosition;
 use crate::log::record;
@@ -75,39 +75,40 @@ impl LogMachine {
         command: &ControlMirror,
         effects: &mut Effects,
     ) -> Result<Answer, Refusal> {
-        let Control { topic: name, id, action } = Control::of(command).ok_or(Refusal::Invalid)?;
+        let MirrorControl { topic: name, id, action } =
+            MirrorControl::of(command).ok_or(Refusal::Invalid)?;
         match action {
-            Action::Advance { first, next } => {
+            MirrorAction::Advance { first, next } => {
                 self.mirror(&name, id)?;
                 self.with(&name, |topic| topic.skip_to(first.max(next)))?;
                 self.trim(&name, first, effects).map(Answer::Offset)
             }
-            Action::Begin { aside, options } => {
+            MirrorAction::Begin { aside, options } => {
                 self.check_begin(&name, id, aside.as_ref())?;
                 aside.iter().for_each(|aside| self.rename(&name, aside, effects));
                 self.begin(index, &name, options, effects)
             }
-            Action::Cursors { cursors, groups } => {
+            MirrorAction::Cursors { cursors, groups } => {
                 self.mirror(&name, id)?;
                 self.forget_positions(&name, &cursors, &groups)?;
                 let left_out = cursors.iter().filter(|(it, at)| !self.copy_cursor(&name, it, *at));
                 Ok(Answer::Offset(left_out.count() as u64))
             }
-            Action::Group(position) => {
+            MirrorAction::Group(position) => {
                 self.mirror(&name, id)?;
                 self.copy_group(index, &name, &position)
             }
-            Action::Place(position) if !self.identified(&name, id)?.is_mirror() => {
+            MirrorAction::Place(position) if !self.identified(&name, id)?.is_mirror() => {
                 self.copy_group(index, &name, &position)
             }
-            Action::Place(_) => Err(Refusal::Mirror),
-            Action::Promote { next } => {
+            MirrorAction::Place(_) => Err(Refusal::Mirror),
+            MirrorAction::Promote { next } => {
                 let copied = self.mirror(&name, id)?.end();
                 self.with(&name, |topic| topic.skip_to(next))?;
                 self.clear_cursor(&name, &Bytes::from_static(MARK))?;
                 Ok(Answer::Offset(copied))
             }
-            Action::Restore { from, aside } => {
+            MirrorAction::Restore { from, aside } => {
                 if id != 0 || self.topics.contains_key(&name) {
                     self.identified(&name, id)?;
                 }

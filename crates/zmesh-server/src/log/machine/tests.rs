@@ -7,7 +7,7 @@ use zmesh_base::feature::Feature;
 
 use super::*;
 use crate::codec::Wire;
-use crate::log::control::{self, Control};
+use crate::log::control::{self, MirrorControl};
 use crate::log::table::CopyRecords;
 use crate::log::{Answer, Command, Query, Record, ValidName};
 use crate::protocol::headers::Headers;

@@ -1,7 +1,7 @@
 //! Shell: Decides whether a topic mirror resumes, begins or replaces the target's topic.
 
 use crate::kv::{Condition, Kv, Operation};
-use crate::log::control::{Action, GUARDED};
+use crate::log::control::{GUARDED, MirrorAction};
 use crate::log::{Bookmark, Error, Log, Refusal, Topic, TopicOptions, TopicView};
 use crate::mirror::checkpoint::{self, MirrorCheckpoint};
 use crate::mirror::checks::{Clusters, check_start, first_contact};
@@ -154,7 +154,7 @@ async fn begin(
 ) -> Result<TopicView, MirrorError> {
     let in_use = MirrorError::InUse(mirror.what.clone());
     if target::has_controls(topic).await? {
-        return match target::change(topic, 0, Action::Begin { aside: None, options }).await {
+        return match target::change(topic, 0, MirrorAction::Begin { aside: None, options }).await {
             Err(Error::Refused(Refusal::OffsetMismatch { .. })) => Err(in_use),
             // The handle must refer to the new topic, also if it has seen an earlier one.
             begun => Ok(begun.and(topic.view().await)?),
@@ -205,7 +205,7 @@ async fn replace(
         "replacing the target's topic, which has {contents}. It is kept as topic {aside} until you \
          delete that, and `zmesh mirror undo --topic {name}` brings it back"
     );
-    let action = Action::Begin { aside: Some(aside.into()), options: source.options };
+    let action = MirrorAction::Begin { aside: Some(aside.into()), options: source.options };
     target::change(topic, old.id, action).await?;
     Ok(topic.view().await?)
 }

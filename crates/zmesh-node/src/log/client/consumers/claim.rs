@@ -43,7 +43,7 @@ pub struct GroupId {
 /// A record as one consumer group processes it. All deliveries of the record have the same job.
 #[derive(Clone, Debug, Eq, PartialEq, Wire)]
 #[doc(hidden)]
-pub struct Job {
+pub struct ClaimedJob {
     pub group: GroupId,
     /// See [`Lineage`](crate::log::relayed::Lineage).
     pub epoch: u64,
@@ -52,7 +52,7 @@ pub struct Job {
 
 impl Claim {
     /// Identifies the job. Without `may_be_cached`, this proves that its consumer group exists.
-    pub(crate) async fn job(&self, may_be_cached: bool) -> Result<Job, GroupError> {
+    pub(crate) async fn job(&self, may_be_cached: bool) -> Result<ClaimedJob, GroupError> {
         let (topic, offset) = match self.record {
             Claimed::Delivered { offset, .. } => (self.group.topic().clone(), offset),
             Claimed::Receipt(Bookmark { origin, offset }) => {
@@ -72,7 +72,7 @@ impl Claim {
         let lineage = topic.joined_lineage(&name, self.member, may_be_cached).await?;
         let lineage = lineage.ok_or(GroupError::Stale { offset })?;
         let group = GroupId { topic: topic.name_bytes(), name, id: lineage.id };
-        Ok(Job { group, epoch: lineage.epoch(offset), offset })
+        Ok(ClaimedJob { group, epoch: lineage.epoch(offset), offset })
     }
 
     /// Makes the delivery count as acknowledged, however it is settled or dropped.

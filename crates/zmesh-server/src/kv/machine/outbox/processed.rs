@@ -15,7 +15,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::codec::Wire;
 use crate::kv::command::KeyRange;
-use crate::kv::command::outbox::{GroupId, Job};
+use crate::kv::command::outbox::{ClaimedJob, GroupId};
 use crate::kv::machine::draft::Draft;
 use crate::kv::machine::store::Store;
 use crate::kv::outbox::{FORGOTTEN, PROCESSED, number, processed_of};
@@ -25,7 +25,7 @@ use crate::log::relayed::Run;
 const FORGOTTEN_MAX: usize = 1_024;
 
 /// Whether a job was processed, or settled in another way.
-pub(super) fn contains(store: &Store, job: &Job) -> bool {
+pub(super) fn contains(store: &Store, job: &ClaimedJob) -> bool {
     let last = store.range(&rows(&prefix(&job.group, job.epoch), job.offset)).next_back();
     last.and_then(|row| offsets_of(row.key(), row.value()))
         .is_some_and(|it| it.contains(&job.offset))

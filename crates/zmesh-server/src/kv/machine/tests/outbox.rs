@@ -5,7 +5,7 @@ use zmesh_base::feature::LEVEL_MAX;
 use crate::codec::Row;
 use crate::kv::KvMachine;
 use crate::kv::command::edit::Edit;
-use crate::kv::command::outbox::{GroupId, Job, Output, Transacted};
+use crate::kv::command::outbox::{ClaimedJob, GroupId, Output, Transacted};
 use crate::kv::table::{ForgetGroup, TransactOutbox};
 use crate::replica::{Effects, Machine, Stamp, image_bytes};
 
@@ -22,8 +22,10 @@ fn apply<R: Row>(machine: &mut KvMachine, command: &R) -> R::Response {
 
 /// Acknowledges a record in a transaction.
 fn process(machine: &mut KvMachine, id: u64, offset: u64, checked: u64) -> Transacted {
-    let then =
-        Output { parcels: Vec::new(), jobs: vec![Job { group: group(id), epoch: 0, offset }] };
+    let then = Output {
+        parcels: Vec::new(),
+        jobs: vec![ClaimedJob { group: group(id), epoch: 0, offset }],
+    };
     let outputs = [then, Output::default()];
     apply(machine, &TransactOutbox { source: 7, checked, edit: Edit::default(), outputs })
 }

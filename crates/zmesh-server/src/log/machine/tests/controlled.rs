@@ -3,7 +3,7 @@
 use super::*;
 use crate::log::consumers::{DeadLetter, GroupOptions, GroupStatus, Start};
 use crate::log::consumers::{GroupCommand, GroupQuery, GroupResponse};
-use crate::log::control::Action;
+use crate::log::control::MirrorAction;
 use crate::log::position::GroupPosition;
 use crate::log::{Compaction, Expected};
 
@@ -22,13 +22,16 @@ impl World {
         self.checked(command.encode().unwrap())
     }
 
-    fn control(&mut self, action: Action) -> Answer {
+    fn control(&mut self, action: MirrorAction) -> Answer {
         let id = self.machine.topic(b"m").map_or(0, |view| view.id);
-        self.checked(Control { topic: name("m"), id, action }.encode())
+        self.checked(MirrorControl { topic: name("m"), id, action }.encode())
     }
 
     fn begin(&mut self, aside: Option<&str>) -> Answer {
-        self.control(Action::Begin { aside: aside.map(name), options: TopicOptions::default() })
+        self.control(MirrorAction::Begin {
+            aside: aside.map(name),
+            options: TopicOptions::default(),
+        })
     }
 
     fn copy_in(&mut self, values: &[&str]) {
@@ -78,7 +81,7 @@ fn topic_that_is_set_aside_stays_readable_and_comes_back() {
     let timer = Command::decode(&world.machine.alarms()[0].command).unwrap();
     assert_eq!(timer.topic(), Some(&name("old")));
 
-    world.control(Action::Restore { from: name("old"), aside: name("copy") });
+    world.control(MirrorAction::Restore { from: name("old"), aside: name("copy") });
     world.ordinary(&Command::Append(append("m", 1, &["d"])));
     assert!(world.view("m").id == id && world.group_status().is_some());
     for _ in 0..2 {
@@ -95,7 +98,7 @@ fn promoted_topic_continues_after_the_offsets_that_it_missed() {
     let mut world = World::without_clock();
     world.begin(None);
     world.copy_in(&["a", "b"]);
-    assert_eq!(world.control(Action::Promote { next: 9 }), Answer::Offset(2));
+    assert_eq!(world.control(MirrorAction::Promote { next: 9 }), Answer::Offset(2));
     assert_eq!(world.view("m").next, 9);
     let waiting = Read { topic: name("m"), id: 0, from: 2, bytes_max: 9, records_max: 9 };
     assert!(world.machine.is_ahead(&waiting), "a tail would spin on empty pages");
@@ -103,7 +106,7 @@ fn promoted_topic_continues_after_the_offsets_that_it_missed() {
     assert_eq!(world.all("m"), numbered(&[(0, "a"), (1, "b"), (9, "c")]));
     assert!(world.page("m", 2, 99, 1).gaps);
     assert_eq!(image_bytes(world.machine.snapshot())[0], 2, "nothing new is left to store");
-    let again = world.control(Action::Promote { next: 99 });
+    let again = world.control(MirrorAction::Promote { next: 99 });
     assert_eq!(again, Answer::Refused(Refusal::CursorMissing));
 }
 
@@ -112,7 +115,7 @@ fn mirror_follows_a_source_that_has_dropped_everything() {
     let mut world = World::new();
     world.begin(None);
     world.copy_in(&["a", "b"]);
-    world.control(Action::Advance { first: 30, next: 30 });
+    world.control(MirrorAction::Advance { first: 30, next: 30 });
     assert_eq!((world.view("m").first, world.view("m").next), (30, 30));
     world.copy_in(&["c"]);
     assert_eq!(world.all("m"), numbered(&[(30, "c")]));
@@ -123,7 +126,7 @@ fn other_clients_cannot_take_records_from_a_mirror() {
     let mut world = World::new();
     world.of_group(&GroupCommand::Join { group: "g".into(), name: "early".into() });
     let options = TopicOptions { records: Some(10), ..TopicOptions::default() };
-    world.control(Action::Begin { aside: None, options });
+    world.control(MirrorAction::Begin { aside: None, options });
     assert_eq!(world.view("m").options, options, "the consumer did not choose the defaults");
     let configure = |options| Command::Configure { topic: name("m"), options };
     for command in [
@@ -136,7 +139,8 @@ fn other_clients_cannot_take_records_from_a_mirror() {
         assert_eq!(world.ordinary(&command), Answer::Refused(Refusal::Mirror), "{command:?}");
     }
     assert!(matches!(world.ordinary(&configure(TopicOptions::default())), Answer::Topic(_)));
-    let control = Control { topic: name("m"), id: 2, action: Action::Promote { next: 1 } };
+    let control =
+        MirrorControl { topic: name("m"), id: 2, action: MirrorAction::Promote { next: 1 } };
     let refused = world.apply_bytes(control.encode(), &mut before(Feature::MirrorPromotion));
     assert_eq!(refused, Answer::Refused(Refusal::Invalid), "other members may not support it");
 }
@@ -146,13 +150,18 @@ fn positions_follow_the_source_until_they_are_used_here() {
     let mut world = World::new();
     world.begin(None);
     world.copy_in(&["a", "b", "c"]);
-    let cursors = |all: &[(&str, u64)], groups: &[&str]| Action::Cursors {
+    let cursors = |all: &[(&str, u64)], groups: &[&str]| MirrorAction::Cursors {
         cursors: all.iter().map(|(cursor, offset)| (name(cursor), *offset)).collect(),
         groups: groups.iter().map(|group| (*group).to_owned()).collect(),
     };
     let group = |floor| {
         let dead = [0, 7].map(|offset| DeadLetter { offset, tries: 5 }).into();
-        Action::Group(GroupPosition { name: "g".into(), next: floor, dead, ..Default::default() })
+        MirrorAction::Group(GroupPosition {
+            name: "g".into(),
+            next: floor,
+            dead,
+            ..Default::default()
+        })
     };
     let at = |world: &World, cursor| {
         world.machine.topics[&name("m")].cursors.get(&name(cursor)).copied()

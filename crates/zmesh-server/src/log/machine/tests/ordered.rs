@@ -8,7 +8,7 @@ use super::*;
 use crate::log::consumers::table::{CreateWithPolicy, ListPolicies};
 use crate::log::consumers::{DeadLetter, Delivered, GroupCommand, GroupOptions, GroupPolicy};
 use crate::log::consumers::{GroupQuery, GroupResponse, GroupStatus, Settlement, Start, Verdict};
-use crate::log::control::Action;
+use crate::log::control::MirrorAction;
 use crate::log::machine::key_scans::KeyScan;
 use crate::log::position::GroupPosition;
 
@@ -263,7 +263,7 @@ fn records_that_wait_behind_their_key_are_not_settled() {
 fn mirrored_dead_letter_still_blocks_its_key() {
     let mut queue = Queue::without_group();
     let control = |queue: &mut Queue, id, action| {
-        let command = Control { topic: name("t"), id, action }.encode();
+        let command = MirrorControl { topic: name("t"), id, action }.encode();
         queue.world.apply_bytes(command, &mut effects())
     };
     queue.append(&[1, 2, 1, 2]);
@@ -273,12 +273,12 @@ fn mirrored_dead_letter_still_blocks_its_key() {
     let (options, policy) = (GroupOptions::default(), ordered());
     let position =
         GroupPosition { name: g(), options, policy, next: 2, dead, ..Default::default() };
-    control(&mut queue, id, Action::Group(position));
+    control(&mut queue, id, MirrorAction::Group(position));
     queue.finish(1);
     assert_eq!(queue.next_scan(), None);
     queue.check_snapshot();
 
-    control(&mut queue, id, Action::Promote { next: 4 });
+    control(&mut queue, id, MirrorAction::Promote { next: 4 });
     queue.check_snapshot();
     queue.join();
     queue.drain();

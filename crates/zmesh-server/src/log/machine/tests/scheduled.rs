@@ -231,9 +231,9 @@ fn promoted_mirror_appends_exactly_what_its_source_has_not() {
     let listing = source.machine.query(&list.request().unwrap(), &source.log);
     let items = ListScheduled::response(&listing).unwrap().items;
     assert_eq!(record::first(&items[1].records).unwrap().record.value, "b");
-    let control = |id, action| Control { topic: name("t"), id, action }.encode();
+    let control = |id, action| MirrorControl { topic: name("t"), id, action }.encode();
     let options = TopicOptions::default();
-    target.submit_bytes(&control(0, control::Action::Begin { aside: None, options }));
+    target.submit_bytes(&control(0, control::MirrorAction::Begin { aside: None, options }));
     let id = target.view("t").id;
     let copy = CopyScheduled { topic: valid("t"), id, mirror_end: Some(0), items };
     target.submit_bytes(&copy.request().unwrap());
@@ -244,7 +244,7 @@ fn promoted_mirror_appends_exactly_what_its_source_has_not() {
     let batches = source.batches("t");
     target
         .submit_bytes(&CopyRecords { topic: valid("t"), id, next: 0, batches }.request().unwrap());
-    target.submit_bytes(&control(id, control::Action::Promote { next: 1 }));
+    target.submit_bytes(&control(id, control::MirrorAction::Promote { next: 1 }));
     target.release_all();
     assert_eq!(target.values("t"), ["a", "b"]);
 }

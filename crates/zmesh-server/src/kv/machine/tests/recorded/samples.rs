@@ -9,8 +9,8 @@ use crate::codec::{Encoding, Row, Wire};
 use crate::kv::command::ceiling::Ceiling;
 use crate::kv::command::edit::{Edit, Expiry, Shape, Step};
 use crate::kv::command::outbox::{
-    Backlog, BacklogList, Feed, GroupId, Job, Lane, LaneEntry, LaneItem, LanePage, OutboxResponse,
-    Output, Transacted,
+    Backlog, BacklogList, ClaimedJob, Feed, GroupId, Lane, LaneEntry, LaneItem, LanePage,
+    OutboxResponse, Output, Transacted,
 };
 use crate::kv::command::policy::PolicyCommand;
 use crate::kv::command::replies::{Lookup, Pinned};
@@ -306,8 +306,8 @@ fn group() -> GroupId {
     GroupId { topic: TOPIC, name: "g".into(), id: 3 }
 }
 
-fn job() -> Job {
-    Job { group: group(), epoch: 1, offset: 4 }
+fn job() -> ClaimedJob {
+    ClaimedJob { group: group(), epoch: 1, offset: 4 }
 }
 
 fn feed() -> Feed {
