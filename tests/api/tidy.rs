@@ -4,6 +4,7 @@
 //! check that pure modules do no I/O, that platform code stays in one module, that every file has a
 //! header, and that links in the documentation resolve.
 
+mod declarations;
 mod imports;
 
 use std::fs;

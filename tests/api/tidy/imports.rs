@@ -106,7 +106,7 @@ fn module_of(file: &str) -> Names {
     names
 }
 
-fn for_tests(attributes: &[Attribute]) -> bool {
+pub(crate) fn for_tests(attributes: &[Attribute]) -> bool {
     attributes.iter().any(|attribute| {
         attribute.path().is_ident("cfg")
             && attribute.parse_args::<Path>().is_ok_and(|when| when.is_ident("test"))
