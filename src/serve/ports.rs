@@ -30,7 +30,7 @@ const PORTS: &[(&str, StartPort)] = &[
 
 /// Starts a port, if it is configured.
 type StartPort = fn(&PortSetup<'_>) -> Started;
-type Started = Result<Option<NoPort>, Error>;
+type Started = Result<Option<Listening>, Error>;
 
 /// What a port is started from.
 #[cfg_attr(not(feature = "http"), allow(dead_code, reason = "only HTTP uses every field"))]
@@ -44,7 +44,7 @@ struct PortSetup<'a> {
 
 /// The running ports, by name.
 #[derive(Debug, Default)]
-pub(super) struct Ports(BTreeMap<&'static str, NoPort>);
+pub(super) struct Ports(BTreeMap<&'static str, Listening>);
 
 impl Ports {
     /// Starts the configured ports.
@@ -221,10 +221,10 @@ mod tcp {
 /// A running port, of which this build has none.
 #[cfg(not(any(feature = "http", feature = "tcp")))]
 #[derive(Debug)]
-enum NoPort {}
+enum Listening {}
 
 #[cfg(not(any(feature = "http", feature = "tcp")))]
-impl NoPort {
+impl Listening {
     fn address(&self) -> SocketAddr {
         match *self {}
     }
