@@ -23,7 +23,7 @@ use commands::operations::{member, peers, status};
 use commands::recovery::{check, recover, repair};
 use commands::security::{access, key, token};
 use commands::{completions, version};
-use connect::{Access, Connect};
+use connect::{ClientAccess, Connect};
 use output::failure::{Exit, Failure};
 use output::{Output, logging, terminal};
 use process::interrupt::interrupted;

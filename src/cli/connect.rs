@@ -27,12 +27,12 @@ pub(crate) struct Connect {
     pub(crate) connect: Vec<Address>,
     pub(crate) cluster: String,
     pub(crate) timeout: Period,
-    pub(crate) access: Access,
+    pub(crate) access: ClientAccess,
 }
 
 /// How a client command authenticates to a mesh on other machines.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Access {
+pub(crate) struct ClientAccess {
     pub(crate) key_file: Option<PathBuf>,
     pub(crate) insecure: bool,
     pub(crate) token: Option<Token>,
@@ -103,7 +103,12 @@ impl ConnectArgs {
                 token.cluster().clone_into(&mut cluster);
             }
         }
-        Ok(Connect { connect, cluster, timeout, access: Access { key_file, insecure, token } })
+        Ok(Connect {
+            connect,
+            cluster,
+            timeout,
+            access: ClientAccess { key_file, insecure, token },
+        })
     }
 }
 
@@ -124,7 +129,7 @@ fn administrator_token() -> Result<Option<Token>, String> {
     is_usable.then(|| zmesh::env::read_join_token(&file)).transpose()
 }
 
-impl Access {
+impl ClientAccess {
     /// The command's keys: its own, or else those of its token.
     pub(crate) fn keys(&self) -> Result<Option<KeyPair>, Failure> {
         match (&self.key_file, &self.token) {

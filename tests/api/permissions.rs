@@ -15,7 +15,7 @@ use zmesh::access::{Change, Identity};
 use zmesh::kv::Kv;
 use zmesh::log::Log;
 use zmesh::testing::{TestCluster, TestClusterBuilder};
-use zmesh_server::kv::redis::batch::{Batch, End, Outcome};
+use zmesh_server::kv::redis::batch::{End, Outcome, RedisBatch};
 use zmesh_testkit::waiting::{DEADLINE, until};
 
 /// A cluster with an enforced policy, and handles that may do everything.
@@ -75,18 +75,18 @@ fn denied<T: Debug>(result: Result<T, impl Debug + std::fmt::Display>) {
 }
 
 /// A batch of Redis commands, which are separated by `;`. A `~` stands for a space within a word.
-fn batch(text: &str) -> Batch {
+fn batch(text: &str) -> RedisBatch {
     let words =
         |line: &str| line.split_whitespace().map(|it| it.replace('~', " ").into()).collect();
     let commands = text.split(';').map(words).collect();
     // The seed names new collections, so no two batches may share it.
     static SEED: AtomicU64 = AtomicU64::new(1);
     let seed = fastrand::Rng::with_seed(SEED.fetch_add(1, Ordering::Relaxed)).u64(..);
-    Batch { database: Some(0), seed, commands, ..Batch::default() }
+    RedisBatch { database: Some(0), seed, commands, ..RedisBatch::default() }
 }
 
 /// The replies to a batch on one line, or the code of its error.
-async fn run(kv: &Kv, batch: &Batch) -> String {
+async fn run(kv: &Kv, batch: &RedisBatch) -> String {
     let is_scripted = batch.commands.iter().any(|words| words[0] == "eval");
     let bytes: Bytes = if is_scripted { batch.encode_scripted() } else { batch.encode() };
     match kv.client().command(bytes).await {

@@ -17,7 +17,7 @@ use zmesh::{
 };
 
 use crate::cli::output::failure::{Exit, Failure};
-use crate::cli::{Access, Connect};
+use crate::cli::{ClientAccess, Connect};
 
 /// Prefix of the node names of CLI commands.
 const COMMAND_PREFIX: &str = "cli-";
@@ -209,7 +209,7 @@ impl KnownNode {
 pub(crate) fn start(
     cluster: &str,
     addresses: &[Address],
-    access: &Access,
+    access: &ClientAccess,
 ) -> Result<Node, Failure> {
     start_over(Kind::default(), cluster, addresses, access)
 }
@@ -219,7 +219,7 @@ pub(crate) fn start_over(
     transport: Kind,
     cluster: &str,
     addresses: &[Address],
-    access: &Access,
+    access: &ClientAccess,
 ) -> Result<Node, Failure> {
     let random = uuid::Uuid::new_v4().simple().to_string();
     let builder = Node::builder(format!("{COMMAND_PREFIX}{}", &random[..16])).cluster(cluster);

@@ -7,7 +7,7 @@ use zmesh::ErrorCode;
 use zmesh::access::{Change, Quota, Scope};
 use zmesh::log::Record;
 use zmesh::testing::TestCluster;
-use zmesh_server::kv::redis::batch::Batch;
+use zmesh_server::kv::redis::batch::RedisBatch;
 
 use super::{Site, batch, redis, run};
 
@@ -47,9 +47,9 @@ async fn a_quota_of_bytes_counts_collections_and_all_databases() {
     assert!(!is_full(&format!("rpush app/l {large}; rpush free/l {large}")).await);
     assert!(is_full(&format!("rpush app/l {large}")).await);
     assert!(is_full("rename free/l app/m").await);
-    let elsewhere = Batch { database: Some(3), ..batch(&format!("set app/a {large}")) };
+    let elsewhere = RedisBatch { database: Some(3), ..batch(&format!("set app/a {large}")) };
     assert!(run(&kv, &elsewhere).await.starts_with("-OOM"));
-    let transaction = Batch { watched: Some(Vec::new()), ..elsewhere.clone() };
+    let transaction = RedisBatch { watched: Some(Vec::new()), ..elsewhere.clone() };
     assert!(run(&kv, &transaction).await.starts_with("OOM"));
     if cfg!(feature = "lua") {
         assert!(is_full("eval redis.call('set','app/a',string.rep('x',2000)) 0").await);

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use zmesh::kv::KeyRange;
 use zmesh_server::kv::layout::NOTIFICATIONS;
 use zmesh_server::kv::notifications::messages;
-use zmesh_server::kv::redis::batch::{Batch, Outcome};
+use zmesh_server::kv::redis::batch::{Outcome, RedisBatch};
 
 use super::{Site, batch, redis, run};
 
@@ -33,9 +33,9 @@ async fn each_key_of_a_command_needs_its_verb_in_every_database() {
     }
     // A pipeline ends before a denied command, and a transaction does not start.
     assert_eq!(redis(&kv, "select 1; set app/a 1; set b 1; set app/c 1").await, "+OK +OK");
-    let transaction = Batch { watched: Some(Vec::new()), ..batch("set app/b 1; get secret") };
+    let transaction = RedisBatch { watched: Some(Vec::new()), ..batch("set app/b 1; get secret") };
     assert_eq!(run(&kv, &transaction).await, "REFUSED");
-    let watching = Batch { watched: Some(vec![(0, "secret".into())]), ..batch("set app/b 1") };
+    let watching = RedisBatch { watched: Some(vec![(0, "secret".into())]), ..batch("set app/b 1") };
     assert_eq!(run(&kv, &watching).await, "REFUSED");
     assert_eq!(redis(&site.kv, "exists app/b; select 1; keys *").await, ":0 +OK app/a");
 }
@@ -43,7 +43,7 @@ async fn each_key_of_a_command_needs_its_verb_in_every_database() {
 #[tokio::test]
 async fn a_chosen_seed_does_not_reach_the_elements_of_another_key() {
     let site = Site::start("app read app/; app write app/; other write secret").await;
-    let (kv, seeded) = (site.kv("app"), |text| Batch { seed: 1, ..batch(text) });
+    let (kv, seeded) = (site.kv("app"), |text| RedisBatch { seed: 1, ..batch(text) });
     run(&site.kv, &seeded("sadd secret1 hidden")).await;
     run(&site.kv("other"), &seeded("sadd secret2 hidden")).await;
     let (_, read) = kv.client().query(seeded("smembers app/s").encode()).await.unwrap();

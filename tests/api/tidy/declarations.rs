@@ -26,8 +26,8 @@ const RELEASED: &str = "
 /// Likewise: types whose names serde puts into error messages, the placeholders of builds that lack
 /// the real type, the vocabulary of `codec`, and `watch::Sender`, which is named as tokio's is.
 const OTHER_EXCEPTIONS: &str = "
-    Access Action Batch Changes Checked Connect Done Edit Encoding End Exporter FollowerState Job
-    Line List Malformed Sender Shape Store Stream Terms TlsKeys";
+    Changes Checked Connect Done Edit Encoding End Exporter FollowerState Line List Listening
+    Malformed Sender Shape Store Stream Terms TlsKeys";
 
 /// Functions whose tuple is part of a released signature, or is how `mlua` passes arguments.
 const WITH_TUPLES: &[&str] = &[
@@ -112,8 +112,7 @@ fn no_two_unrelated_types_share_a_name() {
             types.entry(name).or_default().push(path.clone());
         }
     }
-    let mentions =
-        |list: &str, name: &str| list.split_whitespace().filter(|it| *it == name).count();
+    let mentions = |list: &str, name: &str| list.split_whitespace().filter(|it| *it == name).count();
     types.retain(|name, paths| {
         let is_role = mentions(ROLES, name) > 0 || name.ends_with("Args");
         !is_role && paths.len() > 1 + mentions(RELEASED, name) + mentions(OTHER_EXCEPTIONS, name)

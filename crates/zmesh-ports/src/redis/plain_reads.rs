@@ -3,7 +3,7 @@
 //! A batch carries the port's time and a random seed. Equal batches are evaluated once, and if the
 //! reply is large, sent once. Pure.
 
-use crate::kv::redis::batch::Batch;
+use crate::kv::redis::batch::RedisBatch;
 
 /// Commands that can have a large reply, and that neither write nor use the seed.
 const PLAIN_READS: &[&str] = &[
@@ -14,7 +14,7 @@ const PLAIN_READS: &[&str] = &[
 const TIME_STEP_MS: u64 = 10_000;
 
 /// Whether a batch has only plain reads.
-pub(super) fn are_all(batch: &Batch) -> bool {
+pub(super) fn are_all(batch: &RedisBatch) -> bool {
     let is_plain =
         |name: &[u8]| PLAIN_READS.iter().any(|plain| name.eq_ignore_ascii_case(plain.as_bytes()));
     batch.commands.iter().all(|words| words.first().is_some_and(|name| is_plain(name)))
@@ -33,7 +33,7 @@ mod tests {
     fn one_random_command_keeps_the_seed_of_its_batch() {
         let after_get = |name: &'static str| {
             let commands = vec![vec!["GET".into(), "k".into()], vec![name.into(), "k".into()]];
-            are_all(&Batch { commands, ..Batch::default() })
+            are_all(&RedisBatch { commands, ..RedisBatch::default() })
         };
         assert!(after_get("HGetAll") && !after_get("srandmember"));
     }

@@ -10,7 +10,7 @@ use super::store::Store;
 use crate::id::NodeId;
 use crate::kv;
 use crate::kv::redis::args::Args;
-use crate::kv::redis::batch::Batch;
+use crate::kv::redis::batch::RedisBatch;
 use crate::kv::redis::reply::{Answer, Reply, require};
 use crate::port::problem::Problem;
 use crate::replica::{AckLevel, Client};
@@ -34,7 +34,7 @@ pub(super) async fn wait(store: &Store, name: &str, args: &mut Args<'_>, blocks:
     let millis = u64::try_from(args.integer()?).map_err(|_| "ERR timeout is negative")?;
     require(local <= Some(1), "ERR value is out of range, value must between 0 and 1")?;
     let client = store.kv.client();
-    let current = client.query(Batch::default().encode()).await;
+    let current = client.query(RedisBatch::default().encode()).await;
     let (_, current) = current.map_err(|error| Problem::from(kv::Error::from(error)).of_read())?;
     let is_synced = matches!(current.level, AckLevel::All | AckLevel::Leader | AckLevel::Quorum);
     if local.is_some() && !is_synced {
@@ -75,7 +75,7 @@ async fn count(client: &Client, index: u64, needed: usize, reached: &mut usize) 
 
 /// Waits until a replica has applied `index`.
 async fn catch_up(client: Client, replica: NodeId, index: u64) {
-    let (query, mut retries) = (Batch::default().encode(), 0_u32);
+    let (query, mut retries) = (RedisBatch::default().encode(), 0_u32);
     while !client.query_stale(&replica, query.clone()).await.is_ok_and(|it| it.1.index >= index) {
         sleep(BACKOFF.without_jitter(retries)).await;
         retries = retries.saturating_add(1);

@@ -16,7 +16,7 @@ use super::sources::Sources;
 use super::store::Store;
 use crate::kv;
 use crate::kv::redis::args::{Args, parsed};
-use crate::kv::redis::batch::{Batch, End, Outcome};
+use crate::kv::redis::batch::{End, Outcome, RedisBatch};
 use crate::kv::redis::commands::{self, NO_LUA};
 use crate::kv::redis::reply::{Answer, OK, Reply, require};
 use crate::kv::redis::script_cache::NO_SCRIPT;
@@ -35,7 +35,7 @@ const ON_KEYS: &str = "del exists unlink";
 /// Runs a batch of a client, as [`Store::run`] does, with the port's part in its scripts.
 pub(super) async fn run(
     port: &Shared,
-    batch: &mut Batch,
+    batch: &mut RedisBatch,
     is_write: bool,
     cluster: Option<Uuid>,
 ) -> Answer<Outcome> {
@@ -88,7 +88,7 @@ async fn learns_extension(store: &Store) -> Answer<bool> {
 
 /// Runs a pipeline up to its first command about scripts, or that command if nothing precedes it.
 /// Returns `None` if the port cannot run it.
-async fn run_at_port(port: &Shared, batch: &Batch) -> Answer<Option<Outcome>> {
+async fn run_at_port(port: &Shared, batch: &RedisBatch) -> Answer<Option<Outcome>> {
     if batch.watched.is_some() {
         return Ok(None);
     }
@@ -97,7 +97,7 @@ async fn run_at_port(port: &Shared, batch: &Batch) -> Answer<Option<Outcome>> {
     if !commands.is_empty() {
         return port
             .store
-            .run(&mut Batch { commands, ..batch.clone() }, true, None)
+            .run(&mut RedisBatch { commands, ..batch.clone() }, true, None)
             .await
             .map(Some);
     }
@@ -111,7 +111,7 @@ async fn run_at_port(port: &Shared, batch: &Batch) -> Answer<Option<Outcome>> {
 }
 
 /// The outcome of a batch of which only the first command has run.
-fn outcome_of(reply: &Reply, batch: &Batch) -> Outcome {
+fn outcome_of(reply: &Reply, batch: &RedisBatch) -> Outcome {
     let mut out = BytesMut::new();
     reply.write(batch.is_resp3, &mut out);
     Outcome { replies: vec![out.freeze()], ..Outcome::default() }
@@ -145,7 +145,8 @@ async fn evaluate(port: &Shared, words: &[Bytes], is_resp3: bool) -> Answer<Opti
         let Some((watched, mut commands)) = read(store, keys).await? else { return Ok(None) };
         commands.push(words.clone());
         let (now, seed) = (node.wall().unix_ms(), store.seed());
-        let copy = Batch { now, seed, is_resp3, watched: Some(vec![]), commands, database: None };
+        let copy =
+            RedisBatch { now, seed, is_resp3, watched: Some(vec![]), commands, database: None };
         let rehearsal = tokio::task::spawn_blocking(|| rehearse(copy)).await;
         let Rehearsal { reply, mut calls } =
             rehearsal.map_err(|error| format!("ERR {error}"))??;
@@ -199,7 +200,7 @@ async fn transact(
     commands: Vec<Vec<Bytes>>,
     is_write: bool,
 ) -> Answer<Outcome> {
-    let mut batch = Batch { watched: Some(watched), commands, ..Batch::default() };
+    let mut batch = RedisBatch { watched: Some(watched), commands, ..RedisBatch::default() };
     store.run(&mut batch, is_write, None).await
 }
 

@@ -23,7 +23,7 @@ use super::socket::{MustClose, RedisSocket};
 use super::transaction::MultiState;
 use super::{decoder, info, introspection, replicas, scripts, statistics};
 use crate::kv::redis::args::Args;
-use crate::kv::redis::batch::{self, Batch, End, Outcome};
+use crate::kv::redis::batch::{self, End, Outcome, RedisBatch};
 use crate::kv::redis::commands;
 use crate::kv::redis::reply::{Answer, Error, OK, Reply, require};
 use crate::port::caller::Caller;
@@ -261,15 +261,15 @@ impl Session<'_> {
         Ok(())
     }
 
-    fn batch_of(&self, commands: Vec<Vec<Bytes>>) -> Batch {
+    fn batch_of(&self, commands: Vec<Vec<Bytes>>) -> RedisBatch {
         let database = Some(self.state.database).filter(|database| *database != 0);
-        Batch { is_resp3: self.state.is_resp3, database, commands, ..Batch::default() }
+        RedisBatch { is_resp3: self.state.is_resp3, database, commands, ..RedisBatch::default() }
     }
 
     /// Runs a batch on the store. It is not retried once the client has disconnected.
     async fn store(
         &mut self,
-        batch: &mut Batch,
+        batch: &mut RedisBatch,
         is_write: bool,
         of: Option<Uuid>,
     ) -> Answer<Outcome> {
@@ -482,7 +482,7 @@ impl Session<'_> {
             self.state.database != 0 || queued.iter().any(|it| is_select(it) && it.words[1] != "0");
         let is_stored = |it: &Request| it.executor == Executor::Store || selects && is_select(it);
         let commands = queued.iter().filter(|it| is_stored(it)).map(|it| it.words.clone());
-        let mut batch = Batch { watched: Some(watched), ..self.batch_of(commands.collect()) };
+        let mut batch = RedisBatch { watched: Some(watched), ..self.batch_of(commands.collect()) };
         let outcome = self.store(&mut batch, queued.iter().any(|it| it.is_write), cluster).await?;
         match outcome.end {
             End::Conflict => return Ok(Reply::NullArray),

@@ -16,7 +16,7 @@ use super::requeue::scalars;
 use crate::access::Identity;
 use crate::kv;
 use crate::kv::Kv;
-use crate::kv::redis::batch::{Batch, End, Outcome};
+use crate::kv::redis::batch::{End, Outcome, RedisBatch};
 use crate::kv::redis::commands;
 use crate::kv::redis::reply::Answer;
 use crate::kv::redis::scripts::needs_lua;
@@ -85,7 +85,7 @@ impl Store {
     /// taken effect.
     pub async fn run(
         &self,
-        batch: &mut Batch,
+        batch: &mut RedisBatch,
         is_write: bool,
         cluster: Option<Uuid>,
     ) -> Answer<Outcome> {
@@ -93,13 +93,13 @@ impl Store {
     }
 
     /// Runs a batch as a query. It ends with [`End::Writes`] instead of writing.
-    pub(super) async fn probe(&self, batch: &mut Batch) -> Answer<Outcome> {
+    pub(super) async fn probe(&self, batch: &mut RedisBatch) -> Answer<Outcome> {
         self.send(batch, false, None, false).await
     }
 
     async fn send(
         &self,
-        batch: &mut Batch,
+        batch: &mut RedisBatch,
         mut is_write: bool,
         cluster: Option<Uuid>,
         may_write: bool,
@@ -156,7 +156,7 @@ impl Store {
     /// Runs one command that the port itself needs, and returns the content of its reply, which is a
     /// number or a string.
     pub(super) async fn ask(&self, words: Vec<Bytes>) -> Answer<Bytes> {
-        let mut batch = Batch { commands: vec![words], ..Batch::default() };
+        let mut batch = RedisBatch { commands: vec![words], ..RedisBatch::default() };
         let reply = self.run(&mut batch, false, None).await?.replies.pop().unwrap_or_default();
         match reply.strip_prefix(b"-") {
             Some(error) => Err(String::from_utf8_lossy(error.trim_ascii()).into_owned().into()),
@@ -179,7 +179,7 @@ impl Store {
 }
 
 /// Encodes a batch as a command. The leader prepares one that has scripts.
-fn encode(batch: &Batch) -> Bytes {
+fn encode(batch: &RedisBatch) -> Bytes {
     if batch.commands.iter().any(|words| needs_lua(words)) {
         batch.encode_scripted()
     } else {
@@ -187,11 +187,11 @@ fn encode(batch: &Batch) -> Bytes {
     }
 }
 
-fn needs_extension(batch: &Batch) -> bool {
+fn needs_extension(batch: &RedisBatch) -> bool {
     batch.commands.iter().any(|words| commands::is_extended(words))
 }
 
-fn flushes(batch: &Batch) -> bool {
+fn flushes(batch: &RedisBatch) -> bool {
     let mut names = batch.commands.iter().filter_map(|words| words.first());
     names
         .any(|name| name.eq_ignore_ascii_case(b"flushall") || name.eq_ignore_ascii_case(b"flushdb"))

@@ -11,7 +11,7 @@ use zmesh::{Address, Effect, ErrorCode, Node};
 
 use crate::cli::connect::client::{self, Client};
 use crate::cli::output::failure::{Exit, Failure};
-use crate::cli::{Access, Connect, Context, interrupted};
+use crate::cli::{ClientAccess, Connect, Context, interrupted};
 
 /// Arguments of `zmesh mirror`.
 #[derive(Debug, clap::Args)]
@@ -113,12 +113,12 @@ pub(crate) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 fn start_source(args: &Args) -> Result<Node, Failure> {
     let Some(file) = &args.from_token_file else {
         let cluster = args.from_cluster.as_ref().unwrap_or(&args.connect.cluster);
-        let access = Access { token: None, ..args.connect.access.clone() };
+        let access = ClientAccess { token: None, ..args.connect.access.clone() };
         return client::start(cluster, &args.from, &access);
     };
     let token = zmesh::env::read_join_token(file).map_err(|it| Failure::new(Exit::Usage, it))?;
     let addresses: Vec<_> = token.members().iter().map(|it| it.address.clone()).collect();
-    let access = Access { token: Some(token.clone()), ..Access::default() };
+    let access = ClientAccess { token: Some(token.clone()), ..ClientAccess::default() };
     client::start(token.cluster(), &addresses, &access)
 }
 

@@ -21,7 +21,7 @@ use super::local::{ClusterPlan, LocalCluster, flush_disk};
 use crate::cli::connect::client;
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::output::progress::ProgressMeter;
-use crate::cli::{Access, Connect, Context, interrupted, period_above_zero};
+use crate::cli::{ClientAccess, Connect, Context, interrupted, period_above_zero};
 use baseline::Baseline;
 use plot::Panel;
 use report::BenchReport;
@@ -222,7 +222,7 @@ struct BenchTarget {
     nodes: u16,
     cluster: String,
     addresses: Vec<Address>,
-    access: Access,
+    access: ClientAccess,
     /// The processes started for the benchmark, if any.
     local: Option<LocalCluster>,
     /// The temporary directory, removed on drop.
@@ -413,7 +413,7 @@ impl BenchTarget {
         };
         flush_disk(dir).await;
         let mut local = LocalCluster::create(dir, &plan, true)?;
-        let mut access = Access::default();
+        let mut access = ClientAccess::default();
         if let Some(keys) = keys {
             write_key_pair(access.key_file.insert(dir.join("client.key")), &keys)?;
         }

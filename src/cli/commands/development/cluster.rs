@@ -16,7 +16,7 @@ use crate::cli::commands::operations::status::{ReplicaCells, print_groups};
 use crate::cli::connect::client;
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::output::{TableRow, terminal};
-use crate::cli::{Access, Context, period_above_zero};
+use crate::cli::{ClientAccess, Context, period_above_zero};
 
 /// Port of a new cluster's first node, if it is free. Client commands connect to it by default.
 const FIRST_PORT: u16 = 7_700;
@@ -189,7 +189,7 @@ async fn fetch_statuses(cluster: &LocalCluster) -> Result<BTreeMap<NodeId, Statu
 
 fn observer(cluster: &LocalCluster) -> Result<Node, Failure> {
     let addresses: Vec<_> = cluster.nodes().iter().map(|node| node.address.clone()).collect();
-    client::start(cluster.name(), &addresses, &Access::default())
+    client::start(cluster.name(), &addresses, &ClientAccess::default())
 }
 
 async fn survey(cluster: &LocalCluster, node: &Node) -> BTreeMap<NodeId, Status> {

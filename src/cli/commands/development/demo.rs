@@ -17,7 +17,7 @@ use zmesh::{Address, Clock, ErrorCode, Node, NodeId};
 use super::local::{ClusterPlan, LocalCluster, flush_disk};
 use crate::cli::connect::client;
 use crate::cli::output::failure::{Exit, Failure};
-use crate::cli::{Access, Context, interrupted};
+use crate::cli::{ClientAccess, Context, interrupted};
 use load::Load;
 use report::{DemoSummary, Reporter, millis};
 
@@ -147,7 +147,7 @@ async fn demonstrate(
     report.event("start", &format!("starting {count} nodes"), json!({ "nodes": count }))?;
     cluster.start(STEP_TIMEOUT).await?;
     let addresses: Vec<Address> = cluster.nodes().iter().map(|node| node.address.clone()).collect();
-    let node = client::start(cluster.name(), &addresses, &Access::default())?;
+    let node = client::start(cluster.name(), &addresses, &ClientAccess::default())?;
     let mut demo =
         FailoverDemo { node, cluster, report, failovers: Vec::new(), catch_ups: Vec::new() };
     demo.leader(0).await?;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use zmesh::kv::Kv;
 use zmesh::tcp::RedisStore;
 use zmesh::{Effect, ErrorCode};
-use zmesh_server::kv::redis::batch::{Batch, End};
+use zmesh_server::kv::redis::batch::{End, RedisBatch};
 use zmesh_testkit::plan::ms;
 
 use super::history::{Command, History, KEYS, Outcome, Reply, Request};
@@ -109,7 +109,10 @@ impl Connection {
     async fn transact(&mut self, watched: usize) {
         let watch = self.history.begin(&self.name, Request::Watch(watched));
         let commands = vec![words(&format!("_watch k{watched}"))];
-        let answer = self.store.run(&mut Batch { commands, ..Batch::default() }, false, None).await;
+        let answer = self
+            .store
+            .run(&mut RedisBatch { commands, ..RedisBatch::default() }, false, None)
+            .await;
         let Ok(answer) = answer else { return self.history.end(watch, Outcome::Refused) };
         self.history.end(watch, Outcome::Answered(Vec::new()));
         self.pause(PAUSE_MAX / 2).await;
@@ -138,7 +141,7 @@ impl Connection {
         let is_write = commands.iter().any(|command| command.is_write());
         let cluster = watched.as_ref().and_then(|_| self.kv.client().cluster());
         let commands = commands.iter().map(|command| words(&command.text())).collect();
-        let mut batch = Batch { watched, commands, ..Batch::default() };
+        let mut batch = RedisBatch { watched, commands, ..RedisBatch::default() };
         match self.store.run(&mut batch, is_write, cluster).await {
             Ok(outcome) if outcome.end == End::Conflict => Outcome::Aborted,
             Ok(outcome) => {

@@ -15,7 +15,7 @@ use super::super::socket::MustClose;
 use super::super::transaction::memory_of;
 use super::super::{requeue, waiters};
 use super::{Session, only_reply};
-use crate::kv::redis::batch::{Batch, Blocked, End, Outcome};
+use crate::kv::redis::batch::{Blocked, End, Outcome, RedisBatch};
 use crate::kv::redis::reply::Answer;
 use crate::replica::until_caller_leaves;
 
@@ -96,7 +96,11 @@ impl Session<'_> {
 
     /// Runs the blocked command as a write. If the client disconnects before a pop has completed,
     /// the elements are put back.
-    async fn take(&mut self, name: &str, batch: &mut Batch) -> Result<Answer<Outcome>, MustClose> {
+    async fn take(
+        &mut self,
+        name: &str,
+        batch: &mut RedisBatch,
+    ) -> Result<Answer<Outcome>, MustClose> {
         self.check_open().await?;
         if !requeue::is_pop(name) {
             return Ok(self.store(batch, true, None).await);

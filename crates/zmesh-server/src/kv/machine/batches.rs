@@ -15,7 +15,7 @@ use zmesh_base::feature::Feature;
 use super::draft::{Draft, DraftAccess, Drafted};
 use super::keyspace::Keyspace;
 use super::moment::Moment;
-use super::redis::batch::{Batch, End, Outcome};
+use super::redis::batch::{End, Outcome, RedisBatch};
 use super::redis::restricted::exceed_quota;
 use super::redis::scripts::{ScriptMode, Scripting};
 use super::redis::{REPLIES_BYTES, REPLIES_BYTES_MAX, commands};
@@ -31,7 +31,7 @@ impl KvMachine {
     pub(super) fn apply_batch(
         &mut self,
         revision: u64,
-        batch: Result<Batch, Malformed>,
+        batch: Result<RedisBatch, Malformed>,
         mut scripting: Scripting,
         effects: &mut Effects,
     ) -> Result<Bytes, Response> {
@@ -56,7 +56,7 @@ impl KvMachine {
             return Ok(response);
         }
         // With the same seed, a missing collection would get the id of one that was just created.
-        let reads = Batch { seed: mixed(!batch.seed), commands: reads, ..batch };
+        let reads = RedisBatch { seed: mixed(!batch.seed), commands: reads, ..batch };
         let longer = self.with_reads(outcome, reads, &moment).encode();
         if longer.len() > REPLIES_BYTES_MAX {
             return Ok(response);
@@ -72,7 +72,7 @@ impl KvMachine {
         restriction: Option<&Restriction>,
         moment: &Moment,
     ) -> Result<Bytes, Response> {
-        let mut batch = admit(Batch::from_bytes(batch), moment)?;
+        let mut batch = admit(RedisBatch::from_bytes(batch), moment)?;
         Ok(self
             .run_batch(&mut batch, restriction, moment, false, &mut Scripting::default())
             .1
@@ -82,7 +82,7 @@ impl KvMachine {
     /// Runs a batch, and returns the changes and the outcome. A quota may shorten the batch.
     pub(super) fn run_batch(
         &self,
-        batch: &mut Batch,
+        batch: &mut RedisBatch,
         restriction: Option<&Restriction>,
         moment: &Moment,
         may_write: bool,
@@ -110,7 +110,7 @@ impl KvMachine {
     }
 
     /// Extends the outcome of a pipeline's writes by that of the reads that follow them.
-    fn with_reads(&self, mut outcome: Outcome, mut reads: Batch, moment: &Moment) -> Outcome {
+    fn with_reads(&self, mut outcome: Outcome, mut reads: RedisBatch, moment: &Moment) -> Outcome {
         let restriction = self.restriction.as_ref();
         let (_, read) =
             self.run_batch(&mut reads, restriction, moment, false, &mut Scripting::default());
@@ -122,7 +122,7 @@ impl KvMachine {
 }
 
 /// Refuses a batch that is malformed, or that names a database while the store has only one.
-fn admit(batch: Result<Batch, Malformed>, moment: &Moment) -> Result<Batch, Response> {
+fn admit(batch: Result<RedisBatch, Malformed>, moment: &Moment) -> Result<RedisBatch, Response> {
     let has_databases = moment.features().has(Feature::ExtendedRedis);
     let batch = batch.ok().filter(|it| it.database.is_none() || has_databases);
     batch.ok_or(Response::Refused(InvalidCommand::Truncated))
@@ -130,7 +130,7 @@ fn admit(batch: Result<Batch, Malformed>, moment: &Moment) -> Result<Batch, Resp
 
 /// How many commands every replica runs. That includes the first, because a port sends a read as a
 /// command if the read has to write.
-fn replicated(batch: &Batch) -> usize {
+fn replicated(batch: &RedisBatch) -> usize {
     let command = |words: &[Bytes]| commands::named(words.first()?);
     let all = batch.commands.iter().map(|words| command(words));
     let reads =

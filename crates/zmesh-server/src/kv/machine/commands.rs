@@ -10,7 +10,7 @@ use super::draft::DraftAccess;
 use super::leases::Timing;
 use super::moment::Moment;
 use super::notifications::GENERIC;
-use super::redis::batch::Batch;
+use super::redis::batch::RedisBatch;
 use super::redis::scripts::{ScriptMode, Scripting};
 use super::{KvMachine, capacity, failed, scripted};
 use crate::codec::{Feature, Row, Wire};
@@ -54,13 +54,13 @@ impl KvMachine {
 
             C::RunBatch(it) => self.apply_batch(
                 revision,
-                Batch::from_bytes(it.batch),
+                RedisBatch::from_bytes(it.batch),
                 Scripting::default(),
                 effects,
             ),
             C::RunPrepared(it) => {
                 let scripting = Scripting::new(ScriptMode::Replay);
-                self.apply_batch(revision, Batch::decode(it.command), scripting, effects)
+                self.apply_batch(revision, RedisBatch::decode(it.command), scripting, effects)
             }
             C::RunScripted(_) => Ok(scripted::unprepared()),
 

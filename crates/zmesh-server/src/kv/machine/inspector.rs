@@ -12,7 +12,7 @@ use bytes::Bytes;
 use zmesh_protocol::access::Verb::{self, Append, Consume, Manage, Read, Write};
 use zmesh_protocol::access::{Cause, Denied, Rights};
 
-use super::redis::batch::Batch;
+use super::redis::batch::RedisBatch;
 use super::restricted::DENIED;
 use crate::codec::{Feature, Row, Wire};
 use crate::kv::command::edit::{Edit, Step};
@@ -105,9 +105,15 @@ impl RightsCheck<'_, '_> {
             // A pin holds all keys in memory, and may displace that of a backup.
             C::PinState(_) | C::UnpinState(_) => self.inspection.require_all(Read, b"", b""),
 
-            C::RunBatch(it) => return self.batch(Batch::from_bytes(it.batch), true, Batch::encode),
+            C::RunBatch(it) => {
+                return self.batch(RedisBatch::from_bytes(it.batch), true, RedisBatch::encode);
+            }
             C::RunScripted(it) => {
-                return self.batch(Batch::decode(it.command), true, Batch::encode_scripted);
+                return self.batch(
+                    RedisBatch::decode(it.command),
+                    true,
+                    RedisBatch::encode_scripted,
+                );
             }
 
             C::TransactOutbox(it) => self.edit(&it.edit).and_then(|()| self.outputs(&it.outputs)),

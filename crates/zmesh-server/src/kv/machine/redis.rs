@@ -1,6 +1,7 @@
 //! Redis commands, implemented as store commands and queries.
 //!
-//! Every replica runs a [`Batch`] on a draft of the store and commits the draft in one revision.
+//! Every replica runs a [`RedisBatch`] on a draft of the store and commits the draft in one
+//! revision.
 //!
 //! Pure and deterministic: the log supplies the time, and the batch a random seed. Any change to a
 //! command's effect, reply or limits requires a new feature level.
@@ -27,7 +28,7 @@ use super::draft::{self, DraftAccess, DraftLimit, Drafted, Purge};
 use super::keyspace::Keyspace;
 use crate::kv::command::VALUE_BYTES_MAX;
 use args::Args;
-use batch::{Batch, End, Outcome};
+use batch::{End, Outcome, RedisBatch};
 use db::Db;
 use reply::{Error, OK, Reply};
 use scripts::Scripting;
@@ -43,7 +44,7 @@ const FLUSH_TOO_LARGE: Error =
 /// Runs a batch. Unless `may_write` is set, stops before the first command that writes.
 pub(super) fn run(
     keyspace: Keyspace<'_>,
-    batch: &Batch,
+    batch: &RedisBatch,
     may_write: bool,
     scripting: &mut Scripting,
 ) -> (Drafted, Outcome) {

@@ -10,7 +10,7 @@ use zmesh_protocol::access::Verb::{Read, Write};
 use zmesh_protocol::access::{Cause, Denied, Rights};
 
 use super::super::meter::name;
-use super::super::redis::batch::{Batch, End, Outcome};
+use super::super::redis::batch::{End, Outcome, RedisBatch};
 use super::super::redis::commands::needs::{Need, needs};
 use super::super::redis::restricted::{QUOTA, denial_of_script};
 use super::{RightsCheck, denial};
@@ -22,9 +22,9 @@ impl RightsCheck<'_, '_> {
     /// Returns the batch that may run, encoded again.
     pub(super) fn batch(
         &mut self,
-        batch: Result<Batch, Malformed>,
+        batch: Result<RedisBatch, Malformed>,
         may_write: bool,
-        encode: fn(&Batch) -> Bytes,
+        encode: fn(&RedisBatch) -> Bytes,
     ) -> Checked {
         let Ok(mut batch) = batch else { return self.unknown(Write).map(|()| None) };
 

@@ -11,7 +11,7 @@ use zmesh_protocol::access::{Denied, Ranges};
 
 use super::super::events::Lens;
 use super::super::queries::Unwrapped;
-use super::super::redis::batch::Batch;
+use super::super::redis::batch::RedisBatch;
 use super::RightsCheck;
 use crate::codec::Wire;
 use crate::kv::command::{DATABASES, KeyRange, RESERVED};
@@ -46,7 +46,7 @@ impl RightsCheck<'_, '_> {
             // Every node follows the policy.
             Q::GetPolicy(_) | Q::GetState(_) | Q::GetUsage(_) => Ok(()),
             Q::QueryBatch(it) => {
-                return self.batch(Batch::from_bytes(it.batch), false, Batch::encode);
+                return self.batch(RedisBatch::from_bytes(it.batch), false, RedisBatch::encode);
             }
 
             Q::ListBacklogs(_) => {

@@ -30,7 +30,7 @@ const OUTCOME: u8 = 11;
 
 /// Commands from one connection, in order.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub struct Batch {
+pub struct RedisBatch {
     /// The port's wall clock, in milliseconds since the Unix epoch. A store that has its own clock
     /// ignores it.
     pub now: u64,
@@ -101,7 +101,7 @@ pub struct Blocked {
     pub index: u64,
 }
 
-impl Batch {
+impl RedisBatch {
     /// Encodes the batch as a command or query.
     pub fn encode(&self) -> Bytes {
         self.encode_after(&[])
@@ -126,7 +126,7 @@ impl Batch {
     }
 }
 
-impl Wire for Batch {
+impl Wire for RedisBatch {
     type Error = Malformed;
 
     fn size(&self) -> usize {

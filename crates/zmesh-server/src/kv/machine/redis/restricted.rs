@@ -5,7 +5,7 @@
 use bytes::{Bytes, BytesMut};
 use zmesh_protocol::access::Verb;
 
-use super::batch::{Batch, End, Outcome};
+use super::batch::{End, Outcome, RedisBatch};
 use super::reply::{Error, Reply};
 #[cfg(feature = "lua")]
 use {
@@ -52,7 +52,7 @@ pub(in crate::kv::machine) fn denial_of_script(error: &[u8]) -> Option<(Verb, &[
 
 /// Handles a batch whose changes exceed a quota, and of which `ran` commands have run. Returns its
 /// outcome, or `None` after shortening a pipeline, of which some commands may fit.
-pub(in crate::kv::machine) fn exceed_quota(batch: &mut Batch, ran: usize) -> Option<Outcome> {
+pub(in crate::kv::machine) fn exceed_quota(batch: &mut RedisBatch, ran: usize) -> Option<Outcome> {
     if batch.watched.is_some() {
         return Some(Outcome { end: End::Failed(QUOTA), ..Outcome::default() });
     }

@@ -28,13 +28,13 @@ impl World {
     }
 
     /// Builds a batch from commands separated by `;`.
-    fn batch(&self, text: &str) -> Batch {
+    fn batch(&self, text: &str) -> RedisBatch {
         let words = |line: &str| line.split_whitespace().map(|it| it.to_owned().into()).collect();
-        Batch {
+        RedisBatch {
             now: self.now,
             seed: self.index,
             commands: text.split(';').map(words).collect(),
-            ..Batch::default()
+            ..RedisBatch::default()
         }
     }
 
@@ -51,7 +51,7 @@ impl World {
         self.machine.tick(self.index, &mut Effects::at_level(self.level));
     }
 
-    fn outcome(&mut self, batch: &Batch) -> Outcome {
+    fn outcome(&mut self, batch: &RedisBatch) -> Outcome {
         Outcome::decode(self.apply(&batch.encode())).unwrap()
     }
 
@@ -133,7 +133,7 @@ fn limit_undoes_its_command_or_its_transaction() {
     let (mut world, much) =
         (World { machine, ..World::legacy() }, format!("rpush l {}", numbers(9)));
     let both = world.batch(&format!("sadd s a; {much}"));
-    let outcome = world.outcome(&Batch { watched: Some(Vec::new()), ..both.clone() });
+    let outcome = world.outcome(&RedisBatch { watched: Some(Vec::new()), ..both.clone() });
     assert!(matches!(outcome.end, End::Failed(_)) && world.machine.is_empty());
     assert_eq!(world.outcome(&both).replies, [":1\r\n"]);
     assert!(world.run(&much).starts_with("-OOM"));

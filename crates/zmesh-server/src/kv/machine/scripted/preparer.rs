@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::super::draft::{DraftAccess, Drafted};
 use super::super::moment::Moment;
-use super::super::redis::batch::Batch;
+use super::super::redis::batch::RedisBatch;
 use super::super::redis::scripts::recorder::{ROUND_TIME, ScriptRecorder};
 use super::super::redis::scripts::{ScriptMode, Scripting};
 use super::super::{KvMachine, redis};
@@ -48,7 +48,7 @@ impl KvMachine {
             copy.restriction =
                 (!envelope.is_empty()).then(|| Restriction::detach(command).unwrap_or_default().0);
             let bytes_max = bytes_max.saturating_sub(envelope.len());
-            let Ok(batch) = Batch::decode(inner.slice(1..)) else {
+            let Ok(batch) = RedisBatch::decode(inner.slice(1..)) else {
                 return Some(Attempt::Prepared(command.clone()));
             };
             let started = *started.get_or_insert_with(Instant::now);
@@ -65,11 +65,11 @@ impl KvMachine {
     /// and too slow.
     pub(super) fn prepare(
         &self,
-        mut batch: Batch,
+        mut batch: RedisBatch,
         started: Instant,
         bytes_max: usize,
         is_trial: bool,
-    ) -> Option<(Drafted, Batch)> {
+    ) -> Option<(Drafted, RedisBatch)> {
         batch.now = self.time.now;
         let recorder = ScriptRecorder::new(
             Arc::clone(&self.interpreter),

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use super::super::redis::batch::Batch;
+use super::super::redis::batch::RedisBatch;
 use super::super::redis::reply::Answer;
 
 /// What a script did.
@@ -24,7 +24,7 @@ pub struct Rehearsal {
 ///
 /// The error reply, if the keys are too large.
 #[cfg(feature = "lua")]
-pub fn rehearse(batch: Batch) -> Answer<Rehearsal> {
+pub fn rehearse(batch: RedisBatch) -> Answer<Rehearsal> {
     let mut machine = super::KvMachine::new();
     machine.time.now = batch.now;
     let prepared = machine.prepare(batch, tokio::time::Instant::now(), 1 << 20, false);
@@ -40,6 +40,6 @@ pub fn rehearse(batch: Batch) -> Answer<Rehearsal> {
 ///
 /// Always.
 #[cfg(not(feature = "lua"))]
-pub fn rehearse(_: Batch) -> Answer<Rehearsal> {
+pub fn rehearse(_: RedisBatch) -> Answer<Rehearsal> {
     Err("ERR this node was built without the feature `lua` (nothing was done)".into())
 }

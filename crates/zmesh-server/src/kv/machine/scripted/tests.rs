@@ -1,7 +1,7 @@
 //! Tests of preparing and applying scripts. tests/python/redis compares their replies with Valkey's.
 #![expect(clippy::unwrap_used, reason = "`allow-unwrap-in-tests` does not cover helper functions")]
 
-use super::super::redis::batch::Batch;
+use super::super::redis::batch::RedisBatch;
 use super::*;
 use crate::kv::{Command, Limits};
 use crate::replica::session::{Outcome as Submitted, Sessions, Submission};
@@ -61,7 +61,7 @@ impl World {
 
 fn scripted(words: &[&str]) -> Bytes {
     let commands = vec![words.iter().map(|word| Bytes::from(word.to_string())).collect()];
-    Batch { commands, ..Batch::default() }.encode_scripted()
+    RedisBatch { commands, ..RedisBatch::default() }.encode_scripted()
 }
 
 #[test]
@@ -106,7 +106,7 @@ fn leader_without_lua_runs_nothing_of_a_pipeline_with_a_script() {
     let mut world = World::new();
     let commands = [&["set", "k", "v"][..], &["eval", COUNT, "0"], &["set", "k", "w"]];
     let commands = commands.map(|words| words.iter().copied().map(Bytes::from).collect()).into();
-    let command = Batch { commands, ..Batch::default() }.encode_scripted();
+    let command = RedisBatch { commands, ..RedisBatch::default() }.encode_scripted();
     let outcome = Outcome::decode(world.apply(&Submission::Once { command }.encode())).unwrap();
     assert_eq!((outcome.end, outcome.replies), (End::Failed(NO_LUA), vec![]));
     assert_eq!(world.run(&["exists", "k"]), ":0");

@@ -1,6 +1,6 @@
 //! Numbered Redis databases.
 
-use super::super::redis::batch::{Batch, End, Outcome};
+use super::super::redis::batch::{End, Outcome, RedisBatch};
 use super::timed::{Timed, numbers};
 use crate::kv::command::{Command, Limits};
 use crate::replica::{Machine, NoAppliedLog};
@@ -43,7 +43,7 @@ fn flush_of_more_keys_than_the_history_holds_spares_the_other_databases() {
     for (flushed, other) in [(0, 1), (1, 0)] {
         world.redis(&format!("flushall; select {other}; set k v"));
         world.redis(&format!("select {flushed}; mset {}", numbers(0..8_400)));
-        let flush = Batch { database: Some(flushed), ..world.batch("flushdb") };
+        let flush = RedisBatch { database: Some(flushed), ..world.batch("flushdb") };
         assert_eq!(world.outcome(&flush).replies, ["+OK\r\n"]);
         let sizes = world.redis(&format!("select {flushed}; dbsize; select {other}; dbsize"));
         assert_eq!(sizes, "+OK :0 +OK :1");
@@ -57,14 +57,14 @@ fn watch_sees_only_its_own_database() {
         let watch = world.machine.query(&world.batch("select 1; _watch k").encode(), &NoAppliedLog);
         let watched = Some(Outcome::decode(watch).unwrap().numbered);
         world.redis(change);
-        assert_eq!(world.outcome(&Batch { watched, ..world.batch("set done 1") }).end, end);
+        assert_eq!(world.outcome(&RedisBatch { watched, ..world.batch("set done 1") }).end, end);
     }
 }
 
 #[test]
 fn databases_are_refused_below_feature_level_4() {
     let mut world = Timed::without_clock();
-    let batch = Batch { database: Some(1), ..world.batch("set k v") };
+    let batch = RedisBatch { database: Some(1), ..world.batch("set k v") };
     assert!(Outcome::decode(world.apply(&batch.encode())).is_err() && world.machine.is_empty());
     assert!(world.redis("select 1").starts_with("-ERR unknown command"));
 }

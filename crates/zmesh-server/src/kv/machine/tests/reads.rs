@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::super::KvMachine;
-use super::super::redis::batch::{Batch, End, Outcome};
+use super::super::redis::batch::{End, Outcome, RedisBatch};
 use super::timed::{NOON, Timed};
 use crate::kv::command::VALUE_BYTES_MAX;
 use crate::replica::session::{Outcome as Submitted, Sessions, Submission};
@@ -42,7 +42,7 @@ impl Pair {
         responses
     }
 
-    fn run_as(&mut self, id: CommandId, batch: &Batch) -> [String; 2] {
+    fn run_as(&mut self, id: CommandId, batch: &RedisBatch) -> [String; 2] {
         let submission = Submission::Numbered { id, lowest: 0, command: batch.encode() };
         self.submit(&submission).map(|response| {
             let replies = Outcome::decode(response).unwrap().replies.concat();
@@ -50,12 +50,12 @@ impl Pair {
         })
     }
 
-    fn run(&mut self, batch: &Batch) -> [String; 2] {
+    fn run(&mut self, batch: &RedisBatch) -> [String; 2] {
         self.run_as(CommandId { session: 1, serial: self.index }, batch)
     }
 }
 
-fn batch(text: &str) -> Batch {
+fn batch(text: &str) -> RedisBatch {
     Timed::new().batch(text)
 }
 
@@ -74,7 +74,7 @@ fn follower_stops_after_the_last_write_and_a_retry_gets_its_response() {
 #[test]
 fn transaction_and_pipeline_with_select_run_in_full_on_every_replica() {
     let mut pair = Pair::new();
-    let transaction = Batch { watched: Some(Vec::new()), ..batch("set k 1; get k") };
+    let transaction = RedisBatch { watched: Some(Vec::new()), ..batch("set k 1; get k") };
     assert_eq!(pair.run(&transaction), ["+OK $1 1"; 2]);
     assert_eq!(pair.run(&batch("select 1; set k 2; get k")), ["+OK +OK $1 2"; 2]);
 }

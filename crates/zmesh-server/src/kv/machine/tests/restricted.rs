@@ -6,7 +6,7 @@ use bytes::Bytes;
 use zmesh_base::feature::LEVEL_MAX;
 use zmesh_protocol::access::{Ranges, Span};
 
-use crate::kv::redis::batch::Batch;
+use crate::kv::redis::batch::RedisBatch;
 use crate::kv::{Command, KeyRange, KvMachine};
 use crate::replica::{Effects, Machine, Stamp, image_bytes};
 use crate::restriction::{ByteAllowance, Restriction};
@@ -35,7 +35,7 @@ fn random_batch(rng: &mut fastrand::Rng) -> Bytes {
         text.split(' ').map(|word| Bytes::from(word.to_owned())).collect::<Vec<_>>()
     };
     let commands = (0..count).map(|_| command()).collect();
-    Batch { seed, database, commands, ..Batch::default() }.encode()
+    RedisBatch { seed, database, commands, ..RedisBatch::default() }.encode()
 }
 
 #[test]

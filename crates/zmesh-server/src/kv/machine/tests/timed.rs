@@ -4,7 +4,7 @@ use bytes::Bytes;
 use zmesh_base::feature::LEVEL_MAX;
 
 use super::super::KvMachine;
-use super::super::redis::batch::{Batch, End, Outcome};
+use super::super::redis::batch::{End, Outcome, RedisBatch};
 use crate::codec::Row;
 use crate::kv::command::edit::{Edit, Step};
 use crate::kv::command::{
@@ -80,13 +80,18 @@ impl Timed {
     }
 
     /// Builds a batch from commands separated by `;`.
-    pub(super) fn batch(&self, text: &str) -> Batch {
+    pub(super) fn batch(&self, text: &str) -> RedisBatch {
         let words = |line: &str| line.split_whitespace().map(|it| it.to_owned().into()).collect();
         let commands = text.split(';').map(words).collect();
-        Batch { now: self.port_time, seed: self.index << 32, commands, ..Batch::default() }
+        RedisBatch {
+            now: self.port_time,
+            seed: self.index << 32,
+            commands,
+            ..RedisBatch::default()
+        }
     }
 
-    pub(super) fn outcome(&mut self, batch: &Batch) -> Outcome {
+    pub(super) fn outcome(&mut self, batch: &RedisBatch) -> Outcome {
         Outcome::decode(self.apply(&batch.encode())).unwrap()
     }
 
@@ -107,7 +112,7 @@ impl Timed {
         let watch = self.machine.query(&self.batch("_watch k").encode(), &NoAppliedLog);
         let watched = Some(Outcome::decode(watch).unwrap().numbered);
         between(self);
-        self.outcome(&Batch { watched, ..self.batch("set done 1") }).end == End::Done
+        self.outcome(&RedisBatch { watched, ..self.batch("set done 1") }).end == End::Done
     }
 
     pub(super) fn ask(&self, query: &Query) -> Annotated {

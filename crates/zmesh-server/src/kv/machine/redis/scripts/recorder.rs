@@ -9,7 +9,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use tokio::time::Instant;
 
 use super::super::args::Args;
-use super::super::batch::{self, Batch};
+use super::super::batch::{self, RedisBatch};
 use super::super::commands::{self, RECORD, TOPIC_PREFIX};
 use super::super::db::Db;
 use super::super::lua::{Compiled, INTERRUPTED, Interpreter, Invocation, Stopwatch};
@@ -68,7 +68,7 @@ struct Recording<'a, 'b> {
 impl ScriptRecorder {
     pub(in crate::kv::machine) fn new(
         interpreter: Arc<Interpreter>,
-        batch: &Batch,
+        batch: &RedisBatch,
         started: Instant,
         bytes_max: usize,
         is_trial: bool,

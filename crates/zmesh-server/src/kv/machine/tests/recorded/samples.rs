@@ -20,7 +20,7 @@ use crate::kv::command::{
     LogTime, Operation, Page, Position, Query, Response, Selection, Settled, State, StepResult,
     Transaction, Unmet, Usage, VALUE_BYTES_MAX,
 };
-use crate::kv::redis::batch::Batch;
+use crate::kv::redis::batch::RedisBatch;
 use crate::kv::table::*;
 use crate::log::Record;
 use crate::log::relayed::{Parcel, Run};
@@ -123,11 +123,11 @@ fn outbox_commands() -> Vec<Bytes> {
 }
 
 fn batches() -> Vec<Bytes> {
-    let transaction = Batch { watched: Some(vec![(0, "x".into())]), ..batch("incr c") };
-    let selecting = Batch { database: Some(1), is_resp3: true, ..batch("set k v;get k") };
+    let transaction = RedisBatch { watched: Some(vec![(0, "x".into())]), ..batch("incr c") };
+    let selecting = RedisBatch { database: Some(1), is_resp3: true, ..batch("set k v;get k") };
     let scripted = [21, 22].map(|opcode| [&[opcode], &batch("del x").encode()[..]].concat().into());
     let batches = [batch("set r v ex 9;rpush q a;get r"), transaction, selecting];
-    batches.iter().map(Batch::encode).chain(scripted).collect()
+    batches.iter().map(RedisBatch::encode).chain(scripted).collect()
 }
 
 /// Commands that exceed a limit, or two.
@@ -293,9 +293,9 @@ fn restricted(operation: &[u8]) -> Bytes {
 }
 
 /// A batch of commands that are separated by `;`.
-fn batch(text: &'static str) -> Batch {
+fn batch(text: &'static str) -> RedisBatch {
     let commands = text.split(';').map(|line| line.split(' ').map(Bytes::from).collect()).collect();
-    Batch { now: NOW, seed: 1, commands, ..Batch::default() }
+    RedisBatch { now: NOW, seed: 1, commands, ..RedisBatch::default() }
 }
 
 fn parcel() -> Parcel {

@@ -7,7 +7,7 @@ use super::*;
 use crate::kv::KvMachine;
 use crate::kv::layout::Row;
 use crate::kv::machine::moment::Moment;
-use crate::kv::machine::redis::batch::Batch;
+use crate::kv::machine::redis::batch::RedisBatch;
 use crate::kv::machine::redis::scripts::Scripting;
 use crate::replica::{Effects, Machine, Stamp};
 
@@ -16,7 +16,7 @@ const WORDS: &str = "secret secret secret list set zset text sec* 0 1 1 2 -1 + -
 
 fn batch(commands: Vec<Vec<Bytes>>) -> Bytes {
     // The seed of the store's own batch would give a missing key the id of an existing one.
-    Batch { seed: commands.len() as u64, commands, ..Batch::default() }.encode()
+    RedisBatch { seed: commands.len() as u64, commands, ..RedisBatch::default() }.encode()
 }
 
 fn store(secret: &str) -> KvMachine {
@@ -58,7 +58,7 @@ fn no_command_uses_a_key_that_it_does_not_declare() {
             })
         };
         let [(drafted, one), (_, other)] = stores.each_ref().map(|store| {
-            let mut batch = Batch::decode(batch(vec![words.clone()])).unwrap();
+            let mut batch = RedisBatch::decode(batch(vec![words.clone()])).unwrap();
             let moment = Moment::new(store.time, None);
             store.run_batch(&mut batch, None, &moment, true, &mut Scripting::default())
         });
