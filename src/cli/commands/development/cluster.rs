@@ -308,7 +308,7 @@ impl From<LocalError> for Failure {
             LocalError::Exited { .. }
             | LocalError::Io { .. }
             | LocalError::Keys(_)
-            | LocalError::Listening
+            | LocalError::NoPort
             | LocalError::NotReady { .. }
             | LocalError::Output { .. }
             | LocalError::Signal { .. } => (Exit::Refused, None),

@@ -438,7 +438,7 @@ fn lay_out(
     let mut rng = fastrand::Rng::with_seed(uuid::Uuid::new_v4().as_u64_pair().0);
     let held = match plan.first_port.and_then(|first| ports_from(first, plan.nodes)) {
         Some(held) => held,
-        None => free_ports(&mut rng, plan.nodes).ok_or(LocalError::Listening)?,
+        None => free_ports(&mut rng, plan.nodes).ok_or(LocalError::NoPort)?,
     };
     let mut nodes = Vec::new();
     for (number, (_listener, port)) in (1..=plan.nodes).zip(&held) {
@@ -572,7 +572,7 @@ pub(crate) enum LocalError {
     NoNode { id: NodeId },
     /// No free port was found.
     #[error("no free port between {} and {}", PORTS.start, PORTS.end)]
-    Listening,
+    NoPort,
     /// The process printed something other than the `ready` line.
     #[error("node {id} printed {line:?} instead of its ready line{}", quoted(log))]
     NotReady { id: NodeId, line: String, log: String },
