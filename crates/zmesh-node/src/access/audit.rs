@@ -82,61 +82,11 @@ async fn append(log: &Log, events: &[AuditEvent]) -> Result<(), log::Error> {
     topic.append_batch(records).await.map(drop)
 }
 
-/// Appends the changes of the journal that the topic lacks. It may have some, because a leader can
-/// fail between its append and the removal of the changes from the journal.
-#[cfg(feature = "replica")]
-pub(super) async fn append_changes(log: &Log, journal: &[PolicyChange]) -> Result<(), log::Error> {
-    let topic = log.topic(AUDIT_TOPIC).existing();
-    let view = match topic.view().await {
-        Err(log::Error::Refused(Refusal::TopicUnknown)) => create(&topic).await?,
-        view => view?,
-    };
-    let recorded = latest_changes(&topic, &view).await?;
-    let new = unrecorded(journal, &recorded).iter();
-    let records = Vec::from_iter(new.map(|change| encode(&AuditEvent::Changed(change.clone()))));
-    if !records.is_empty() {
-        // The expected offset excludes a late append of the previous leader.
-        topic.append_at(view.next, &records).await?;
-    }
-    Ok(())
-}
-
-/// The changes on the last page of the topic that has any.
-#[cfg(feature = "replica")]
-async fn latest_changes(topic: &Topic, view: &TopicView) -> Result<Vec<PolicyChange>, log::Error> {
-    const PAGE_RECORDS: u32 = 256;
-    let limits = log::ReadLimits { records: PAGE_RECORDS, ..log::ReadLimits::default() };
-    let (mut found, mut end) = (Vec::new(), view.next);
-    while found.is_empty() && end > view.first {
-        let start = end.saturating_sub(PAGE_RECORDS.into()).max(view.first);
-        let mut from = start;
-        while from < end {
-            let records = topic.read(from, limits).await?.records;
-            from = records.last().map_or(end, |last| last.offset + 1);
-            for stored in records {
-                if let Ok(AuditEvent::Changed(it)) = serde_json::from_slice(&stored.record.value) {
-                    found.push(it);
-                }
-            }
-        }
-        end = start;
-    }
-    Ok(found)
-}
-
-/// The part of the journal after its last recorded change. A recovery can reuse a revision, so whole
-/// changes are compared.
-#[cfg(feature = "replica")]
-fn unrecorded<'a>(journal: &'a [PolicyChange], recorded: &[PolicyChange]) -> &'a [PolicyChange] {
-    let last = journal.iter().rposition(|change| recorded.contains(change));
-    &journal[last.map_or(0, |last| last + 1)..]
-}
-
-async fn create(topic: &Topic) -> Result<TopicView, log::Error> {
+pub(super) async fn create(topic: &Topic) -> Result<TopicView, log::Error> {
     topic.create(TopicOptions { bytes: Some(TOPIC_BYTES), ..TopicOptions::default() }).await
 }
 
-fn encode(event: &AuditEvent) -> Record {
+pub(super) fn encode(event: &AuditEvent) -> Record {
     Record::new(serde_json::to_vec(event).expect("events have text keys"))
 }
 
@@ -187,27 +137,4 @@ async fn deliver(node: &Node, follower: &PolicyFollower, denials: Denials) -> Op
     let mut events = Vec::from_iter(distinct.into_iter().map(AuditEvent::Denied));
     events.extend((count > 0).then_some(AuditEvent::Suppressed { count }));
     append(&member.log?, &events).await.ok()
-}
-
-#[cfg(all(test, feature = "replica"))]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn new_leader_skips_the_changes_that_are_recorded() {
-        let change = |revision, time| PolicyChange {
-            revision,
-            time,
-            by: "ops".to_owned(),
-            differences: Vec::new(),
-        };
-        let journal = [change(6, 60), change(7, 70)];
-        assert_eq!(unrecorded(&journal, &[change(5, 50), change(6, 60)]), &journal[1..]);
-        assert!(unrecorded(&journal, &journal).is_empty());
-        assert_eq!(
-            unrecorded(&journal, &[change(7, 1)]),
-            journal,
-            "a recovery reused the revision"
-        );
-    }
 }

@@ -56,8 +56,7 @@ pub(super) struct PolicyFollower {
 /// The replicas on this node.
 #[derive(Clone, Debug)]
 pub(super) struct LocalReplicas {
-    #[cfg(feature = "replica")]
-    pub(super) store: crate::replica::Replica,
+    pub(super) store: Arc<dyn crate::replica::LocalReplica>,
     pub(super) log: Option<Log>,
     /// The policy that the store's replica has applied.
     pub(super) applied: Option<PolicyCopy>,
@@ -123,11 +122,7 @@ impl PolicyFollower {
 
     /// A handle to the store that also works on its only member.
     pub(super) fn kv(&self, node: &Node) -> Kv {
-        #[cfg(feature = "replica")]
-        if let Some(member) = self.member() {
-            return Kv::local(node, &member.store);
-        }
-        Kv::new(node)
+        Kv::with_local_replica(node, self.member().map(|member| member.store))
     }
 
     /// A linked node from which this one gets its policy.

@@ -1,13 +1,14 @@
 //! Shell: What a member of the store does for the policy: it offers its replica's policy to its own
 //! node, and while it leads, it moves the journal of changes to the audit topic.
 
+mod journal;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::AbortHandle;
 use zmesh_base::watch;
 
-use super::audit;
 use super::copy::PolicyCopy;
 use super::follower::{LocalReplicas, PolicyFollower};
 use crate::kv::Kv;
@@ -37,7 +38,7 @@ impl Membership {
         let (follower, weak) = (PolicyFollower::of(node), node.weak());
         let kv = Kv::local(&weak, store);
         let log = (!log.is_empty()).then(|| Log::local(&weak, log.to_vec()));
-        let member = LocalReplicas { store: store.clone(), log: log.clone(), applied: None };
+        let member = LocalReplicas { store: store.as_local(), log: log.clone(), applied: None };
         follower.update_member(|own| *own = Some(member));
         let audit = log.map(|log| ChangeAudit { kv, log, tables: tables.clone() });
         let audit = audit.map(|audit| spawn_leader_task(store, move || audit.clone()));
@@ -102,7 +103,7 @@ impl LeaderTask for ChangeAudit {
             Ok(table) => Arc::clone(&*table?),
             Err(_idle) => return Ok(()),
         };
-        audit::append_changes(&self.log, &Vec::from_iter(table.journal.iter().cloned())).await?;
+        journal::append_changes(&self.log, &Vec::from_iter(table.journal.iter().cloned())).await?;
         self.kv.change_policy(&PolicyCommand::Audited(table.definition.revision)).await??;
         Ok(())
     }

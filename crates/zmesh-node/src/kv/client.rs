@@ -1,6 +1,7 @@
 //! Shell: The key-value store client. It works on any node that is linked to a replica.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,10 +18,8 @@ use super::table::{
 };
 use crate::id::NodeId;
 use crate::node::Node;
-#[cfg(feature = "replica")]
-use crate::replica::Replica;
 use crate::replica::session::{IdempotencyKey, Inquiry};
-use crate::replica::{AckLevel, Acks, Applied, Client, ClientError, CommandId};
+use crate::replica::{AckLevel, Acks, Applied, Client, ClientError, CommandId, LocalReplica};
 
 mod capacity;
 mod get_many;
@@ -119,8 +118,12 @@ impl Kv {
 
     /// Creates a handle for a node that runs a replica. Operations try that replica first.
     #[cfg(feature = "replica")]
-    pub fn local(node: &Node, replica: &Replica) -> Self {
-        Self::with(Client::local(node, SERVICE, replica))
+    pub fn local(node: &Node, replica: &crate::replica::Replica) -> Self {
+        Self::with_local_replica(node, Some(replica.as_local()))
+    }
+
+    pub(crate) fn with_local_replica(node: &Node, local: Option<Arc<dyn LocalReplica>>) -> Self {
+        Self::with(Client::with_local_replica(node, SERVICE, local))
     }
 
     fn with(client: Client) -> Self {

@@ -58,7 +58,6 @@ pub(crate) type Draining = Pin<Box<dyn Future<Output = ()> + Send>>;
 pub(crate) type LastTick = (NodeId, &'static str, Bytes);
 
 /// The runtimes of the replicas that do not run on their node's, by name.
-#[cfg(feature = "replica")]
 type ReplicaRuntimes = Mutex<std::collections::BTreeMap<&'static str, runtime::Handle>>;
 
 /// The stages of a drain, in order. [`Node::finish`] runs only `Intake` and `Output`, and waits for
@@ -106,7 +105,6 @@ pub(crate) enum Item {
 /// The lifecycle state of one node.
 pub(crate) struct Lifecycle {
     pub(super) runtime: runtime::Handle,
-    #[cfg(feature = "replica")]
     replica_runtimes: ReplicaRuntimes,
     phase: watch::Sender<Phase>,
     /// A copy of `phase` that can be read without a lock.
@@ -120,7 +118,6 @@ impl Lifecycle {
     pub(super) fn new(runtime: runtime::Handle) -> Self {
         Self {
             runtime,
-            #[cfg(feature = "replica")]
             replica_runtimes: Mutex::default(),
             phase: watch::Sender::new(Phase::Running),
             phase_number: AtomicU8::new(Phase::Running as u8),
@@ -195,7 +192,7 @@ impl Node {
         &self.handle.shared.lifecycle.runtime
     }
 
-    #[cfg(feature = "replica")]
+    #[cfg_attr(not(feature = "replica"), allow(dead_code, reason = "only replicas use it"))]
     pub(crate) fn replica_runtimes(&self) -> &ReplicaRuntimes {
         &self.handle.shared.lifecycle.replica_runtimes
     }
