@@ -93,7 +93,9 @@ fn in_every_crate(directive: &str) -> Vec<String> {
     let module = directive.strip_prefix("zmesh::");
     let aliases = CRATES.iter().filter_map(|name| Some(format!("zmesh_{name}::{}", module?)));
     // Most of this module is the root of a crate.
-    let replica = directive.strip_prefix("zmesh::replica").map(|it| format!("zmesh_replica{it}"));
+    let replica = ["zmesh::replica", "zmesh_node::replica"].iter();
+    let replica =
+        replica.filter_map(|path| Some(format!("zmesh_replica{}", directive.strip_prefix(path)?)));
     aliases.chain(replica).chain([directive.to_owned()]).collect()
 }
 
