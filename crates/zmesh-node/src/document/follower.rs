@@ -42,7 +42,7 @@ pub(super) struct DocumentFollower {
 struct SharedDocument {
     /// A store handle that is not pinned to a cluster.
     kv: Kv,
-    state: Mutex<FollowerState>,
+    state: Mutex<FollowedCopy>,
     /// The sequence number of the last change.
     updates: watch::Sender<u64>,
     /// Held while a change is written, so that one program's changes do not race each other.
@@ -52,7 +52,7 @@ struct SharedDocument {
 }
 
 #[derive(Debug)]
-struct FollowerState {
+struct FollowedCopy {
     holder: Holder,
     /// A store handle pinned to the cluster that the holder was loaded from.
     kv: Kv,
@@ -75,7 +75,7 @@ impl DocumentFollower {
         let holder = Holder::new(name, node.id().as_str(), node.random_nonzero());
         let shared = Arc::new(SharedDocument {
             kv: kv.clone(),
-            state: Mutex::new(FollowerState { holder, kv: kv.clone() }),
+            state: Mutex::new(FollowedCopy { holder, kv: kv.clone() }),
             updates: watch::Sender::new(0),
             write_lock: tokio::sync::Mutex::default(),
             denial: OnceLock::new(),
@@ -188,7 +188,7 @@ impl SharedDocument {
 
     async fn catch_up(&self) -> Result<(), Error> {
         let (kv, head) = {
-            let FollowerState { kv, holder, .. } = &*self.state.lock();
+            let FollowedCopy { kv, holder, .. } = &*self.state.lock();
             (kv.clone(), record::head_key(holder.name()))
         };
         match kv.get(head).await {
@@ -254,7 +254,7 @@ impl SharedDocument {
     /// Applies watched changes until a gap forces a reload.
     async fn watch(&self) -> Result<(), Error> {
         let (kv, changes, seen) = {
-            let FollowerState { kv, holder, .. } = &*self.state.lock();
+            let FollowedCopy { kv, holder, .. } = &*self.state.lock();
             (kv.clone(), record::changes(holder.name()), holder.seen())
         };
         // Whatever the operation timeout is, a partitioned replica must be abandoned quickly.

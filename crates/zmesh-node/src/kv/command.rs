@@ -41,7 +41,7 @@ pub use transaction::{Comparison, Condition, Field, OPERATIONS_MAX, Operation, T
 pub use usage::{Eviction, Usage};
 
 use crate::codec::{Malformed, Rest, Value, Wire};
-use encodings::Checked;
+use encodings::CheckedOnRead;
 
 /// Maximum key size in bytes. A key must not be empty.
 pub const KEY_BYTES_MAX: usize = 4 * 1024;
@@ -107,7 +107,7 @@ pub enum Command {
     },
     /// Applies several operations atomically, in one Raft log entry.
     #[wire(tag = 3)]
-    Transaction(#[wire(with = Checked)] Transaction),
+    Transaction(#[wire(with = CheckedOnRead)] Transaction),
 }
 
 /// The store's size limits. They are part of the replicated state, and so identical on all

@@ -16,7 +16,7 @@ use zmesh_protocol::access::{Definition, Rejected};
 
 use super::command::ceiling::Ceiling;
 use super::command::edit::Edit;
-use super::command::encodings::{AtMost, Checked, Json, OptionalCeiling};
+use super::command::encodings::{AtMost, CheckedOnRead, Json, OptionalCeiling};
 use super::command::outbox::{
     BacklogList, Feed, GroupId, Lane, LanePage, OutboxResponse, Output, Transacted, check_group,
     check_name, check_outputs, check_reason,
@@ -46,7 +46,8 @@ zmesh_protocol::table! {
     [2] Initial => ClearKey { key: Bytes as Rest } -> Done;
     /// Applies several operations atomically.
     #[wire(check = |it: &Self| it.transaction.check())]
-    [3] Initial => Transact { transaction: Transaction as Checked } -> Settled as Tagged<7>;
+    [3] Initial => Transact { transaction: Transaction as CheckedOnRead }
+        -> Settled as Tagged<7>;
     /// Grants a lease, whose id is the revision of this command.
     [4] Initial => GrantLease { ttl: Duration } -> Granted;
     /// Renews a lease.
@@ -69,7 +70,7 @@ zmesh_protocol::table! {
 
     /// Applies several steps atomically.
     #[wire(check = |it: &Self| it.edit.check())]
-    [12] LogicalKeys => ApplyEdit { edit: Edit as Checked } -> Settled as Tagged<7>;
+    [12] LogicalKeys => ApplyEdit { edit: Edit as CheckedOnRead } -> Settled as Tagged<7>;
     /// Keeps the current state readable, or renews the pin with this id.
     [13] LogicalKeys => PinState { id: u64 } -> Pinned;
     /// Releases a pin.
@@ -82,10 +83,11 @@ zmesh_protocol::table! {
     /// Applies an edit, and adds the output of the branch that ran to the outbox.
     ///
     /// `source` is a random number, which becomes the store's id in the log if it has none yet.
-    /// `checked` is a revision after which the consumer groups of the jobs were seen to exist, or 0.
+    /// `checked` is a revision after which the consumer groups of the jobs were seen to exist,
+    /// or 0.
     #[wire(check = |it: &Self| check_outputs(&it.outputs).and_then(|()| it.edit.check()))]
     [17] Outbox => TransactOutbox {
-        source: u64, checked: u64, edit: Edit as Checked, outputs: [Output; 2]
+        source: u64, checked: u64, edit: Edit as CheckedOnRead, outputs: [Output; 2]
     } -> Transacted;
     /// Creates a feed. For `source`, see [`TransactOutbox`].
     #[wire(check = |it: &Self| it.feed.check())]

@@ -83,7 +83,7 @@ pub use scripted::rehearsal::{Rehearsal, rehearse};
 
 use capacity::Gauge;
 use draft::{Changes, Draft, DraftAccess, Drafted};
-use features::Features;
+use features::StoreFeatures;
 use index::StoreIndex;
 use keyspace::Keyspace;
 use leases::LeaseTable;
@@ -177,8 +177,8 @@ impl KvMachine {
         self.store.get(key).map(|version| (version.revision, version.value()))
     }
 
-    fn features(&self) -> Features {
-        Features::at(self.time)
+    fn features(&self) -> StoreFeatures {
+        StoreFeatures::at(self.time)
     }
 
     /// Sets or deletes one key.
@@ -224,7 +224,7 @@ impl KvMachine {
         self.check_attachments(edit)?;
         let moment = Moment::new(self.time, None);
         let features =
-            if edit.names_reserved_row() { Features::default() } else { self.features() };
+            if edit.names_reserved_row() { StoreFeatures::default() } else { self.features() };
         let is_logical = features.has(Feature::LogicalKeys);
         let before = if is_logical { self.view(&moment) } else { KeyView::rows(&self.store) };
         let draft = Draft::new(&self.store, &self.index, features, DraftAccess::Native);

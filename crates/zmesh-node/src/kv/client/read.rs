@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::requests::{Answered, Respondent};
+use super::requests::{Respondent, StoreAnswer};
 use super::{Kv, Revision, Task};
 use crate::id::NodeId;
 use crate::kv::command::replies::Lookup;
@@ -256,7 +256,7 @@ impl Pages {
 }
 
 impl Kv {
-    pub(super) fn entry(&self, answer: Answered<Lookup>) -> Option<(Entry, Attributes)> {
+    pub(super) fn entry(&self, answer: StoreAnswer<Lookup>) -> Option<(Entry, Attributes)> {
         let Lookup::Found { entry, .. } = answer.found else { return None };
         if answer.annotations.entries.is_empty() {
             return Some((entry, Attributes::default()));
@@ -264,7 +264,7 @@ impl Kv {
         Some((entry, self.attributes(&answer.annotations, 1)[0]))
     }
 
-    pub(super) fn page(&self, answer: Answered<Page>) -> (Page, Vec<Attributes>) {
+    pub(super) fn page(&self, answer: StoreAnswer<Page>) -> (Page, Vec<Attributes>) {
         let attributes = self.attributes(&answer.annotations, answer.found.entries.len());
         (answer.found, attributes)
     }

@@ -24,7 +24,7 @@ pub(super) enum Respondent<'a> {
 
 /// The response to a request that has succeeded.
 #[derive(Debug)]
-pub(super) struct Answered<T> {
+pub(super) struct StoreAnswer<T> {
     pub(super) node: NodeId,
     pub(super) applied: Applied,
     pub(super) annotations: Annotations,
@@ -33,7 +33,7 @@ pub(super) struct Answered<T> {
 
 impl Kv {
     /// Submits a command once the members have its feature, and waits until it is applied.
-    pub(super) async fn command<R>(&self, row: &R) -> Result<Answered<R::Response>, Error>
+    pub(super) async fn command<R>(&self, row: &R) -> Result<StoreAnswer<R::Response>, Error>
     where
         R: Row<Table = StoreCommand, Error = InvalidCommand>,
     {
@@ -58,7 +58,7 @@ impl Kv {
         let unseen = |index, term| Written { revision: 0, index, term, level, previous: None };
         match acknowledged {
             Acknowledged::Applied(applied) => {
-                let Answered { applied, found, .. } = decode::<R>(node, applied)?;
+                let StoreAnswer { applied, found, .. } = decode::<R>(node, applied)?;
                 Ok(Written::of(found.into().revision, &applied))
             }
             Acknowledged::Accepted { index, term, .. } => Ok(unseen(index, term)),
@@ -83,7 +83,7 @@ impl Kv {
         row: &R,
         as_of: u64,
         at_least: Option<u64>,
-    ) -> Result<Answered<R::Response>, Error>
+    ) -> Result<StoreAnswer<R::Response>, Error>
     where
         R: Row<Table = StoreQuery, Error = InvalidCommand>,
     {
@@ -136,11 +136,11 @@ impl Kv {
 pub(super) fn decode<R: Row>(
     node: NodeId,
     applied: Applied,
-) -> Result<Answered<R::Response>, Error> {
+) -> Result<StoreAnswer<R::Response>, Error> {
     let mut response = applied.response.clone();
     let annotations = Annotations::detach(&mut response).ok();
     match annotations.zip(R::Reply::decode(response).ok()) {
-        Some((annotations, found)) => Ok(Answered { node, applied, annotations, found }),
+        Some((annotations, found)) => Ok(StoreAnswer { node, applied, annotations, found }),
         None => Err(refusal(node, &applied)),
     }
 }

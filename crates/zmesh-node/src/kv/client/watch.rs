@@ -14,7 +14,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use super::requests::{Answered, Respondent, decode, unexpected_answer};
+use super::requests::{Respondent, StoreAnswer, decode, unexpected_answer};
 use super::{Kv, Revision, Task};
 use crate::codec::Row;
 use crate::kv::command::{
@@ -103,7 +103,7 @@ impl Kv {
         &self,
         respondent: Respondent<'_>,
         query: EventQuery,
-    ) -> Result<Answered<Events>, Error> {
+    ) -> Result<StoreAnswer<Events>, Error> {
         let all = GetEvents { query: EventQuery { range: KeyRange::all(), ..query.clone() } }
             .request()?;
         let (node, applied) =
@@ -228,7 +228,7 @@ impl Watch {
         let (kv, answer) = ready!(self.in_flight.poll(cx, || fetch(kv.clone(), query.clone())));
         // Keep the pinned handle even if the query failed.
         self.kv = kv;
-        let Answered { node, found, .. } = answer?;
+        let StoreAnswer { node, found, .. } = answer?;
         let is_old = |event: &Event| event.revision < self.query.from.revision;
         if found.next < self.query.from || found.events.iter().any(is_old) {
             return Poll::Ready(Err(unexpected_answer(node)));
@@ -241,7 +241,7 @@ impl Watch {
 
 /// The result of one long poll: the handle, which is pinned once its cluster is known, and the
 /// replica's response.
-type PollResult = (Kv, Result<Answered<Events>, Error>);
+type PollResult = (Kv, Result<StoreAnswer<Events>, Error>);
 
 async fn fetch(mut kv: Kv, query: EventQuery) -> PollResult {
     if !kv.client.is_pinned() {
@@ -257,9 +257,9 @@ async fn fetch(mut kv: Kv, query: EventQuery) -> PollResult {
 
 /// Long-polls for changes. One failure is tolerated, because it may have happened too shortly
 /// before the deadline for the client to try another replica.
-async fn long_poll<F>(poll: impl Fn() -> F) -> Result<Answered<Events>, Error>
+async fn long_poll<F>(poll: impl Fn() -> F) -> Result<StoreAnswer<Events>, Error>
 where
-    F: Future<Output = Result<Answered<Events>, Error>>,
+    F: Future<Output = Result<StoreAnswer<Events>, Error>>,
 {
     let mut lost = 0;
     loop {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::requests::{Answered, unexpected_answer};
+use super::requests::{StoreAnswer, unexpected_answer};
 use super::{Fence, Kv, Revision, Task, Written};
 use crate::kv::command::edit::{Edit, Expiry, Step};
 use crate::kv::command::{
@@ -342,7 +342,7 @@ pub(super) async fn transact(
         Some(number) => &kv.of_number(number),
         None => kv,
     };
-    let Answered { node, applied, found: settled, .. } = match edit.into_transaction() {
+    let StoreAnswer { node, applied, found: settled, .. } = match edit.into_transaction() {
         Ok(transaction) => kv.command(&Transact { transaction }).await?,
         Err(edit) => kv.command(&ApplyEdit { edit }).await?,
     };

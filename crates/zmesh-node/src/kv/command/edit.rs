@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::attributes::is_internal;
-use super::encodings::Checked;
+use super::encodings::CheckedOnRead;
 use super::kind::Kind;
 use super::{
     Condition, InvalidCommand, KEY_BYTES_MAX, KeyRange, OPERATIONS_MAX, Operation, Transaction,
@@ -25,7 +25,7 @@ pub const STEPS_MAX: usize = 2 * OPERATIONS_MAX - 1;
 #[derive(Clone, Debug, Default, Eq, PartialEq, Wire)]
 #[wire(error = InvalidCommand, check = Self::check_limits)]
 pub struct Edit {
-    #[wire(with = List<Checked, u8>)]
+    #[wire(with = List<CheckedOnRead, u8>)]
     pub conditions: Vec<Condition>,
     #[wire(with = List<AnyStep, u8>)]
     pub then: Vec<Step>,
@@ -44,7 +44,7 @@ pub enum Step {
     /// Like [`Operation::ClearRange`], for any number of keys. It must be the only step.
     #[wire(tag = 12)]
     ClearAll {
-        #[wire(with = Checked)]
+        #[wire(with = CheckedOnRead)]
         range: KeyRange,
     },
     /// Changes the expiry of a key, if it exists.
@@ -255,7 +255,7 @@ impl Encoding<Step> for AnyStep {
 
     fn read(input: &mut Bytes) -> Result<Step, InvalidCommand> {
         if let [0..7, ..] = input[..] {
-            Checked::read(input).map(Step::Operation)
+            CheckedOnRead::read(input).map(Step::Operation)
         } else {
             Step::read(input)
         }

@@ -13,7 +13,7 @@ use super::ceiling::Ceiling;
 use crate::codec::{Encoding, Length, List, Malformed, Reader, Wire};
 
 /// A value that is checked as soon as it is read, so that its fault is reported before later ones.
-pub(crate) struct Checked;
+pub(crate) struct CheckedOnRead;
 
 /// A boolean whose other values are unknown, instead of malformed.
 pub(crate) struct Flag;
@@ -28,7 +28,7 @@ pub(crate) struct OptionalCeiling;
 #[derive(Debug)]
 pub struct Json;
 
-impl<T: Wire> Encoding<T> for Checked {
+impl<T: Wire> Encoding<T> for CheckedOnRead {
     type Error = T::Error;
 
     fn size(value: &T) -> usize {

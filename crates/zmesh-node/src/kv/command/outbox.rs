@@ -20,7 +20,8 @@ pub const REASON_BYTES_MAX: usize = 512;
 /// A feed, which appends every change of the keys with a prefix to a topic.
 #[derive(Clone, Debug, Eq, PartialEq, Wire)]
 #[non_exhaustive]
-#[wire(error = InvalidCommand, ensure = |it: &Self| it.check_names().is_ok(), check = Self::check_limits)]
+#[wire(error = InvalidCommand, check = Self::check_limits)]
+#[wire(ensure = |it: &Self| it.check_names().is_ok())]
 pub struct Feed {
     /// The name of the feed.
     #[wire(with = Name)]
@@ -132,8 +133,8 @@ pub enum Transacted {
     /// the jobs of both branches.
     #[wire(tag = [19, 0])]
     Processed { revision: u64, positions: Vec<u32> },
-    /// It did not run, because the consumer group of a job may have been deleted and forgotten. Look
-    /// it up again, and repeat the transaction with this revision as `checked`.
+    /// It did not run, because the consumer group of a job may have been deleted and forgotten.
+    /// Look it up again, and repeat the transaction with this revision as `checked`.
     #[wire(tag = [19, 2])]
     Unchecked { revision: u64 },
 }

@@ -4,7 +4,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::encodings::{Checked, Flag};
+use super::encodings::{CheckedOnRead, Flag};
 use super::range::KeyRange;
 use super::{InvalidCommand, check_key};
 use crate::codec::{Encoding, Reader, Rest, Wire};
@@ -105,7 +105,7 @@ pub struct Selection {
 #[wire(error = InvalidCommand, order(wants_previous, from, limit, bytes_max, range))]
 pub struct EventQuery {
     /// The keys to match.
-    #[wire(with = Checked)]
+    #[wire(with = CheckedOnRead)]
     pub range: KeyRange,
     /// The position to start at.
     pub from: Position,
@@ -174,7 +174,7 @@ impl Wire for Selection {
             revision: input.u64()?,
             limit: input.u32()?,
             bytes_max: input.u32()?,
-            range: Checked::read(input)?,
+            range: CheckedOnRead::read(input)?,
         })
     }
 }

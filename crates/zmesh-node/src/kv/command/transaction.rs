@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 
-use super::encodings::{Checked, Flag};
+use super::encodings::{CheckedOnRead, Flag};
 use super::query::Selection;
 use super::range::KeyRange;
 use super::{InvalidCommand, check_key, check_value};
@@ -18,13 +18,13 @@ pub const OPERATIONS_MAX: usize = 128;
 #[wire(error = InvalidCommand, check = Self::check_limits)]
 pub struct Transaction {
     /// The conditions, which must all hold for `then` to be applied.
-    #[wire(with = List<Checked, u8>)]
+    #[wire(with = List<CheckedOnRead, u8>)]
     pub conditions: Vec<Condition>,
     /// Applied if all conditions hold.
-    #[wire(with = List<Checked, u8>)]
+    #[wire(with = List<CheckedOnRead, u8>)]
     pub then: Vec<Operation>,
     /// Applied if any condition fails.
-    #[wire(with = List<Checked, u8>)]
+    #[wire(with = List<CheckedOnRead, u8>)]
     pub otherwise: Vec<Operation>,
 }
 

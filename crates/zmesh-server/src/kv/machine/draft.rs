@@ -19,7 +19,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 use zmesh_base::feature::Feature;
 
-use super::features::Features;
+use super::features::StoreFeatures;
 use super::index::{StoreIndex, is_garbage};
 use super::key::Key;
 use super::merge::{directed, merged};
@@ -54,7 +54,7 @@ pub(super) type Changes = BTreeMap<Bytes, Option<NewValue>>;
 pub(super) struct Draft<'a> {
     pub(super) store: &'a Store,
     pub(super) index: &'a StoreIndex,
-    features: Features,
+    features: StoreFeatures,
     pub(super) access: DraftAccess,
     /// Limits the keys that Redis commands find by themselves, and the calls of scripts.
     pub(super) restriction: Option<&'a Restriction>,
@@ -136,7 +136,7 @@ impl<'a> Draft<'a> {
     pub(super) fn new(
         store: &'a Store,
         index: &'a StoreIndex,
-        features: Features,
+        features: StoreFeatures,
         access: DraftAccess,
     ) -> Self {
         Self {

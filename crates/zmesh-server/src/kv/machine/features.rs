@@ -12,11 +12,11 @@ use crate::replica::Effects;
 
 /// The features that the state shows. The default has none.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Features {
+pub(super) struct StoreFeatures {
     has_clock: bool,
 }
 
-impl Features {
+impl StoreFeatures {
     /// The features of a store whose clock reads `time`.
     pub(super) fn at(time: LogTime) -> Self {
         Self { has_clock: time.now > 0 }

@@ -1,9 +1,9 @@
 //! What only the feature levels 1 to 3 need. Stored logs have such entries, and so do clusters with
 //! members of earlier releases. The Redis commands have [their own part](super::redis).
 //!
-//! These levels have no replicated clock. Commands change rows instead of logical keys, and an index
-//! of rows orders the keys that expire. The leader runs an [`Alarm`] for each lease, whose command
-//! names the last renewal that it knows, and has no effect if the lease was renewed since.
+//! These levels have no replicated clock. Commands change rows instead of logical keys, and an
+//! index of rows orders the keys that expire. The leader runs an [`Alarm`] for each lease, whose
+//! command names the last renewal that it knows, and has no effect if the lease was renewed since.
 //!
 //! Pure. Invariant: nothing here changes its effect or its work.
 

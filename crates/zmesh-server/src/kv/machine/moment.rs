@@ -4,7 +4,7 @@
 
 use std::cell::Cell;
 
-use super::features::Features;
+use super::features::StoreFeatures;
 use crate::kv::command::LogTime;
 
 /// A reading of the clock, which notes whether a result depends on time that is not in the log.
@@ -23,8 +23,8 @@ impl Moment {
         Self { time, logged: logged.now, is_ahead_of_log: Cell::new(false) }
     }
 
-    pub(super) fn features(&self) -> Features {
-        Features::at(self.time)
+    pub(super) fn features(&self) -> StoreFeatures {
+        StoreFeatures::at(self.time)
     }
 
     pub(super) fn is_past(&self, expiry: Option<u64>) -> bool {

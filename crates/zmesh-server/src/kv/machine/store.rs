@@ -1,8 +1,8 @@
 //! The multi-version key store.
 //!
 //! Every change creates a [`Version`]. A key's newest version is in `live`, or in `cleared` if it
-//! is a tombstone that is still in the history. Older versions are in the [`RowHistory`]. All of these
-//! share their nodes with snapshots in progress, so taking a snapshot costs nothing.
+//! is a tombstone that is still in the history. Older versions are in the [`RowHistory`]. All of
+//! these share their nodes with snapshots in progress, so taking a snapshot costs nothing.
 //!
 //! Compacting to a revision drops the changes up to it and all versions that they replaced. Every
 //! state from that revision on, and every change after it, remains readable.

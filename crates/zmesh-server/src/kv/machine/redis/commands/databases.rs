@@ -10,7 +10,7 @@ use super::super::batch::End;
 use super::super::db::Db;
 use super::super::reply::{Answer, OK, Reply, require};
 use super::command::{Command, read, shrink, write};
-use super::keys::{SAME_KEY, database, relocate, visible};
+use super::keys::{SAME_KEY, database, relocate, unprotected, visible};
 use super::legacy;
 use crate::kv::layout::{DATABASE_COUNT, split_key};
 use crate::kv::machine::index::DatabaseTally;
@@ -92,10 +92,6 @@ fn flush(db: &mut Db<'_>, args: &mut Args<'_>, only: Option<u8>) -> Answer {
         (db.end, db.flushed) = (End::Again, only);
     }
     Ok(OK)
-}
-
-pub(super) fn unprotected(db: &Db<'_>) -> impl Iterator<Item = Bytes> {
-    visible(db).filter(|key| !db.draft.is_mirrored(key))
 }
 
 /// Deletes all keys, or none if that takes a purge. Returns whether keys remain.

@@ -162,3 +162,8 @@ fn watch(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
         args.rest().iter().map(|key| (db.version(key), db.draft.scoped(key.clone()))).collect();
     Ok(OK)
 }
+
+/// The keys that a flush deletes.
+pub(super) fn unprotected(db: &Db<'_>) -> impl Iterator<Item = Bytes> {
+    visible(db).filter(|key| !db.draft.is_mirrored(key))
+}

@@ -7,12 +7,10 @@ use bytes::Bytes;
 use zmesh_base::feature::Feature;
 
 use super::super::args::Args;
-use super::super::db::{Db, Object};
+use super::super::db::Db;
 use super::super::reply::{Answer, Reply};
-use super::databases::unprotected;
-use super::members::ScanOptions;
-use super::scan::is_wanted;
-use super::scores::ordered;
+use super::keys::unprotected;
+use super::members::{ScanOptions, is_wanted};
 use crate::kv::command::KeyRange;
 use crate::kv::layout::{EXPIRIES, header_row, mixed};
 use crate::kv::machine::keyspace::is_reserved;
@@ -69,13 +67,16 @@ pub(super) fn scan(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     Ok(Reply::pair(cursor.to_string(), found))
 }
 
-/// Finds the rank of a member by walking the sorted set from both ends.
-pub(super) fn rank(db: &Db<'_>, set: &Object, member: &[u8], is_reverse: bool) -> Option<usize> {
-    let from =
-        |is_reverse| ordered(db, set, &KeyRange::all(), is_reverse).map(|(it, _)| it == member);
-    from(is_reverse).zip(from(!is_reverse)).enumerate().find_map(|(at, found)| match found {
+/// Finds a rank by walking a sorted set of `length` members from both ends. Each iterator says
+/// whether a member is the wanted one.
+pub(super) fn rank(
+    near: impl Iterator<Item = bool>,
+    far: impl Iterator<Item = bool>,
+    length: usize,
+) -> Option<usize> {
+    near.zip(far).enumerate().find_map(|(at, found)| match found {
         (true, _) => Some(at),
-        (_, true) => set.length.checked_sub(at + 1),
+        (_, true) => length.checked_sub(at + 1),
         _ => None,
     })
 }

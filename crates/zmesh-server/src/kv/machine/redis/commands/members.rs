@@ -186,3 +186,9 @@ pub(super) fn scan(
         found.into_iter().flat_map(|(member, it)| [Some(member.into()), it.and_then(value)]);
     Ok(Reply::pair(next.to_string(), Reply::array(found.flatten())))
 }
+
+/// Whether a scan of keys returns this one. A hidden key has no `kind`.
+pub(super) fn is_wanted(db: &Db<'_>, scan: &ScanOptions, key: &[u8], kind: Option<Kind>) -> bool {
+    kind.is_some_and(|kind| scan.kind.is_none_or(|name| name == kind.name()))
+        && db.matches(&scan.glob, key)
+}

@@ -7,11 +7,11 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::super::args::{Args, parsed};
-use super::super::db::{Db, Kind};
+use super::super::db::Db;
 use super::super::reply::{Answer, Reply};
 use super::command::{Command, read};
 use super::legacy;
-use super::members::ScanOptions;
+use super::members::{ScanOptions, is_wanted};
 use crate::kv::command::KeyRange;
 use crate::kv::machine::draft::STEP;
 use crate::kv::machine::scan_order::ScanPlace;
@@ -68,9 +68,4 @@ fn all_of_few(db: &Db<'_>, scan: &ScanOptions) -> Option<Reply> {
     let keys: Vec<_> = db.keys(&KeyRange::prefix(prefix)).take(few + 1).collect();
     let wanted = keys.iter().filter(|(key, kind)| is_wanted(db, scan, key, *kind));
     (keys.len() <= few).then(|| Reply::array(wanted.map(|(key, _)| *key)))
-}
-
-pub(super) fn is_wanted(db: &Db<'_>, scan: &ScanOptions, key: &[u8], kind: Option<Kind>) -> bool {
-    kind.is_some_and(|kind| scan.kind.is_none_or(|name| name == kind.name()))
-        && db.matches(&scan.glob, key)
 }

@@ -66,7 +66,7 @@ pub(super) fn remove(db: &mut Db<'_>, set: &mut Object, member: &[u8]) -> bool {
     members::remove(db, set, member)
 }
 
-pub(super) fn ordered<'a, 'd>(
+fn ordered<'a, 'd>(
     db: &'a Db<'d>,
     set: &Object,
     range: &KeyRange,
@@ -84,7 +84,9 @@ pub(super) fn rank(
     is_reverse: bool,
 ) -> Option<usize> {
     if !db.draft.supports(Feature::ExtendedRedis) {
-        return legacy::rank(db, set, member, is_reverse);
+        let from =
+            |is_reverse| ordered(db, set, &KeyRange::all(), is_reverse).map(|(it, _)| it == member);
+        return legacy::rank(from(is_reverse), from(!is_reverse), set.length);
     }
     let own = KeyRange::key(entry(set, score, member));
     let [low, high] = around(&entries(set, &KeyRange::all()), own);

@@ -10,7 +10,7 @@ use zmesh_base::feature::Feature;
 
 use super::super::args::Args;
 use super::super::db::{Db, Kind, Object};
-use super::super::reply::{Answer, Error, Reply};
+use super::super::reply::{Answer, Reply, require};
 use super::command::{Command, read, shrink, write};
 use super::members;
 use Combination::{Difference, Intersection, Union};
@@ -75,13 +75,10 @@ pub(super) fn limited(count: usize, args: &mut Args<'_>) -> Answer {
 }
 
 fn count_common(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    let keys = args.keys().map_err(|error| {
-        if db.draft.supports(Feature::ExtendedRedis) && error == Error::SYNTAX {
-            "ERR Number of keys can't be greater than number of args".into()
-        } else {
-            error
-        }
-    })?;
+    let count = args.at_least(1, "ERR numkeys should be greater than 0")?;
+    let is_short = count > args.len() && db.draft.supports(Feature::ExtendedRedis);
+    require(!is_short, "ERR Number of keys can't be greater than number of args")?;
+    let keys = args.words(count)?;
     limited(combine(db, keys, Intersection)?.len(), args)
 }
 
