@@ -13,7 +13,6 @@ pub mod origin;
 pub mod platform;
 pub mod polling;
 pub mod text;
-#[doc(hidden)]
 pub mod tier;
 pub mod time;
 pub mod timestamp;

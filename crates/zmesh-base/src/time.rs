@@ -3,7 +3,6 @@
 //! [`Time`] is monotonic and counts from an arbitrary start, so that a simulation can begin at
 //! zero and a test can do arithmetic. Only modules marked `Shell:` read a clock, through [`Clock`].
 
-#[doc(hidden)]
 pub mod histogram;
 
 use std::fmt;

@@ -10,10 +10,10 @@ pub mod name;
 pub mod options;
 pub mod placement;
 pub mod record;
-#[doc(hidden)]
+#[allow(missing_docs, clippy::missing_errors_doc, reason = "not exported by `zmesh`")]
 pub mod relayed;
 pub mod request;
-#[doc(hidden)]
+#[allow(missing_docs, reason = "not exported by `zmesh`")]
 pub mod schedule;
 pub mod table;
 

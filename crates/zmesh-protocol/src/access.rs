@@ -31,7 +31,6 @@ pub use identity::{Identity, Who};
 pub use meter::Meter;
 pub use policy::{Decision, Policy};
 pub use quota::{ByteQuota, Quota, Scope};
-#[doc(hidden)]
 pub use ranges::Ranges;
 pub use ranges::Span;
 pub use rights::{AUDIT_TOPIC, Rights};

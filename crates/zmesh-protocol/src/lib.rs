@@ -7,7 +7,7 @@
 extern crate self as zmesh_protocol;
 
 pub mod access;
-#[doc(hidden)]
+#[allow(missing_docs, clippy::missing_errors_doc, reason = "not exported by `zmesh`")]
 pub mod codec;
 pub mod join;
 pub mod link;

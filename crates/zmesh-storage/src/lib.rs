@@ -4,7 +4,7 @@
 
 pub mod __private;
 pub mod consensus;
-#[doc(hidden)]
+#[allow(missing_docs, reason = "not exported by `zmesh`")]
 pub mod cow;
 pub mod wal;
 

@@ -31,6 +31,7 @@ pub struct Durations {
 }
 
 impl Histogram {
+    /// Counts one duration.
     pub fn record(&self, took: Duration) {
         let seconds = took.as_secs_f64();
         let bucket = LIMITS.iter().position(|limit| seconds <= *limit).unwrap_or(LIMITS.len());
@@ -39,6 +40,7 @@ impl Histogram {
         self.nanos.fetch_add(nanos, Ordering::Relaxed);
     }
 
+    /// The durations counted so far.
     pub fn totals(&self) -> Durations {
         let counts = self.counts.each_ref().map(|count| count.load(Ordering::Relaxed));
         let sum = Duration::from_nanos(self.nanos.load(Ordering::Relaxed)).as_secs_f64();

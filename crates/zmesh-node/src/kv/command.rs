@@ -10,14 +10,13 @@ use std::time::Duration;
 use bytes::Bytes;
 
 mod attributes;
-#[doc(hidden)]
 pub mod ceiling;
-#[doc(hidden)]
+#[allow(missing_docs, clippy::missing_errors_doc, reason = "not exported by `zmesh`")]
 pub mod edit;
 pub mod encodings;
 mod entry;
 mod kind;
-#[doc(hidden)]
+#[allow(missing_docs, clippy::missing_errors_doc, reason = "not exported by `zmesh`")]
 pub mod outbox;
 #[allow(missing_docs, clippy::missing_errors_doc, reason = "not exported by `zmesh`")]
 pub mod policy;

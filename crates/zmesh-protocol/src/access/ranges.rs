@@ -29,11 +29,11 @@ impl Span {
 }
 
 /// A set of names.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Ranges(Vec<Span>);
 
 impl Ranges {
+    /// The union of the spans.
     pub fn new(mut spans: Vec<Span>) -> Self {
         spans.sort();
         let mut merged: Vec<Span> = Vec::new();
@@ -47,10 +47,12 @@ impl Ranges {
         Self(merged)
     }
 
+    /// The spans of the set, in order.
     pub fn spans(&self) -> &[Span] {
         &self.0
     }
 
+    /// Whether the name is in the set.
     pub fn contains(&self, name: &[u8]) -> bool {
         self.after(name).first().is_some_and(|span| &span.start[..] <= name)
     }
