@@ -5,6 +5,7 @@
 //! header, and that links in the documentation resolve.
 
 mod declarations;
+mod hidden;
 mod imports;
 
 use std::fs;
