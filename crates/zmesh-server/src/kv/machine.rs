@@ -82,7 +82,7 @@ pub use leases::{LEASE_KEYS_MAX, LEASE_TTL_MAX, LEASE_TTL_MIN, LEASES_MAX};
 pub use scripted::rehearsal::{Rehearsal, rehearse};
 
 use capacity::Gauge;
-use draft::{Changes, Draft, DraftAccess, Drafted};
+use draft::{Draft, DraftAccess, Drafted, RowChanges};
 use features::StoreFeatures;
 use index::StoreIndex;
 use keyspace::Keyspace;
@@ -272,7 +272,7 @@ impl KvMachine {
         if self.index.feeds.is_empty() || !self.features().has(Feature::Outbox) {
             return self.commit_unfed(revision, changes, leaves_traces);
         }
-        let mut changes = Changes::from_iter(changes);
+        let mut changes = RowChanges::from_iter(changes);
         self.feed(revision, &mut changes);
         self.commit_unfed(revision, changes, leaves_traces);
     }

@@ -48,7 +48,7 @@ pub(super) const LOOKUP: usize = 2 * STEP;
 const CHANGE: usize = 8 * STEP;
 
 /// New values by row; `None` deletes the row.
-pub(super) type Changes = BTreeMap<Bytes, Option<NewValue>>;
+pub(super) type RowChanges = BTreeMap<Bytes, Option<NewValue>>;
 
 /// The store with uncommitted changes, an undo log and a work budget.
 pub(super) struct Draft<'a> {
@@ -60,7 +60,7 @@ pub(super) struct Draft<'a> {
     pub(super) restriction: Option<&'a Restriction>,
     /// The selected Redis database.
     pub(super) database: u8,
-    pub(super) changes: Changes,
+    pub(super) changes: RowChanges,
     undo: Vec<Undo>,
     /// The total size written, not counting what was replaced.
     written: u64,
@@ -146,7 +146,7 @@ impl<'a> Draft<'a> {
             access,
             restriction: None,
             database: 0,
-            changes: Changes::new(),
+            changes: RowChanges::new(),
             undo: Vec::new(),
             written: 0,
             measured: (0, 0),
@@ -428,7 +428,7 @@ impl<'a> Draft<'a> {
 /// The changes to commit, and what the operators should learn.
 #[derive(Debug, Default)]
 pub(super) struct Drafted {
-    pub(super) changes: Changes,
+    pub(super) changes: RowChanges,
     pub(super) purge: Option<Purge>,
     pub(super) evicted: u64,
     pub(super) expired: u64,

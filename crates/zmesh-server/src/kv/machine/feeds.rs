@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::{Bytes, BytesMut};
 
 use super::KvMachine;
-use super::draft::{Changes, Draft};
+use super::draft::{Draft, RowChanges};
 use super::outbox::EntryStamp;
 use super::store::NewValue;
 use super::version::Version;
@@ -115,7 +115,7 @@ impl Draft<'_> {
 
 impl KvMachine {
     /// Adds the entries for the keys that `changes` are about to change.
-    pub(super) fn feed(&self, revision: u64, changes: &mut Changes) {
+    pub(super) fn feed(&self, revision: u64, changes: &mut RowChanges) {
         let (feeds, stamp) = (&self.index.feeds, EntryStamp::new(revision, self.time));
         let keys = changes.keys().filter_map(|row| Row::of(row).key());
         let keys = BTreeSet::from_iter(keys.filter(|key| feeds.of(key).next().is_some()));
@@ -145,7 +145,7 @@ impl KvMachine {
         &'a self,
         revision: u64,
         key: &'a [u8],
-        changes: &'a Changes,
+        changes: &'a RowChanges,
     ) -> Option<FedChange<'a>> {
         let stored = |row: &[u8]| self.store.get(row).map(Version::value);
         let after = |row: &[u8]| match changes.get(row) {

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use zmesh_base::feature::Feature;
 
 use super::KvMachine;
-use super::draft::{Changes, Draft, DraftAccess, LOOKUP, size};
+use super::draft::{Draft, DraftAccess, LOOKUP, RowChanges, size};
 use super::keyspace::{Keyspace, Object};
 use super::leases::{LeaseTable, LeaseTerms};
 use super::moment::Moment;
@@ -43,7 +43,12 @@ impl KvMachine {
 
     /// Commits changes that were made to rows rather than keys. Overwriting or deleting a string
     /// also removes its expiry.
-    pub(super) fn commit_rows(&mut self, revision: u64, mut changes: Changes, effects: &Effects) {
+    pub(super) fn commit_rows(
+        &mut self,
+        revision: u64,
+        mut changes: RowChanges,
+        effects: &Effects,
+    ) {
         if self.index.inner_rows > 0 && self.features().allows(Feature::RedisBatches, effects) {
             let has_expiry = |key: &Bytes, header: &Bytes| {
                 let row = self.store.get(header);

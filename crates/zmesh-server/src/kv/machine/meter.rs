@@ -13,7 +13,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 use zmesh_protocol::access::Span;
 
-use super::draft::Changes;
+use super::draft::RowChanges;
 use super::store::Store;
 use super::version::{Version, charge};
 use crate::kv::command::KeyRange;
@@ -98,7 +98,7 @@ impl QuotaMeter {
         &self,
         store: &Store,
         quotas: &'a [ByteAllowance],
-        changes: &Changes,
+        changes: &RowChanges,
     ) -> Option<&'a ByteAllowance> {
         if quotas.is_empty() {
             return None;
@@ -114,7 +114,7 @@ impl QuotaMeter {
     }
 
     /// By how much the changes grow each key. A key may occur several times.
-    fn growths<'a>(&'a self, store: &Store, changes: &'a Changes) -> Vec<(&'a [u8], i128)> {
+    fn growths<'a>(&'a self, store: &Store, changes: &'a RowChanges) -> Vec<(&'a [u8], i128)> {
         let (mut keys, mut elements) = (Vec::new(), BTreeMap::<u64, i128>::new());
         // Elements sort before headers, so their growth is complete when a header needs it.
         for (row, new) in changes {

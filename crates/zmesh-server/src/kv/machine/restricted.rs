@@ -8,7 +8,7 @@ use bytes::Bytes;
 use zmesh_protocol::access::Ranges;
 
 use super::KvMachine;
-use super::draft::Changes;
+use super::draft::RowChanges;
 use super::events::Lens;
 use super::meter::{collection, name};
 use super::notifications;
@@ -58,7 +58,7 @@ impl KvMachine {
     }
 
     /// Checks the changes of the command that is being applied against its quotas.
-    pub(super) fn check_quotas(&self, changes: &Changes) -> Result<(), Response> {
+    pub(super) fn check_quotas(&self, changes: &RowChanges) -> Result<(), Response> {
         let Some(restriction) = &self.restriction else { return Ok(()) };
         let exceeded = self.meter.exceeded(&self.store, &restriction.quotas, changes);
         match exceeded.or_else(|| self.exceeded_by_outbox(restriction, changes)) {
@@ -72,7 +72,7 @@ impl KvMachine {
     fn exceeded_by_outbox<'a>(
         &self,
         Restriction { topics, quotas, .. }: &'a Restriction,
-        changes: &Changes,
+        changes: &RowChanges,
     ) -> Option<&'a ByteAllowance> {
         let is_fed = |key| self.index.feeds.of(key).any(|it| topics.contains(it.topic.as_bytes()));
         let mut written = changes.iter().filter(|(_, new)| new.is_some()).map(|(row, _)| row);
