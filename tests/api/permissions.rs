@@ -15,7 +15,7 @@ use zmesh::access::{Change, Identity};
 use zmesh::kv::Kv;
 use zmesh::log::Log;
 use zmesh::testing::{TestCluster, TestClusterBuilder};
-use zmesh_server::kv::redis::batch::{End, Outcome, RedisBatch};
+use zmesh_server::kv::redis::batch::{BatchEnd, Outcome, RedisBatch};
 use zmesh_testkit::waiting::{DEADLINE, until};
 
 /// A cluster with an enforced policy, and handles that may do everything.
@@ -91,7 +91,7 @@ async fn run(kv: &Kv, batch: &RedisBatch) -> String {
     let bytes: Bytes = if is_scripted { batch.encode_scripted() } else { batch.encode() };
     match kv.client().command(bytes).await {
         Ok((_, applied)) => match Outcome::decode(applied.response).unwrap() {
-            Outcome { end: End::Failed(error), .. } => error.text().to_owned(),
+            Outcome { end: BatchEnd::Failed(error), .. } => error.text().to_owned(),
             Outcome { replies, .. } => {
                 let text = String::from_utf8_lossy(&replies.concat()).into_owned();
                 let lines = text.lines().filter(|line| !line.starts_with(['$', '*']));

@@ -26,8 +26,7 @@ const RELEASED: &str = "
 /// Likewise: types whose names serde puts into error messages, the placeholders of builds that lack
 /// the real type, the vocabulary of `codec`, and `watch::Sender`, which is named as tokio's is.
 const OTHER_EXCEPTIONS: &str = "
-    Connect Done Edit Encoding End Exporter Line List Listening Malformed Sender Shape Store
-    Stream Terms TlsKeys";
+    Connect Encoding Exporter Line List Listening Malformed Sender Stream Terms TlsKeys";
 
 /// Functions whose tuple is part of a released signature, or is how `mlua` passes arguments.
 const WITH_TUPLES: &[&str] = &[

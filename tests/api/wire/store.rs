@@ -9,7 +9,7 @@ use zmesh::kv::{
     Selection, Settled, State, StepResult, Transaction, Unmet, Usage,
 };
 use zmesh_node::kv::command::ceiling::Ceiling;
-use zmesh_node::kv::command::edit::{Edit, Expiry, Shape, Step};
+use zmesh_node::kv::command::edit::{CollectionShape, Expiry, KvEdit, Step};
 use zmesh_node::kv::command::replies::{Lookup, Pinned};
 use zmesh_node::kv::command::{Annotation, Annotations, LogTime};
 use zmesh_node::kv::table::{
@@ -172,12 +172,13 @@ fn kv_answers() -> Vec<Bytes> {
 
 fn kv_edits() -> Vec<Bytes> {
     let [key, part, value] = ["k", "p", "v"].map(Bytes::from);
-    let then = |step| ApplyEdit { edit: Edit { then: vec![step], ..Edit::default() } }.request();
+    let then =
+        |step| ApplyEdit { edit: KvEdit { then: vec![step], ..KvEdit::default() } }.request();
     let expire = |expiry| then(Step::Expire { key: key.clone(), expiry });
-    let shape = Shape { kind: Kind::Hash, length: 1, head: 0 };
+    let shape = CollectionShape { kind: Kind::Hash, length: 1, head: 0 };
     let elements = vec![(part.clone(), Some(value.clone()))];
     let commands = [
-        ApplyEdit { edit: Edit::default() }.request(),
+        ApplyEdit { edit: KvEdit::default() }.request(),
         then(Step::Operation(Operation::get(key.clone()))),
         expire(Expiry::After(Duration::from_secs(1))),
         expire(Expiry::At(1_000)),

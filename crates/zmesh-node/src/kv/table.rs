@@ -15,14 +15,14 @@ use bytes::Bytes;
 use zmesh_protocol::access::{Definition, Rejected};
 
 use super::command::ceiling::Ceiling;
-use super::command::edit::Edit;
+use super::command::edit::KvEdit;
 use super::command::encodings::{AtMost, CheckedOnRead, Json, OptionalCeiling};
 use super::command::outbox::{
     BacklogList, Feed, GroupId, Lane, LanePage, OutboxResponse, Output, Transacted, check_group,
     check_name, check_outputs, check_reason,
 };
 use super::command::policy::PolicyCommand;
-use super::command::replies::{Done, Granted, LeaseList, Lookup, Pinned};
+use super::command::replies::{Granted, KvDone, LeaseList, Lookup, Pinned};
 use super::command::{
     EventQuery, Events, Eviction, InvalidCommand, Limits, PAGE_LIMIT_MAX, Page, Response,
     Selection, Settled, State, Transaction, Usage, check_key, check_pair,
@@ -40,10 +40,10 @@ zmesh_protocol::table! {
 
     /// Creates or overwrites a key.
     #[wire(check = |it: &Self| check_pair(&it.key, &it.value))]
-    [1] Initial => SetKey { key: Bytes as Value, value: Bytes as Rest } -> Done;
+    [1] Initial => SetKey { key: Bytes as Value, value: Bytes as Rest } -> KvDone;
     /// Deletes a key.
     #[wire(check = |it: &Self| check_key(&it.key))]
-    [2] Initial => ClearKey { key: Bytes as Rest } -> Done;
+    [2] Initial => ClearKey { key: Bytes as Rest } -> KvDone;
     /// Applies several operations atomically.
     #[wire(check = |it: &Self| it.transaction.check())]
     [3] Initial => Transact { transaction: Transaction as CheckedOnRead }
@@ -53,13 +53,13 @@ zmesh_protocol::table! {
     /// Renews a lease.
     [5] Initial => KeepLease { lease: u64 } -> Granted;
     /// Ends a lease, and deletes its keys.
-    [6] Initial => RevokeLease { lease: u64 } -> Done;
+    [6] Initial => RevokeLease { lease: u64 } -> KvDone;
     /// Ends a lease, unless it was renewed after the revision `kept`.
-    [7] Initial => ExpireLease { lease: u64, kept: u64 } -> Done;
+    [7] Initial => ExpireLease { lease: u64, kept: u64 } -> KvDone;
     /// Discards the history before a revision.
-    [8] Initial => CompactHistory { revision: u64 } -> Done;
+    [8] Initial => CompactHistory { revision: u64 } -> KvDone;
     /// Sets the size limits.
-    [9] Initial => SetLimits { limits: Limits } -> Done;
+    [9] Initial => SetLimits { limits: Limits } -> KvDone;
 
     /// Runs Redis commands. The server decodes the batch, and encodes its outcome.
     [10] RedisBatches => RunBatch { batch: Bytes as Rest } -> Bytes as Rest;
@@ -70,15 +70,15 @@ zmesh_protocol::table! {
 
     /// Applies several steps atomically.
     #[wire(check = |it: &Self| it.edit.check())]
-    [12] LogicalKeys => ApplyEdit { edit: Edit as CheckedOnRead } -> Settled as Tagged<7>;
+    [12] LogicalKeys => ApplyEdit { edit: KvEdit as CheckedOnRead } -> Settled as Tagged<7>;
     /// Keeps the current state readable, or renews the pin with this id.
     [13] LogicalKeys => PinState { id: u64 } -> Pinned;
     /// Releases a pin.
-    [14] LogicalKeys => UnpinState { id: u64 } -> Done;
+    [14] LogicalKeys => UnpinState { id: u64 } -> KvDone;
     /// Sets what a full store does.
-    [15] LogicalKeys => SetEviction { eviction: Eviction } -> Done;
+    [15] LogicalKeys => SetEviction { eviction: Eviction } -> KvDone;
     /// Sets how much the smallest member can hold.
-    [16] StoreCeiling => SetCeiling { ceiling: Option<Ceiling> as OptionalCeiling } -> Done;
+    [16] StoreCeiling => SetCeiling { ceiling: Option<Ceiling> as OptionalCeiling } -> KvDone;
 
     /// Applies an edit, and adds the output of the branch that ran to the outbox.
     ///
@@ -87,7 +87,7 @@ zmesh_protocol::table! {
     /// or 0.
     #[wire(check = |it: &Self| check_outputs(&it.outputs).and_then(|()| it.edit.check()))]
     [17] Outbox => TransactOutbox {
-        source: u64, checked: u64, edit: Edit as CheckedOnRead, outputs: [Output; 2]
+        source: u64, checked: u64, edit: KvEdit as CheckedOnRead, outputs: [Output; 2]
     } -> Transacted;
     /// Creates a feed. For `source`, see [`TransactOutbox`].
     #[wire(check = |it: &Self| it.feed.check())]

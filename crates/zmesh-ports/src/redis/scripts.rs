@@ -16,7 +16,7 @@ use super::sources::Sources;
 use super::store::Store;
 use crate::kv;
 use crate::kv::redis::args::{Args, parsed};
-use crate::kv::redis::batch::{End, Outcome, RedisBatch};
+use crate::kv::redis::batch::{BatchEnd, Outcome, RedisBatch};
 use crate::kv::redis::commands::{self, NO_LUA};
 use crate::kv::redis::reply::{Answer, OK, Reply, require};
 use crate::kv::redis::script_cache::NO_SCRIPT;
@@ -48,7 +48,7 @@ pub(super) async fn run(
         return Ok(outcome);
     }
     let mut outcome = port.store.run(batch, is_write, cluster).await?;
-    if outcome.end == End::Failed(NO_LUA) && batch.watched.is_none() {
+    if outcome.end == BatchEnd::Failed(NO_LUA) && batch.watched.is_none() {
         let outcome = Box::pin(run_at_port(port, batch)).await?;
         return Ok(outcome.unwrap_or_else(|| outcome_of(&NO_LUA.into(), batch)));
     }
@@ -156,9 +156,9 @@ async fn evaluate(port: &Shared, words: &[Bytes], is_resp3: bool) -> Answer<Opti
         calls.retain(|call| commands::find(call).is_ok_and(|command| command.is_write));
         let is_write = !calls.is_empty();
         match transact(store, watched, calls, is_write).await?.end {
-            End::Conflict => {}
-            End::Failed(limit) => return Err(limit),
-            End::Again | End::Blocked(_) | End::Done | End::Writes => {
+            BatchEnd::Conflict => {}
+            BatchEnd::Failed(limit) => return Err(limit),
+            BatchEnd::Again | BatchEnd::Blocked(_) | BatchEnd::Done | BatchEnd::Writes => {
                 return Ok(Some(Reply::Encoded(reply)));
             }
         }

@@ -23,7 +23,7 @@ use super::socket::{MustClose, RedisSocket};
 use super::transaction::MultiState;
 use super::{decoder, info, introspection, replicas, scripts, statistics};
 use crate::kv::redis::args::Args;
-use crate::kv::redis::batch::{self, End, Outcome, RedisBatch};
+use crate::kv::redis::batch::{self, BatchEnd, Outcome, RedisBatch};
 use crate::kv::redis::commands;
 use crate::kv::redis::reply::{Answer, Error, OK, Reply, require};
 use crate::port::caller::Caller;
@@ -306,7 +306,7 @@ impl Session<'_> {
             batch.commands.drain(..done);
             for (number, (request, reply)) in (1..).zip(requests.drain(..done).zip(replies)) {
                 let mut answer = Ok(Reply::Encoded(reply));
-                if let (End::Blocked(blocked), true) = (&end, number == done) {
+                if let (BatchEnd::Blocked(blocked), true) = (&end, number == done) {
                     answer = Box::pin(self.wait(&request, blocked)).await?.unwrap_or(answer);
                     self.port.clients.lock().get(self.id).unblock = None;
                 }
@@ -485,15 +485,15 @@ impl Session<'_> {
         let mut batch = RedisBatch { watched: Some(watched), ..self.batch_of(commands.collect()) };
         let outcome = self.store(&mut batch, queued.iter().any(|it| it.is_write), cluster).await?;
         match outcome.end {
-            End::Conflict => return Ok(Reply::NullArray),
-            End::Failed(limit) => {
+            BatchEnd::Conflict => return Ok(Reply::NullArray),
+            BatchEnd::Failed(limit) => {
                 return Err(format!(
                     "EXECABORT Transaction discarded because of: {}",
                     limit.text()
                 )
                 .into());
             }
-            End::Done | End::Writes | End::Again | End::Blocked(_) => {
+            BatchEnd::Done | BatchEnd::Writes | BatchEnd::Again | BatchEnd::Blocked(_) => {
                 self.port.store.cursors.remember(&outcome.numbered)
             }
         }

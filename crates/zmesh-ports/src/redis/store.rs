@@ -16,7 +16,7 @@ use super::requeue::scalars;
 use crate::access::Identity;
 use crate::kv;
 use crate::kv::Kv;
-use crate::kv::redis::batch::{End, Outcome, RedisBatch};
+use crate::kv::redis::batch::{BatchEnd, Outcome, RedisBatch};
 use crate::kv::redis::commands;
 use crate::kv::redis::reply::Answer;
 use crate::kv::redis::scripts::needs_lua;
@@ -92,7 +92,7 @@ impl Store {
         self.send(batch, is_write, cluster, true).await
     }
 
-    /// Runs a batch as a query. It ends with [`End::Writes`] instead of writing.
+    /// Runs a batch as a query. It ends with [`BatchEnd::Writes`] instead of writing.
     pub(super) async fn probe(&self, batch: &mut RedisBatch) -> Answer<Outcome> {
         self.send(batch, false, None, false).await
     }
@@ -137,10 +137,10 @@ impl Store {
                 sleep(*pauses.next().ok_or(older)?).await;
                 continue;
             };
-            if let End::Blocked(blocked) = &mut outcome.end {
+            if let BatchEnd::Blocked(blocked) = &mut outcome.end {
                 blocked.index = applied.index;
             }
-            let is_unfinished = matches!(outcome.end, End::Writes | End::Again);
+            let is_unfinished = matches!(outcome.end, BatchEnd::Writes | BatchEnd::Again);
             if !(is_unfinished && outcome.replies.is_empty() && may_write) {
                 for (total, count) in self.lookups.iter().zip(outcome.lookups) {
                     if count > 0 {
@@ -149,7 +149,7 @@ impl Store {
                 }
                 return Ok(outcome);
             }
-            (is_write, has_started) = (true, outcome.end == End::Again);
+            (is_write, has_started) = (true, outcome.end == BatchEnd::Again);
         }
     }
 

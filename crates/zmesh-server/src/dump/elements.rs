@@ -25,7 +25,7 @@ use bytes::{Bytes, BytesMut};
 use super::line::{Blob, Line, StreamId};
 use super::piece::Piece;
 use crate::codec::{Reader, Writer};
-use crate::kv::command::edit::Shape;
+use crate::kv::command::edit::CollectionShape;
 use crate::kv::layout::{Header, LIST_HEAD, member_part, score_part};
 use crate::kv::whole::StoredElement;
 use crate::kv::{KEY_BYTES_MAX, Kind, VALUE_BYTES_MAX};
@@ -37,7 +37,7 @@ const SIGN: u64 = 1 << 63;
 pub(super) struct CollectionBuilder {
     key: Bytes,
     expires_at: Option<u64>,
-    shape: Shape,
+    shape: CollectionShape,
     /// The parts so far, except those of a list.
     seen: BTreeSet<Bytes>,
     /// A stream's last id, its highest deleted id, and the number of entries ever added.
@@ -48,7 +48,7 @@ pub(super) struct CollectionBuilder {
 
 impl CollectionBuilder {
     pub(super) fn new(key: Bytes, kind: Kind, expires_at: Option<u64>) -> Self {
-        let shape = Shape { kind, length: 0, head: LIST_HEAD };
+        let shape = CollectionShape { kind, length: 0, head: LIST_HEAD };
         let (seen, last, max_deleted) = Default::default();
         Self { key, expires_at, shape, seen, last, max_deleted, added: 0 }
     }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::{Item, outbox};
 use crate::kv::Kind;
-use crate::kv::command::edit::Shape;
+use crate::kv::command::edit::CollectionShape;
 use crate::kv::layout::{EXPIRIES, Header, element_row, header_row};
 use crate::kv::whole::StoredElement;
 use crate::log::{Batch, Record, TopicOptions};
@@ -17,7 +17,7 @@ pub(super) enum Piece {
     /// Completes the collection whose elements precede it.
     Collection {
         key: Bytes,
-        shape: Shape,
+        shape: CollectionShape,
         expires_at: Option<u64>,
     },
     Element(StoredElement),
@@ -60,7 +60,7 @@ impl Piece {
     /// current collection.
     pub(super) fn into_items(self, id: u64) -> Vec<Item> {
         match self {
-            Self::Collection { key, shape: Shape { kind, length, head }, expires_at } => {
+            Self::Collection { key, shape: CollectionShape { kind, length, head }, expires_at } => {
                 let length = usize::try_from(length).unwrap_or(usize::MAX);
                 let header = Header { kind, expiry: expires_at, id, length, head };
                 if length == 0 && kind != Kind::Stream { Vec::new() } else { rows(&key, header) }

@@ -30,7 +30,7 @@
 
 use bytes::{BufMut, Bytes};
 
-use super::command::edit::Shape;
+use super::command::edit::CollectionShape;
 use super::command::{DATABASES, KEY_BYTES_MAX, KeyRange, Kind, RESERVED, is_internal};
 use crate::codec::{Malformed, Reader};
 
@@ -129,8 +129,8 @@ impl Header {
         self.kind != Kind::String
     }
 
-    pub fn shape(&self) -> Shape {
-        Shape { kind: self.kind, length: self.length as u64, head: self.head }
+    pub fn shape(&self) -> CollectionShape {
+        CollectionShape { kind: self.kind, length: self.length as u64, head: self.head }
     }
 }
 

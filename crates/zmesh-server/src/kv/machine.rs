@@ -18,9 +18,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use zmesh_base::feature::Feature;
 
-use super::command::edit::{Edit, Step};
+use super::command::edit::{KvEdit, Step};
 use super::command::policy::PolicyTable;
-use super::command::replies::Done;
+use super::command::replies::KvDone;
 use super::command::{Failure, Limits, LogTime, Operation, Response, Settled};
 use super::layout::{Row, header_row};
 use super::table::{
@@ -92,7 +92,7 @@ use moment::Moment;
 use outbox::Outputs;
 use pins::Pins;
 use queries::Unwrapped;
-use store::{NewValue, Store};
+use store::{KeyStore, NewValue};
 use transaction::Transactor;
 use version::cost;
 use view::KeyView;
@@ -100,7 +100,7 @@ use view::KeyView;
 /// The replicated map. Clones share unchanged data.
 #[derive(Clone, Debug, Default)]
 pub struct KvMachine {
-    store: Store,
+    store: KeyStore,
     leases: LeaseTable,
     /// The last stamp.
     time: LogTime,
@@ -154,7 +154,7 @@ impl KvMachine {
     /// An empty store with these initial limits, which a command can change later. All replicas
     /// must start with the same limits.
     pub fn with_limits(limits: Limits) -> Self {
-        Self { store: Store::at(0, 0, limits), ..Self::default() }
+        Self { store: KeyStore::at(0, 0, limits), ..Self::default() }
     }
 
     /// The number of stored rows. A key with an expiry or with elements has several.
@@ -188,7 +188,7 @@ impl KvMachine {
         key: Bytes,
         value: Option<Bytes>,
         effects: &Effects,
-    ) -> Result<Done, Response> {
+    ) -> Result<KvDone, Response> {
         if self.has_marks(effects) {
             mirrors::check(&self.store, std::iter::once(&key)).map_err(failed)?;
         }
@@ -205,8 +205,8 @@ impl KvMachine {
             Some(value) => Operation::set(key, value),
             None => Operation::clear(key),
         };
-        let edit = Edit { then: vec![Step::Operation(operation)], ..Edit::default() };
-        self.transact(revision, &edit, None, effects).map(Done::from)
+        let edit = KvEdit { then: vec![Step::Operation(operation)], ..KvEdit::default() };
+        self.transact(revision, &edit, None, effects).map(KvDone::from)
     }
 
     /// Whether some keys may be changed only by a mirror.
@@ -217,7 +217,7 @@ impl KvMachine {
     fn transact(
         &mut self,
         revision: u64,
-        edit: &Edit,
+        edit: &KvEdit,
         outputs: Option<Outputs<'_>>,
         effects: &Effects,
     ) -> Result<Settled, Response> {
@@ -262,7 +262,8 @@ impl KvMachine {
         }
     }
 
-    /// Commits changes with the records of their feeds. For `leaves_traces`, see [`Store::commit`].
+    /// Commits changes with the records of their feeds. For `leaves_traces`, see
+    /// [`KeyStore::commit`].
     fn commit(
         &mut self,
         revision: u64,

@@ -28,7 +28,7 @@ use bytes::Bytes;
 use serde_json::{Map, Value, json};
 
 use super::Fence;
-use super::command::edit::{Edit, Expiry, Step};
+use super::command::edit::{Expiry, KvEdit, Step};
 use super::command::{
     Comparison, Condition, Field, KEY_BYTES_MAX, KeyRange, OPERATIONS_MAX, Operation, Transaction,
     VALUE_BYTES_MAX,
@@ -159,14 +159,14 @@ impl Script {
         report
     }
 
-    fn edit(&self) -> Edit {
+    fn edit(&self) -> KvEdit {
         let steps = |ScriptAction { operation, expiry, .. }| {
             let expire = expiry.map(|(key, expiry)| Step::Expire { key, expiry });
             operation.map(Step::Operation).into_iter().chain(expire)
         };
         let [then, otherwise] =
             [&self.then, &self.otherwise].map(|it| it.iter().cloned().flat_map(steps).collect());
-        Edit { conditions: self.conditions.clone(), then, otherwise }
+        KvEdit { conditions: self.conditions.clone(), then, otherwise }
     }
 }
 

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::kv::command::edit::{Shape, Step};
+use crate::kv::command::edit::{CollectionShape, Step};
 use crate::kv::layout::{Header, Row};
 use crate::kv::mirror::is_of_system;
 use crate::kv::whole::KeyRows;
@@ -204,7 +204,7 @@ impl Patch {
         sizes.sum::<usize>() <= PATCH_BYTES_MAX && self.trims.values().flatten().all(is_part)
     }
 
-    pub(super) fn step(&self, key: Bytes, shape: Shape) -> Step {
+    pub(super) fn step(&self, key: Bytes, shape: CollectionShape) -> Step {
         let trims = self.trims.clone().into_iter().filter_map(|(start, end)| Some((start, end?)));
         let elements = self.elements.clone().into_iter().collect();
         Step::Patch { key, shape, elements, trims: trims.collect() }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use zmesh::kv::Kv;
 use zmesh::tcp::RedisStore;
 use zmesh::{Effect, ErrorCode};
-use zmesh_server::kv::redis::batch::{End, RedisBatch};
+use zmesh_server::kv::redis::batch::{BatchEnd, RedisBatch};
 use zmesh_testkit::plan::ms;
 
 use super::history::{Command, History, KEYS, Outcome, Reply, Request};
@@ -143,7 +143,7 @@ impl Connection {
         let commands = commands.iter().map(|command| words(&command.text())).collect();
         let mut batch = RedisBatch { watched, commands, ..RedisBatch::default() };
         match self.store.run(&mut batch, is_write, cluster).await {
-            Ok(outcome) if outcome.end == End::Conflict => Outcome::Aborted,
+            Ok(outcome) if outcome.end == BatchEnd::Conflict => Outcome::Aborted,
             Ok(outcome) => {
                 Outcome::Answered(outcome.replies.iter().map(|it| Reply::parse(it)).collect())
             }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::{Kv, Written};
 use crate::codec::{Encoding, Feature, Row};
 use crate::id::NodeId;
-use crate::kv::command::replies::Done;
+use crate::kv::command::replies::KvDone;
 use crate::kv::command::{Annotations, InvalidCommand, Response};
 use crate::kv::error::Error;
 use crate::kv::table::{AtLeast, Logical, StoreCommand, StoreQuery};
@@ -51,7 +51,7 @@ impl Kv {
     /// Submits a command whose only result is its revision, at the handle's acknowledgement level.
     pub(super) async fn write<R>(&self, row: &R) -> Result<Written, Error>
     where
-        R: Row<Table = StoreCommand, Error = InvalidCommand, Response: Into<Done>>,
+        R: Row<Table = StoreCommand, Error = InvalidCommand, Response: Into<KvDone>>,
     {
         let (node, acknowledged) = self.client.command_with(row.request()?, self.acks).await?;
         let level = acknowledged.level();

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::requests::{StoreAnswer, unexpected_answer};
 use super::{Fence, Kv, Revision, Task, Written};
-use crate::kv::command::edit::{Edit, Expiry, Step};
+use crate::kv::command::edit::{Expiry, KvEdit, Step};
 use crate::kv::command::{
     Condition, InvalidCommand, KeyRange, Operation, Settled, StepResult, Transaction, is_internal,
 };
@@ -90,7 +90,7 @@ pub struct Add {
 #[must_use = "nothing is written unless it is awaited"]
 pub struct Txn {
     pub(super) kv: Kv,
-    pub(super) edit: Edit,
+    pub(super) edit: KvEdit,
 }
 
 macro_rules! conditions {
@@ -215,7 +215,7 @@ impl Add {
         let Self { kv, key, delta, conditions } = self;
         let then = vec![Step::Operation(Operation::Add { key, delta })];
         let (node, _, settled) =
-            transact(&kv, Edit { conditions, then, otherwise: Vec::new() }).await?;
+            transact(&kv, KvEdit { conditions, then, otherwise: Vec::new() }).await?;
         match first(settled)? {
             StepResult::Added(number) => Ok(number),
             StepResult::Cleared { .. }
@@ -229,7 +229,7 @@ impl Add {
 
 impl Txn {
     pub(super) fn new(kv: &Kv) -> Self {
-        Self { kv: kv.clone(), edit: Edit::default() }
+        Self { kv: kv.clone(), edit: KvEdit::default() }
     }
 
     /// Adds a condition. The [`then`](Self::then) operations run only if all conditions hold.
@@ -286,7 +286,7 @@ impl Txn {
 
     /// Creates a transaction from its parts.
     #[doc(hidden)]
-    pub fn of_edit(kv: &Kv, edit: Edit) -> Self {
+    pub fn of_edit(kv: &Kv, edit: KvEdit) -> Self {
         Self { kv: kv.clone(), edit }
     }
 }
@@ -310,7 +310,7 @@ pub(super) async fn expire(kv: &Kv, key: Bytes, expiry: Expiry) -> Result<bool, 
 /// Sets or deletes one key in a conditional transaction.
 async fn write_one(kv: &Kv, conditions: Vec<Condition>, then: Vec<Step>) -> Result<Written, Error> {
     let (node, written, settled) =
-        transact(kv, Edit { conditions, then, otherwise: Vec::new() }).await?;
+        transact(kv, KvEdit { conditions, then, otherwise: Vec::new() }).await?;
     match first(settled)? {
         StepResult::Cleared { previous, .. } | StepResult::Set { previous } => {
             Ok(Written { previous, ..written })
@@ -333,7 +333,7 @@ fn first(settled: Settled) -> Result<StepResult, Error> {
 
 pub(super) async fn transact(
     kv: &Kv,
-    edit: Edit,
+    edit: KvEdit,
 ) -> Result<(crate::id::NodeId, Written, Settled), Error> {
     if !kv.sees_rows && edit.names_reserved_row() {
         return Err(InvalidCommand::Reserved.into());
@@ -351,7 +351,7 @@ pub(super) async fn transact(
 
 /// Finds a fencing token or lease id in the transaction. Either is valid only in the cluster that
 /// issued it.
-pub(super) fn issued_number(edit: &Edit) -> Option<u64> {
+pub(super) fn issued_number(edit: &KvEdit) -> Option<u64> {
     let token = |condition: &Condition| {
         if let Condition::Held { token, .. } = condition { Some(*token) } else { None }
     };

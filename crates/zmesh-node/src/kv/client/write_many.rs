@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::write::transact;
 use super::{Fence, Kv, Task, Written};
-use crate::kv::command::edit::{Edit, Expiry, STEPS_MAX, Step};
+use crate::kv::command::edit::{Expiry, KvEdit, STEPS_MAX, Step};
 use crate::kv::command::{
     Condition, OPERATIONS_MAX, Operation, StepResult, Transaction, is_internal,
 };
@@ -174,7 +174,7 @@ async fn apply(
     then: Vec<Step>,
 ) -> Result<(Written, Vec<StepResult>), Error> {
     let (_, written, settled) =
-        transact(kv, Edit { conditions, then, otherwise: Vec::new() }).await?;
+        transact(kv, KvEdit { conditions, then, otherwise: Vec::new() }).await?;
     match settled.unmet {
         Some(unmet) => Err(Error::Conflict { current: unmet.current }),
         None => Ok((written, settled.results)),

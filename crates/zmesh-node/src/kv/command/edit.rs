@@ -24,7 +24,7 @@ pub const STEPS_MAX: usize = 2 * OPERATIONS_MAX - 1;
 /// A [`Transaction`] with more kinds of operations.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Wire)]
 #[wire(error = InvalidCommand, check = Self::check_limits)]
-pub struct Edit {
+pub struct KvEdit {
     #[wire(with = List<CheckedOnRead, u8>)]
     pub conditions: Vec<Condition>,
     #[wire(with = List<AnyStep, u8>)]
@@ -33,7 +33,7 @@ pub struct Edit {
     pub otherwise: Vec<Step>,
 }
 
-/// One step of an [`Edit`]. All but `Operation` and `ClearAll` yield
+/// One step of an [`KvEdit`]. All but `Operation` and `ClearAll` yield
 /// [`Got`](super::StepResult::Got): `Expire` with the key's entry, without its value, and the
 /// others with `None`.
 #[derive(Clone, Debug, Eq, PartialEq, Wire)]
@@ -71,7 +71,7 @@ pub enum Step {
     Publish {
         #[wire(with = Key)]
         key: Bytes,
-        shape: Shape,
+        shape: CollectionShape,
         id: u64,
     },
     /// Sets or removes elements of an existing collection, and then removes the ranges of parts in
@@ -80,7 +80,7 @@ pub enum Step {
     Patch {
         #[wire(with = Key)]
         key: Bytes,
-        shape: Shape,
+        shape: CollectionShape,
         #[wire(with = List<(Key, Optional<Value>)>)]
         elements: Vec<Element>,
         #[wire(with = List<(Key, Key)>)]
@@ -103,14 +103,14 @@ pub enum Expiry {
 
 /// What the header of a collection says about its elements.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Wire)]
-pub struct Shape {
+pub struct CollectionShape {
     pub kind: Kind,
     pub length: u64,
     /// The number of the first element of a list.
     pub head: u64,
 }
 
-impl Edit {
+impl KvEdit {
     /// Converts the edit to a transaction, which needs no feature level, or returns it if it has
     /// other steps than operations.
     pub fn into_transaction(self) -> Result<Transaction, Self> {
@@ -148,7 +148,7 @@ impl Edit {
     }
 }
 
-impl From<Transaction> for Edit {
+impl From<Transaction> for KvEdit {
     fn from(Transaction { conditions, then, otherwise }: Transaction) -> Self {
         let [then, otherwise] =
             [then, otherwise].map(|it| it.into_iter().map(Step::Operation).collect());
@@ -232,7 +232,7 @@ impl Wire for Expiry {
     }
 }
 
-impl Shape {
+impl CollectionShape {
     fn check_limits(self) -> Result<(), InvalidCommand> {
         let is_valid = self.kind != Kind::String && u32::try_from(self.length).is_ok();
         if is_valid { Ok(()) } else { Err(InvalidCommand::Unknown) }

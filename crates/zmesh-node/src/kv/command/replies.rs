@@ -12,7 +12,7 @@ type One = Tagged<1, Tagged<0, Tagged<0, Tagged<0>>>>;
 /// The command was applied.
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Wire)]
 #[wire(tag = 0)]
-pub struct Done {
+pub struct KvDone {
     pub revision: u64,
 }
 
@@ -50,7 +50,7 @@ pub struct Pinned {
     pub time: LogTime,
 }
 
-impl From<Settled> for Done {
+impl From<Settled> for KvDone {
     fn from(settled: Settled) -> Self {
         Self { revision: settled.revision }
     }

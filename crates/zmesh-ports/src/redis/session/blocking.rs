@@ -15,7 +15,7 @@ use super::super::socket::MustClose;
 use super::super::transaction::memory_of;
 use super::super::{requeue, waiters};
 use super::{Session, only_reply};
-use crate::kv::redis::batch::{Blocked, End, Outcome, RedisBatch};
+use crate::kv::redis::batch::{BatchEnd, Blocked, Outcome, RedisBatch};
 use crate::kv::redis::reply::Answer;
 use crate::replica::until_caller_leaves;
 
@@ -73,7 +73,7 @@ impl Session<'_> {
             if !has_change && outcome.is_ok() {
                 continue;
             }
-            if outcome.as_ref().is_ok_and(|it| it.end == End::Writes) {
+            if outcome.as_ref().is_ok_and(|it| it.end == BatchEnd::Writes) {
                 let former = std::mem::replace(&mut ahead, waiter.ahead());
                 if ahead.is_some() {
                     if ahead != former {
@@ -84,7 +84,7 @@ impl Session<'_> {
                 outcome = self.take(request.name, &mut batch).await?;
             }
             match outcome {
-                Ok(Outcome { end: End::Blocked(_), .. }) => waiter.found_nothing(),
+                Ok(Outcome { end: BatchEnd::Blocked(_), .. }) => waiter.found_nothing(),
                 Ok(outcome) if awaits_other_type(request, blocked, &outcome) => {
                     waiter.found_nothing()
                 }

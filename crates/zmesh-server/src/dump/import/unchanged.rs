@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use crate::dump::elements::{CollectionBuilder, line_of};
 use crate::dump::piece::Piece;
-use crate::kv::command::edit::Shape;
+use crate::kv::command::edit::CollectionShape;
 use crate::kv::whole::{Key, KeyContent, Keys, Pin, PinnedView, StoredElement};
 use crate::kv::{self, KeyRange, Kv};
 
@@ -56,7 +56,7 @@ impl Present {
     pub(super) async fn has_collection(
         &mut self,
         name: &Bytes,
-        shape: Shape,
+        shape: CollectionShape,
         expires_at: Option<u64>,
     ) -> Result<bool, kv::Error> {
         let wanted = std::mem::take(&mut self.elements);

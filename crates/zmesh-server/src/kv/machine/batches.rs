@@ -15,7 +15,7 @@ use zmesh_base::feature::Feature;
 use super::draft::{Draft, DraftAccess, Drafted};
 use super::keyspace::Keyspace;
 use super::moment::Moment;
-use super::redis::batch::{End, Outcome, RedisBatch};
+use super::redis::batch::{BatchEnd, Outcome, RedisBatch};
 use super::redis::restricted::exceed_quota;
 use super::redis::scripts::{ScriptMode, Scripting};
 use super::redis::{REPLIES_BYTES, REPLIES_BYTES_MAX, commands};
@@ -50,7 +50,7 @@ impl KvMachine {
             return Ok(response);
         }
         self.commit_draft(revision, drafted);
-        let is_complete = outcome.end == End::Done && outcome.replies.len() == count;
+        let is_complete = outcome.end == BatchEnd::Done && outcome.replies.len() == count;
         let is_wanted = effects.is_awaited() && !reads.is_empty();
         if !(is_wanted && is_complete) || response.len() > REPLIES_BYTES {
             return Ok(response);
@@ -117,7 +117,10 @@ impl KvMachine {
         outcome.replies.extend(read.replies);
         outcome.numbered.extend(read.numbered);
         outcome.lookups = [0, 1].map(|at| outcome.lookups[at].saturating_add(read.lookups[at]));
-        Outcome { end: if read.end == End::Writes { End::Done } else { read.end }, ..outcome }
+        Outcome {
+            end: if read.end == BatchEnd::Writes { BatchEnd::Done } else { read.end },
+            ..outcome
+        }
     }
 }
 

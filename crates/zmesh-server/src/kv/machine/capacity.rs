@@ -13,7 +13,7 @@ use bytes::Bytes;
 use super::draft::DraftAccess;
 use super::keyspace::Keyspace;
 use super::notifications::EVICTED;
-use super::store::Store;
+use super::store::KeyStore;
 use crate::kv::command::{Limits, is_internal};
 use crate::kv::layout::header_row;
 
@@ -47,7 +47,7 @@ pub(super) struct Gauge {
 }
 
 impl Gauge {
-    pub(super) fn reject(&mut self, store: &Store) {
+    pub(super) fn reject(&mut self, store: &KeyStore) {
         self.rejected_at = Some((store.bytes(), store.limits.bytes_max));
     }
 
@@ -56,7 +56,7 @@ impl Gauge {
     }
 
     /// Updates [`is_full`](Self::is_full), and logs a change.
-    pub(super) fn update(&mut self, store: &Store, can_evict: bool) {
+    pub(super) fn update(&mut self, store: &KeyStore, can_evict: bool) {
         let (bytes, bytes_max) = (store.bytes(), store.limits.bytes_max);
         // The margin keeps a store near its limit from changing state with every write.
         let margin = bytes_max / if self.is_full { 50 } else { 100 };
@@ -79,7 +79,7 @@ impl Gauge {
 }
 
 /// Logs the limits after a change of the ceiling.
-pub(super) fn report_ceiling(store: &Store) {
+pub(super) fn report_ceiling(store: &KeyStore) {
     let Limits { bytes_max, history_bytes_max, .. } = store.limits;
     if store.limits == store.configured {
         tracing::info!("the store's limits fit into the memory of every member")

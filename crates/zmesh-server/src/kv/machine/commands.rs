@@ -15,7 +15,7 @@ use super::redis::scripts::{ScriptMode, Scripting};
 use super::{KvMachine, capacity, failed, scripted};
 use crate::codec::{Feature, Row, Wire};
 use crate::kv::command::ceiling::Ceiling;
-use crate::kv::command::replies::{Done, Granted, Pinned};
+use crate::kv::command::replies::{Granted, KvDone, Pinned};
 use crate::kv::command::{Eviction, InvalidCommand, Limits, Response};
 use crate::kv::table::StoreCommand;
 use crate::replica::Effects;
@@ -81,8 +81,8 @@ impl KvMachine {
         }
     }
 
-    pub(super) fn done(&self) -> Done {
-        Done { revision: self.revision() }
+    pub(super) fn done(&self) -> KvDone {
+        KvDone { revision: self.revision() }
     }
 
     fn grant(
@@ -114,7 +114,7 @@ impl KvMachine {
         revision: u64,
         lease: u64,
         effects: &mut Effects,
-    ) -> Result<Done, Response> {
+    ) -> Result<KvDone, Response> {
         self.check_lease(lease)?;
         self.end_lease(revision, lease, effects)
     }
@@ -124,7 +124,7 @@ impl KvMachine {
         revision: u64,
         lease: u64,
         effects: &mut Effects,
-    ) -> Result<Done, Response> {
+    ) -> Result<KvDone, Response> {
         let timing = Timing { now: self.time.now, timers: &mut self.index.timers, effects };
         let attached = self.leases.end(lease, timing).map_err(failed)?;
         if self.features().has(Feature::LogicalKeys) {
@@ -140,23 +140,23 @@ impl KvMachine {
         Ok(self.done())
     }
 
-    fn compact(&mut self, revision: u64) -> Done {
+    fn compact(&mut self, revision: u64) -> KvDone {
         self.store.compact(revision);
         self.done()
     }
 
-    fn set_limits(&mut self, limits: Limits) -> Done {
+    fn set_limits(&mut self, limits: Limits) -> KvDone {
         self.store.limit(limits, self.store.ceiling);
         self.done()
     }
 
-    fn set_ceiling(&mut self, ceiling: Option<Ceiling>) -> Done {
+    fn set_ceiling(&mut self, ceiling: Option<Ceiling>) -> KvDone {
         self.store.limit(self.store.configured, ceiling);
         capacity::report_ceiling(&self.store);
         self.done()
     }
 
-    fn set_eviction(&mut self, eviction: Eviction) -> Done {
+    fn set_eviction(&mut self, eviction: Eviction) -> KvDone {
         self.index.set_eviction(&self.store, eviction);
         self.gauge.forget_rejection();
         self.done()
@@ -167,7 +167,7 @@ impl KvMachine {
         Pinned { revision: self.revision(), time: self.time }
     }
 
-    fn unpin(&mut self, id: u64) -> Done {
+    fn unpin(&mut self, id: u64) -> KvDone {
         self.pins.remove(id);
         self.done()
     }

@@ -25,7 +25,7 @@ use super::key::Key;
 use super::merge::{directed, merged};
 use super::mirrors;
 use super::notifications::Notification;
-use super::store::{NewValue, Store};
+use super::store::{KeyStore, NewValue};
 use super::version::{Version, charge};
 use crate::kv::command::{KEY_BYTES_MAX, KeyRange, RESERVED, VALUE_BYTES_MAX, is_internal};
 use crate::kv::layout::{HEADERS, ROW_BYTES_MAX, Row, header_row, stored_key};
@@ -52,7 +52,7 @@ pub(super) type RowChanges = BTreeMap<Bytes, Option<NewValue>>;
 
 /// The store with uncommitted changes, an undo log and a work budget.
 pub(super) struct Draft<'a> {
-    pub(super) store: &'a Store,
+    pub(super) store: &'a KeyStore,
     pub(super) index: &'a StoreIndex,
     features: StoreFeatures,
     pub(super) access: DraftAccess,
@@ -134,7 +134,7 @@ struct Undo {
 
 impl<'a> Draft<'a> {
     pub(super) fn new(
-        store: &'a Store,
+        store: &'a KeyStore,
         index: &'a StoreIndex,
         features: StoreFeatures,
         access: DraftAccess,

@@ -14,7 +14,7 @@ use super::super::command::{
 };
 use super::history;
 use super::pages::{ENTRY_BYTES, limits};
-use super::store::Store;
+use super::store::KeyStore;
 use super::view::FoundKey;
 use crate::kv::layout::{Header, Row, header_row, header_rows};
 
@@ -35,7 +35,7 @@ pub(super) enum Lens {
 /// A key after and before a change.
 type KeyTransition<'a> = (&'a [u8], Option<FoundKey<'a>>, Option<FoundKey<'a>>);
 
-impl Store {
+impl KeyStore {
     /// Reads a page of changes, starting at the query's position, of the rows that are shown.
     pub(super) fn events(
         &self,

@@ -9,7 +9,7 @@ use super::key::Key;
 use super::moment::Moment;
 use super::notifications::Flags;
 use super::scan_order::ScanOrder;
-use super::store::Store;
+use super::store::KeyStore;
 use super::timers::{ExpiryTimer, ExpiryTimers};
 use super::version::Version;
 use crate::cow::SortedSet;
@@ -55,14 +55,14 @@ pub(super) struct DatabaseTally {
 
 impl StoreIndex {
     /// Builds the index of the rows. The timers of leases are not included.
-    pub(super) fn of(store: &Store, eviction: Eviction) -> Self {
+    pub(super) fn of(store: &KeyStore, eviction: Eviction) -> Self {
         let mut index = Self { has_mirrors: super::mirrors::any(store), ..Self::default() };
         store.range(&KeyRange::prefix(RESERVED)).for_each(|row| index.replaced(None, row));
         index.set_eviction(store, eviction);
         index
     }
 
-    pub(super) fn set_eviction(&mut self, store: &Store, eviction: Eviction) {
+    pub(super) fn set_eviction(&mut self, store: &KeyStore, eviction: Eviction) {
         let headers = store.range(&KeyRange::prefix(HEADERS));
         let expiring = headers.filter_map(|row| Some((row.revision, expiry(row)?.1)));
         self.evictable = (eviction != Eviction::Off).then(|| expiring.collect());

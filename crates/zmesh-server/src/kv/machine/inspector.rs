@@ -15,7 +15,7 @@ use zmesh_protocol::access::{Cause, Denied, Rights};
 use super::redis::batch::RedisBatch;
 use super::restricted::DENIED;
 use crate::codec::{Feature, Row, Wire};
-use crate::kv::command::edit::{Edit, Step};
+use crate::kv::command::edit::{KvEdit, Step};
 use crate::kv::command::outbox::Output;
 use crate::kv::command::{Failure, KeyRange, Operation, Response, is_internal};
 use crate::kv::mirror::MARKS;
@@ -155,7 +155,7 @@ impl RightsCheck<'_, '_> {
         Ok(())
     }
 
-    fn edit(&mut self, edit: &Edit) -> Result<(), Denied> {
+    fn edit(&mut self, edit: &KvEdit) -> Result<(), Denied> {
         edit.conditions.iter().try_for_each(|condition| self.read(condition.key()))?;
         edit.steps().try_for_each(|step| match step {
             Step::Operation(operation) => self.operation(operation),

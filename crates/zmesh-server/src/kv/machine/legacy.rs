@@ -17,7 +17,7 @@ use super::leases::{LeaseTable, LeaseTerms};
 use super::moment::Moment;
 use super::view::FoundKey;
 use crate::codec::Row;
-use crate::kv::command::replies::Done;
+use crate::kv::command::replies::KvDone;
 use crate::kv::command::{KEY_BYTES_MAX, KeyRange, Response};
 use crate::kv::layout::{EXPIRIES, HEADERS, header_row, is_inner};
 use crate::kv::table::ExpireLease;
@@ -33,7 +33,7 @@ impl KvMachine {
         revision: u64,
         command: &ExpireLease,
         effects: &mut Effects,
-    ) -> Result<Done, Response> {
+    ) -> Result<KvDone, Response> {
         let terms = self.leases.open.get(&command.lease);
         if terms.is_some_and(|terms| terms.kept == command.kept) {
             self.end_lease(revision, command.lease, effects)?;

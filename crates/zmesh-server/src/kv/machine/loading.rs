@@ -9,7 +9,7 @@
 use bytes::Bytes;
 
 use super::keyspace::{Keyspace, Object};
-use crate::kv::command::edit::{Element, Shape};
+use crate::kv::command::edit::{CollectionShape, Element};
 use crate::kv::command::{KeyRange, RESERVED};
 use crate::kv::layout::{Header, element_row};
 
@@ -38,7 +38,7 @@ impl Keyspace<'_> {
         true
     }
 
-    pub(super) fn publish(&mut self, key: &Bytes, shape: Shape, id: u64) -> bool {
+    pub(super) fn publish(&mut self, key: &Bytes, shape: CollectionShape, id: u64) -> bool {
         let Some(staged) = self.header(&staged_name(id)) else { return false };
         self.remove_header(&staged);
         self.delete(key);
@@ -52,7 +52,7 @@ impl Keyspace<'_> {
     pub(super) fn patch(
         &mut self,
         key: &Bytes,
-        shape: Shape,
+        shape: CollectionShape,
         elements: &[Element],
         trims: &[(Bytes, Bytes)],
     ) -> bool {
@@ -70,7 +70,11 @@ impl Keyspace<'_> {
         true
     }
 
-    fn save_as(&mut self, mut object: Object, Shape { kind, length, head }: Shape) {
+    fn save_as(
+        &mut self,
+        mut object: Object,
+        CollectionShape { kind, length, head }: CollectionShape,
+    ) {
         let length = usize::try_from(length).unwrap_or(usize::MAX);
         object.header = Header { kind, length, head, ..object.header };
         if object.is_needed() { self.save(&object) } else { self.remove(&object) }

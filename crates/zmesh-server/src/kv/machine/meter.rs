@@ -14,7 +14,7 @@ use bytes::Bytes;
 use zmesh_protocol::access::Span;
 
 use super::draft::RowChanges;
-use super::store::Store;
+use super::store::KeyStore;
 use super::version::{Version, charge};
 use crate::kv::command::KeyRange;
 use crate::kv::layout::{
@@ -36,7 +36,7 @@ pub(super) struct QuotaMeter {
 
 impl QuotaMeter {
     /// Measures the keys of the quotas, unless their size is known.
-    pub(super) fn track(&mut self, store: &Store, quotas: &[ByteAllowance]) {
+    pub(super) fn track(&mut self, store: &KeyStore, quotas: &[ByteAllowance]) {
         if self.segments.is_empty() && !quotas.is_empty() {
             self.segments.insert(Bytes::new(), None);
             for prefix in [ELEMENTS, HEADERS] {
@@ -96,7 +96,7 @@ impl QuotaMeter {
     /// The quotas must be [tracked](Self::track).
     pub(super) fn exceeded<'a>(
         &self,
-        store: &Store,
+        store: &KeyStore,
         quotas: &'a [ByteAllowance],
         changes: &RowChanges,
     ) -> Option<&'a ByteAllowance> {
@@ -114,7 +114,7 @@ impl QuotaMeter {
     }
 
     /// By how much the changes grow each key. A key may occur several times.
-    fn growths<'a>(&'a self, store: &Store, changes: &'a RowChanges) -> Vec<(&'a [u8], i128)> {
+    fn growths<'a>(&'a self, store: &KeyStore, changes: &'a RowChanges) -> Vec<(&'a [u8], i128)> {
         let (mut keys, mut elements) = (Vec::new(), BTreeMap::<u64, i128>::new());
         // Elements sort before headers, so their growth is complete when a header needs it.
         for (row, new) in changes {
@@ -142,7 +142,7 @@ impl QuotaMeter {
     }
 
     /// The size of the keys from `start` to `end`, in all databases.
-    fn measure(&self, store: &Store, start: &[u8], end: &[u8]) -> i128 {
+    fn measure(&self, store: &KeyStore, start: &[u8], end: &[u8]) -> i128 {
         let mut size = 0;
         for database in 0..DATABASE_COUNT {
             let stored = KeyRange::between(

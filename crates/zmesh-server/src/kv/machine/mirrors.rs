@@ -10,7 +10,7 @@
 use bytes::Bytes;
 
 use super::super::command::{Failure, KeyRange};
-use super::store::Store;
+use super::store::KeyStore;
 use crate::kv::mirror::{MARKS, is_of_system};
 
 /// Whether a key is a mirror mark.
@@ -19,13 +19,13 @@ pub(super) fn is_mark(key: &[u8]) -> bool {
 }
 
 /// Whether the store has any mirror marks.
-pub(super) fn any(store: &Store) -> bool {
+pub(super) fn any(store: &KeyStore) -> bool {
     store.range(&KeyRange::prefix(MARKS)).next().is_some()
 }
 
 /// Rejects a write that changes marked keys without changing their mark.
 pub(super) fn check<'a>(
-    store: &Store,
+    store: &KeyStore,
     keys: impl Iterator<Item = &'a Bytes> + Clone,
 ) -> Result<(), Failure> {
     let is_marked = |key: &Bytes| {
@@ -36,7 +36,7 @@ pub(super) fn check<'a>(
 
 /// Like [`check`], for a write that changes `keys`, which are all those in `range`.
 pub(super) fn check_range<'a>(
-    store: &Store,
+    store: &KeyStore,
     range: &KeyRange,
     keys: impl Iterator<Item = &'a [u8]>,
 ) -> Result<(), Failure> {
@@ -45,12 +45,12 @@ pub(super) fn check_range<'a>(
 }
 
 /// Whether only a mirror may change a key.
-pub(super) fn is_marked(store: &Store, key: &[u8]) -> bool {
+pub(super) fn is_marked(store: &KeyStore, key: &[u8]) -> bool {
     mark(store, key).is_some_and(|mark| mark != key)
 }
 
 /// Finds the mark that covers a key.
-fn mark<'a>(store: &'a Store, key: &[u8]) -> Option<&'a [u8]> {
+fn mark<'a>(store: &'a KeyStore, key: &[u8]) -> Option<&'a [u8]> {
     if is_of_system(key) {
         return None;
     }
@@ -77,8 +77,8 @@ mod tests {
     use crate::replica::{Effects, Machine, image_bytes};
     use proptest::prelude::*;
 
-    fn store(prefixes: &[String]) -> Store {
-        let mut store = Store::default();
+    fn store(prefixes: &[String]) -> KeyStore {
+        let mut store = KeyStore::default();
         for (revision, prefix) in (1..).zip(prefixes) {
             let key = Bytes::from([MARKS, prefix.as_bytes()].concat());
             let new = NewValue { value: Bytes::new(), lease: 0, is_new: false };

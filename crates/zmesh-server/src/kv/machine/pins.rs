@@ -2,7 +2,7 @@
 //!
 //! Pure. Pins are a cache, not part of the replicated state: no command's response depends on them.
 
-use super::store::Store;
+use super::store::KeyStore;
 
 /// How long a pin lasts without renewal, in milliseconds.
 const TTL: u64 = 30 * 60 * 1_000;
@@ -17,12 +17,12 @@ pub(super) struct Pins(Vec<PinnedStore>);
 struct PinnedStore {
     id: u64,
     expiry: u64,
-    store: Store,
+    store: KeyStore,
 }
 
 impl Pins {
     /// Pins the store, or renews the pin with this id.
-    pub(super) fn pin(&mut self, id: u64, store: &Store, now: u64) {
+    pub(super) fn pin(&mut self, id: u64, store: &KeyStore, now: u64) {
         let store = self.remove(id).unwrap_or_else(|| store.clone());
         if self.0.len() == PINS_MAX {
             self.0.remove(0);
@@ -30,7 +30,7 @@ impl Pins {
         self.0.push(PinnedStore { id, expiry: now + TTL, store });
     }
 
-    pub(super) fn remove(&mut self, id: u64) -> Option<Store> {
+    pub(super) fn remove(&mut self, id: u64) -> Option<KeyStore> {
         let position = self.0.iter().position(|pin| pin.id == id)?;
         Some(self.0.remove(position).store)
     }
@@ -38,7 +38,7 @@ impl Pins {
     /// Drops the pins that were not renewed, and the oldest ones while together they may hold more
     /// than the ceiling. No timer is needed: until the next write, a pin shares all of its memory
     /// with the store.
-    pub(super) fn expire(&mut self, now: u64, current: &Store) {
+    pub(super) fn expire(&mut self, now: u64, current: &KeyStore) {
         self.0.retain(|pin| pin.expiry >= now);
         let Some(ceiling) = current.ceiling else { return };
         while self.0.len() > 1
@@ -51,7 +51,7 @@ impl Pins {
     }
 
     /// The store from which to read a revision, where 0 is the current one.
-    pub(super) fn reader<'a>(&'a self, current: &'a Store, revision: u64) -> &'a Store {
+    pub(super) fn reader<'a>(&'a self, current: &'a KeyStore, revision: u64) -> &'a KeyStore {
         let pinned = self.0.iter().map(|pin| &pin.store);
         let pinned = pinned.filter(|it| revision > 0 && it.readable(revision).is_ok());
         pinned.min_by_key(|store| store.revision).unwrap_or(current)

@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::draft::{DraftAccess, Purge};
 use super::moment::Moment;
-use super::store::Store;
+use super::store::KeyStore;
 use super::{KvMachine, mirrors};
 use crate::kv::command::{KeyRange, RESERVED};
 use crate::kv::layout::stored_key;
@@ -20,7 +20,7 @@ use crate::kv::mirror::is_of_system;
 const PART_KEYS: usize = 4_096;
 
 /// The number of keys above which a deletion is a purge.
-pub(super) fn threshold(store: &Store) -> usize {
+pub(super) fn threshold(store: &KeyStore) -> usize {
     usize::try_from(store.limits.history_changes_max).unwrap_or(usize::MAX).max(PART_KEYS)
 }
 

@@ -28,7 +28,7 @@ use super::draft::{self, DraftAccess, DraftLimit, Drafted, Purge};
 use super::keyspace::Keyspace;
 use crate::kv::command::VALUE_BYTES_MAX;
 use args::Args;
-use batch::{End, Outcome, RedisBatch};
+use batch::{BatchEnd, Outcome, RedisBatch};
 use db::Db;
 use reply::{Error, OK, Reply};
 use scripts::Scripting;
@@ -56,8 +56,9 @@ pub(super) fn run(
         None => pipeline(&mut db, &batch.commands, may_write, &mut replies, scripting),
         Some(watched) => {
             let end = transaction(&mut db, watched, &batch.commands, &mut replies, scripting);
-            let end = if may_write || !db.draft.has_written_since(0) { end } else { End::Writes };
-            if matches!(end, End::Failed(_) | End::Writes) {
+            let end =
+                if may_write || !db.draft.has_written_since(0) { end } else { BatchEnd::Writes };
+            if matches!(end, BatchEnd::Failed(_) | BatchEnd::Writes) {
                 db.draft.roll_back(0);
                 replies.all.clear();
                 scripting.published.clear();
@@ -80,7 +81,7 @@ fn pipeline(
     may_write: bool,
     replies: &mut BatchReplies,
     scripting: &mut Scripting,
-) -> End {
+) -> BatchEnd {
     let is_extended = db.draft.supports(Feature::ExtendedRedis);
     for words in commands {
         let (mark, published) = (db.draft.mark(), scripting.published.len());
@@ -88,18 +89,18 @@ fn pipeline(
         if !may_write && db.draft.has_written_since(mark) {
             db.draft.roll_back(mark);
             // A waiting `XREADGROUP` would only record that its consumer was seen.
-            if !(is_extended && matches!(db.end, End::Blocked(_))) {
-                return End::Writes;
+            if !(is_extended && matches!(db.end, BatchEnd::Blocked(_))) {
+                return BatchEnd::Writes;
             }
         }
-        if db.end == End::Again && reply.is_ok() {
+        if db.end == BatchEnd::Again && reply.is_ok() {
             return match (is_extended, may_write) {
-                (false, _) => End::Again,
-                (true, false) => End::Writes,
+                (false, _) => BatchEnd::Again,
+                (true, false) => BatchEnd::Writes,
                 (true, true) => {
                     db.draft.purge =
                         replies.push(&OK).ok().map(|()| Purge::Unprotected(db.flushed));
-                    End::Done
+                    BatchEnd::Done
                 }
             };
         }
@@ -111,10 +112,10 @@ fn pipeline(
             if replies.all.is_empty() {
                 let _fits = replies.push(&limit.into());
             }
-            return End::Done;
+            return BatchEnd::Done;
         }
         let has_done_enough = db.draft.has_done_enough() || scripting.has_done_enough();
-        if db.end != End::Done || replies.bytes > REPLIES_BYTES || has_done_enough {
+        if db.end != BatchEnd::Done || replies.bytes > REPLIES_BYTES || has_done_enough {
             break;
         }
     }
@@ -129,12 +130,12 @@ fn transaction(
     commands: &[Vec<Bytes>],
     replies: &mut BatchReplies,
     scripting: &mut Scripting,
-) -> End {
+) -> BatchEnd {
     let has_changed = watched.iter().any(|(version, key)| db.has_changed(key, *version));
     let all = db.check(0).and_then(|()| {
         commands.iter().filter(|_| !has_changed).try_for_each(|words| {
             replies.push(&call(db, words, Some(scripting))?)?;
-            match (db.end == End::Again, db.draft.supports(Feature::ExtendedRedis)) {
+            match (db.end == BatchEnd::Again, db.draft.supports(Feature::ExtendedRedis)) {
                 (false, _) => Ok(()),
                 (true, false) => Err(DraftLimit::Work.error()),
                 (true, true) => Err(FLUSH_TOO_LARGE),
@@ -142,9 +143,9 @@ fn transaction(
         })
     });
     match all {
-        Ok(()) if has_changed => End::Conflict,
-        Ok(()) => End::Done,
-        Err(limit) => End::Failed(limit),
+        Ok(()) if has_changed => BatchEnd::Conflict,
+        Ok(()) => BatchEnd::Done,
+        Err(limit) => BatchEnd::Failed(limit),
     }
 }
 
@@ -156,7 +157,7 @@ fn call(
     scripting: Option<&mut Scripting>,
 ) -> Result<Reply, Error> {
     let mark = db.draft.mark();
-    (db.end, db.priority) = (End::Done, SpacePriority::Ordinary);
+    (db.end, db.priority) = (BatchEnd::Done, SpacePriority::Ordinary);
     let reply = commands::find(words).and_then(|command| {
         if db.draft.supports(Feature::ExtendedRedis) {
             db.priority = command.priority;

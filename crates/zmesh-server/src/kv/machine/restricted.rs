@@ -13,7 +13,7 @@ use super::events::Lens;
 use super::meter::{collection, name};
 use super::notifications;
 use super::view::KeyView;
-use crate::kv::command::edit::{Edit, Step};
+use crate::kv::command::edit::{KvEdit, Step};
 use crate::kv::command::outbox::Feed;
 use crate::kv::command::{EventQuery, Events, Failure, KeyRange, Operation, Response};
 use crate::kv::layout::{ELEMENTS, NOTIFICATIONS, Row, TRIMS, element_row, header_rows, trim_row};
@@ -45,7 +45,7 @@ impl KvMachine {
     }
 
     /// Checks the leases to which an edit attaches keys.
-    pub(super) fn check_attachments(&self, edit: &Edit) -> Result<(), Response> {
+    pub(super) fn check_attachments(&self, edit: &KvEdit) -> Result<(), Response> {
         let Some(restriction) = &self.restriction else { return Ok(()) };
         for step in edit.steps() {
             if let Step::Operation(Operation::Set { lease: Some(lease), .. }) = step

@@ -12,7 +12,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 
 use super::key::Key;
-use super::store::Store;
+use super::store::KeyStore;
 use super::version::Version;
 use crate::cow::{Map, SortKey};
 use crate::kv::command::KeyRange;
@@ -56,7 +56,7 @@ impl ScanOrder {
     }
 
     /// Indexes up to `max` more rows. Returns whether the index is complete.
-    pub(super) fn build(&self, store: &Store, max: usize) -> bool {
+    pub(super) fn build(&self, store: &KeyStore, max: usize) -> bool {
         let mut state = self.lock();
         let Some(unread) = state.unread.take() else { return true };
         let ranges = around(&KeyRange::between(unread, ""), KeyRange::prefix(ELEMENTS));

@@ -5,7 +5,7 @@
 use bytes::Bytes;
 
 use super::KvMachine;
-use super::redis::batch::{End, Outcome};
+use super::redis::batch::{BatchEnd, Outcome};
 use super::redis::commands::NO_LUA;
 use crate::codec::Row;
 use crate::kv::table::{RunPrepared, RunScripted};
@@ -28,7 +28,7 @@ pub(super) fn stage(command: &[u8]) -> Stage {
 /// The response to a scripted batch, which is in the log only if the leader has no Lua. None of it
 /// runs, so that the port can run the scripts in their place in the pipeline.
 pub(super) fn unprepared() -> Bytes {
-    Outcome { end: End::Failed(NO_LUA), ..Outcome::default() }.encode()
+    Outcome { end: BatchEnd::Failed(NO_LUA), ..Outcome::default() }.encode()
 }
 
 impl KvMachine {

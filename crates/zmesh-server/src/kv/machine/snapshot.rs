@@ -30,7 +30,7 @@ use super::super::command::{Eviction, KEY_BYTES_MAX, Limits, LogTime, VALUE_BYTE
 use super::index::StoreIndex;
 use super::key::Key;
 use super::leases::{LEASE_TTL_MAX, LEASE_TTL_MIN, LeaseTable, LeaseTerms};
-use super::store::Store;
+use super::store::KeyStore;
 use super::timers::ExpiryTimer;
 use super::version::{Version, VersionMetadata, VersionNumbers};
 use super::{KvMachine, policy};
@@ -60,7 +60,7 @@ pub(super) fn image(machine: &KvMachine) -> Image {
 }
 
 fn write(
-    store: &Store,
+    store: &KeyStore,
     leases: &Map<u64, LeaseTerms>,
     time: LogTime,
     eviction: Eviction,
@@ -126,7 +126,7 @@ pub(super) fn read(input: &mut dyn Read) -> Result<KvMachine, InvalidSnapshot> {
         history_bytes_max: number(input)?,
     };
     let (time, eviction) = if is_timed { read_settings(input)? } else { Default::default() };
-    let mut store = Store::at(revision, first, limits);
+    let mut store = KeyStore::at(revision, first, limits);
     if format == [CAPPED] {
         let ceiling = Ceiling::from_numbers([number(input)?, number(input)?]).ok().flatten();
         ensure(ceiling.is_some(), "invalid ceiling")?;

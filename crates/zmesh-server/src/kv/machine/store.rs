@@ -31,7 +31,7 @@ const PREFETCH_FROM: usize = 4_096;
 
 /// The current keys, their history and the size accounting.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Store {
+pub(super) struct KeyStore {
     pub(super) live: Map<Key, LatestChange>,
     pub(super) cleared: Map<Key, LatestChange>,
     pub(super) events: RowHistory,
@@ -62,7 +62,7 @@ pub(super) struct NewValue {
     pub(super) is_new: bool,
 }
 
-impl Store {
+impl KeyStore {
     /// Creates an empty store at the given revision.
     pub(super) fn at(revision: u64, first: u64, limits: Limits) -> Self {
         Self { revision, first, limits, configured: limits, ..Self::default() }
@@ -377,7 +377,7 @@ fn next(revision: u64, key: &[u8], before: Option<&Version>, new: &NewValue) -> 
 }
 
 /// Compares logical state only, because changes are renumbered when a snapshot is restored.
-impl PartialEq for Store {
+impl PartialEq for KeyStore {
     fn eq(&self, other: &Self) -> bool {
         let keys = |store: &Self| Vec::from_iter(store.live.values().map(|it| it.version.clone()));
         let changes = |event: &HistoryEvent| (event.now.clone(), event.replaced().cloned());
@@ -388,7 +388,7 @@ impl PartialEq for Store {
     }
 }
 
-impl Eq for Store {}
+impl Eq for KeyStore {}
 
 fn bounds(range: &KeyRange) -> (Bound<&[u8]>, Bound<&[u8]>) {
     let end = if range.end.is_empty() { Bound::Unbounded } else { Bound::Excluded(&range.end[..]) };

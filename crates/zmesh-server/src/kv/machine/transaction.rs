@@ -8,7 +8,7 @@
 use bytes::Bytes;
 use zmesh_base::feature::Feature;
 
-use super::super::command::edit::{Edit, Expiry, Step};
+use super::super::command::edit::{Expiry, KvEdit, Step};
 use super::super::command::{
     Condition, Entry, Failure, Field, KeyRange, Operation, Page, Response, Selection, Settled,
     StepResult, Unmet, VALUE_BYTES_MAX,
@@ -64,7 +64,7 @@ impl<'a> Transactor<'a> {
     /// The failure response, if the transaction is rejected.
     pub(super) fn run(
         mut self,
-        edit: &Edit,
+        edit: &KvEdit,
         outputs: Option<Outputs<'_>>,
         has_marks: bool,
     ) -> Result<(Drafted, Settled), Response> {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::merge::merged;
 use super::moment::Moment;
-use super::store::Store;
+use super::store::KeyStore;
 use super::version::Version;
 use crate::kv::command::{Annotation, Entry, KeyRange, Kind, is_internal};
 use crate::kv::layout::{Header, Row, header_row, header_rows, string_rows};
@@ -14,7 +14,7 @@ use crate::kv::layout::{Header, Row, header_row, header_rows, string_rows};
 /// A read-only view of the store.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct KeyView<'a> {
-    pub(super) store: &'a Store,
+    pub(super) store: &'a KeyStore,
     pub(super) revision: u64,
     /// The time that decides which keys have expired, or `None` for a view of rows.
     pub(super) moment: Option<&'a Moment>,
@@ -32,7 +32,7 @@ pub(super) struct FoundKey<'a> {
 
 impl<'a> KeyView<'a> {
     /// The current rows.
-    pub(super) fn rows(store: &'a Store) -> Self {
+    pub(super) fn rows(store: &'a KeyStore) -> Self {
         Self { store, revision: store.revision, moment: None, has_headers: true }
     }
 

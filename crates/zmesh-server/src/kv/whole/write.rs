@@ -14,7 +14,7 @@ use bytes::Bytes;
 
 use super::key::{Key, KeyContent, StoredElement};
 use super::read::PinnedView;
-use crate::kv::command::edit::{Edit, Expiry, STEPS_MAX, Shape, Step};
+use crate::kv::command::edit::{CollectionShape, Expiry, KvEdit, STEPS_MAX, Step};
 use crate::kv::{Condition, Error, Kv, OPERATIONS_MAX, Operation, Txn};
 
 /// The maximum size of an edit with more than one key.
@@ -98,7 +98,7 @@ impl Writer {
 
     /// Applies the steps that were pushed, and the mark even if there are none.
     pub(crate) async fn commit(&mut self) -> Result<(), Error> {
-        let (mut edit, pending) = (Edit::default(), take(&mut self.pending));
+        let (mut edit, pending) = (KvEdit::default(), take(&mut self.pending));
         self.bytes = 0;
         if let Some(EditMark { key, revision, value }) = &self.mark {
             edit.conditions.push(Condition::revision(key.clone(), *revision));
@@ -186,7 +186,7 @@ impl Staged {
     pub(crate) fn publish(
         mut self,
         key: Bytes,
-        shape: Shape,
+        shape: CollectionShape,
         expires_at: Option<u64>,
     ) -> Vec<Step> {
         let expire = expires_at.map(|_| expire_step(key.clone(), expires_at));

@@ -10,7 +10,7 @@ use zmesh_protocol::access::Verb::{Read, Write};
 use zmesh_protocol::access::{Cause, Denied, Rights};
 
 use super::super::meter::name;
-use super::super::redis::batch::{End, Outcome, RedisBatch};
+use super::super::redis::batch::{BatchEnd, Outcome, RedisBatch};
 use super::super::redis::commands::needs::{Need, needs};
 use super::super::redis::restricted::{QUOTA, denial_of_script};
 use super::{RightsCheck, denial};
@@ -98,7 +98,7 @@ pub(super) fn denials(rights: &Rights, response: &Bytes) -> Vec<Denied> {
         return Vec::new();
     };
     let mut errors = Vec::from_iter(replies.iter().filter_map(|reply| reply.strip_prefix(b"-")));
-    if let End::Failed(error) = &end {
+    if let BatchEnd::Failed(error) = &end {
         errors.push(error.text().as_bytes());
     }
     let of_error = |error: &[u8]| match denial_of_script(error) {

@@ -17,7 +17,7 @@ use crate::codec::Wire;
 use crate::kv::command::KeyRange;
 use crate::kv::command::outbox::{ClaimedJob, GroupId};
 use crate::kv::machine::draft::Draft;
-use crate::kv::machine::store::Store;
+use crate::kv::machine::store::KeyStore;
 use crate::kv::outbox::{FORGOTTEN, PROCESSED, number, processed_of};
 use crate::log::relayed::Run;
 
@@ -25,20 +25,20 @@ use crate::log::relayed::Run;
 const FORGOTTEN_MAX: usize = 1_024;
 
 /// Whether a job was processed, or settled in another way.
-pub(super) fn contains(store: &Store, job: &ClaimedJob) -> bool {
+pub(super) fn contains(store: &KeyStore, job: &ClaimedJob) -> bool {
     let last = store.range(&rows(&prefix(&job.group, job.epoch), job.offset)).next_back();
     last.and_then(|row| offsets_of(row.key(), row.value()))
         .is_some_and(|it| it.contains(&job.offset))
 }
 
 /// Whether nothing was forgotten of a consumer group that existed after the revision `checked`.
-pub(super) fn is_checked(store: &Store, group: &GroupId, checked: u64) -> bool {
+pub(super) fn is_checked(store: &KeyStore, group: &GroupId, checked: u64) -> bool {
     store.get(&mark(group)).is_some()
         || checked >= number(store.get(FORGOTTEN).map(|it| it.value()))
 }
 
 /// The consumer groups that have rows.
-pub(in crate::kv::machine) fn groups(store: &Store) -> Vec<GroupId> {
+pub(in crate::kv::machine) fn groups(store: &KeyStore) -> Vec<GroupId> {
     let (mut groups, mut rest) = (Vec::new(), KeyRange::prefix(PROCESSED));
     while let Some(row) = store.range(&rest).next() {
         let group = processed_of(row.key(), row.value()).map(|(group, _)| group);

@@ -53,7 +53,7 @@ pub struct Outcome {
     /// State for the Redis port (the RESP listener) to keep: `WATCH` versions or, at feature level
     /// 3, `SCAN` cursors, each with its key.
     pub numbered: Vec<(u64, Bytes)>,
-    pub end: End,
+    pub end: BatchEnd,
     /// The `PUBLISH` commands of scripts, for the port to run.
     pub published: Vec<Vec<Bytes>>,
     /// How many keys the reading commands found, and missed. Only for a batch with a database.
@@ -62,7 +62,7 @@ pub struct Outcome {
 
 /// Why a batch stopped.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Wire)]
-pub enum End {
+pub enum BatchEnd {
     /// All commands ran, or the batch reached its work limit.
     #[default]
     #[wire(tag = 0)]
@@ -166,7 +166,7 @@ impl Outcome {
 
     pub fn decode(mut input: Bytes) -> Result<Self, Malformed> {
         let replies = Tagged::<OUTCOME, Words>::read(&mut input)?;
-        let (numbered, end) = (Numbered::read(&mut input)?, End::read(&mut input)?);
+        let (numbered, end) = (Numbered::read(&mut input)?, BatchEnd::read(&mut input)?);
         let (published, lookups) = if input.is_empty() {
             Default::default()
         } else {

@@ -13,7 +13,7 @@ use super::super::draft::{DraftLimit, STEP};
 pub(super) use super::super::keyspace::Object;
 use super::super::keyspace::{Keyspace, REMOVED_MAX, is_reserved};
 use super::super::merge::merged;
-use super::batch::{Blocked, End, size};
+use super::batch::{BatchEnd, Blocked, size};
 use super::glob::Glob;
 use super::lookups::LookupCounter;
 use super::reply::{Answer, Error, require};
@@ -39,10 +39,11 @@ pub(crate) struct Db<'a> {
     /// How much of the reserve the running command may use.
     pub(super) priority: SpacePriority,
     pub(super) numbered: Vec<(u64, Bytes)>,
-    pub(super) end: End,
+    pub(super) end: BatchEnd,
     /// Whether only one replica runs the batch.
     pub(super) is_query: bool,
-    /// The database of a flush that has ended with [`End::Again`], unless it is of all databases.
+    /// The database of a flush that has ended with [`BatchEnd::Again`], unless it is of all
+    /// databases.
     pub(super) flushed: Option<u8>,
     pub(super) lookups: LookupCounter,
 }
@@ -54,7 +55,7 @@ impl<'a> Db<'a> {
             seed,
             priority: SpacePriority::Ordinary,
             numbered: Vec::new(),
-            end: End::Done,
+            end: BatchEnd::Done,
             is_query: false,
             flushed: None,
             lookups: LookupCounter::default(),
@@ -106,7 +107,7 @@ impl<'a> Db<'a> {
             return self.draft.fail(DraftLimit::BlockedSize);
         }
         let keys = keys.iter().map(|key| self.draft.scoped(key.clone())).collect();
-        self.end = End::Blocked(Blocked { millis, keys, words: words.to_vec(), index: 0 });
+        self.end = BatchEnd::Blocked(Blocked { millis, keys, words: words.to_vec(), index: 0 });
     }
 
     /// Like [`Keyspace::find`], and counts the lookup.

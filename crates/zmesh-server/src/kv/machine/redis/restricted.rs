@@ -5,7 +5,7 @@
 use bytes::{Bytes, BytesMut};
 use zmesh_protocol::access::Verb;
 
-use super::batch::{End, Outcome, RedisBatch};
+use super::batch::{BatchEnd, Outcome, RedisBatch};
 use super::reply::{Error, Reply};
 #[cfg(feature = "lua")]
 use {
@@ -54,7 +54,7 @@ pub(in crate::kv::machine) fn denial_of_script(error: &[u8]) -> Option<(Verb, &[
 /// outcome, or `None` after shortening a pipeline, of which some commands may fit.
 pub(in crate::kv::machine) fn exceed_quota(batch: &mut RedisBatch, ran: usize) -> Option<Outcome> {
     if batch.watched.is_some() {
-        return Some(Outcome { end: End::Failed(QUOTA), ..Outcome::default() });
+        return Some(Outcome { end: BatchEnd::Failed(QUOTA), ..Outcome::default() });
     }
     if ran > 1 {
         batch.commands.truncate(ran / 2);

@@ -19,7 +19,7 @@ use bytes::{Bytes, BytesMut};
 use super::super::capacity::SpacePriority;
 use super::super::draft::{DraftAccess, DraftLimit};
 use super::args::Args;
-use super::batch::{End, Words};
+use super::batch::{BatchEnd, Words};
 use super::commands::{Command, RECORD};
 use super::db::Db;
 use super::reply::{Answer, Error, Reply, require};
@@ -176,7 +176,7 @@ impl ScriptCalls {
             self.priority = self.priority.max(db.priority);
         }
         // A blocking command has the reply of its timeout.
-        require(std::mem::take(&mut db.end) != End::Again, FLUSH_TOO_LARGE).map(|()| reply)
+        require(std::mem::take(&mut db.end) != BatchEnd::Again, FLUSH_TOO_LARGE).map(|()| reply)
     }
 
     fn end(self, db: &mut Db<'_>) {

@@ -60,7 +60,7 @@ impl World {
         String::from_utf8_lossy(&replies).trim().replace("\r\n", " ")
     }
 
-    fn query(&self, text: &str) -> End {
+    fn query(&self, text: &str) -> BatchEnd {
         Outcome::decode(self.machine.query(&self.batch(text).encode(), &NoAppliedLog)).unwrap().end
     }
 }
@@ -73,9 +73,9 @@ fn numbers(count: usize) -> String {
 fn expired_key_does_not_come_back_for_a_slower_clock() {
     let mut world = World::legacy();
     assert_eq!(world.run("set k v px 100; pttl k"), "+OK :100");
-    assert_eq!((world.query("get k"), world.query("_sweep")), (End::Done, End::Done));
+    assert_eq!((world.query("get k"), world.query("_sweep")), (BatchEnd::Done, BatchEnd::Done));
     world.now = 101;
-    assert_eq!((world.query("get k"), world.run("get k")), (End::Writes, "$-1".to_owned()));
+    assert_eq!((world.query("get k"), world.run("get k")), (BatchEnd::Writes, "$-1".to_owned()));
     world.now = 50;
     assert_eq!((world.run("exists k"), world.machine.len()), (":0".to_owned(), 0));
 }
@@ -134,7 +134,7 @@ fn limit_undoes_its_command_or_its_transaction() {
         (World { machine, ..World::legacy() }, format!("rpush l {}", numbers(9)));
     let both = world.batch(&format!("sadd s a; {much}"));
     let outcome = world.outcome(&RedisBatch { watched: Some(Vec::new()), ..both.clone() });
-    assert!(matches!(outcome.end, End::Failed(_)) && world.machine.is_empty());
+    assert!(matches!(outcome.end, BatchEnd::Failed(_)) && world.machine.is_empty());
     assert_eq!(world.outcome(&both).replies, [":1\r\n"]);
     assert!(world.run(&much).starts_with("-OOM"));
     assert!(world.run("srandmember s -999999999999").starts_with("-ERR too much work"));

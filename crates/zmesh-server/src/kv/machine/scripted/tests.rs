@@ -108,7 +108,7 @@ fn leader_without_lua_runs_nothing_of_a_pipeline_with_a_script() {
     let commands = commands.map(|words| words.iter().copied().map(Bytes::from).collect()).into();
     let command = RedisBatch { commands, ..RedisBatch::default() }.encode_scripted();
     let outcome = Outcome::decode(world.apply(&Submission::Once { command }.encode())).unwrap();
-    assert_eq!((outcome.end, outcome.replies), (End::Failed(NO_LUA), vec![]));
+    assert_eq!((outcome.end, outcome.replies), (BatchEnd::Failed(NO_LUA), vec![]));
     assert_eq!(world.run(&["exists", "k"]), ":0");
 }
 

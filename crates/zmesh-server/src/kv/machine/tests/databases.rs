@@ -1,6 +1,6 @@
 //! Numbered Redis databases.
 
-use super::super::redis::batch::{End, Outcome, RedisBatch};
+use super::super::redis::batch::{BatchEnd, Outcome, RedisBatch};
 use super::timed::{Timed, numbers};
 use crate::kv::command::{Command, Limits};
 use crate::replica::{Machine, NoAppliedLog};
@@ -52,7 +52,9 @@ fn flush_of_more_keys_than_the_history_holds_spares_the_other_databases() {
 
 #[test]
 fn watch_sees_only_its_own_database() {
-    for (change, end) in [("set k v", End::Done), ("select 1; set k v; del k", End::Conflict)] {
+    for (change, end) in
+        [("set k v", BatchEnd::Done), ("select 1; set k v; del k", BatchEnd::Conflict)]
+    {
         let mut world = Timed::new();
         let watch = world.machine.query(&world.batch("select 1; _watch k").encode(), &NoAppliedLog);
         let watched = Some(Outcome::decode(watch).unwrap().numbered);

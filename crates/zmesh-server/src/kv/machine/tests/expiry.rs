@@ -5,7 +5,7 @@ use std::cell::Cell;
 use super::timed::{NOON, Timed};
 use super::*;
 use crate::kv::command::edit::{self, Expiry};
-use crate::kv::machine::redis::batch::{End, Outcome};
+use crate::kv::machine::redis::batch::{BatchEnd, Outcome};
 
 const HOUR: u64 = 3_600_000;
 
@@ -81,7 +81,7 @@ fn read_needs_a_tick_only_for_a_key_that_the_log_does_not_show_expired() {
         let past = Ahead { now: NOON + 500, is_needed: Cell::new(false) };
         let outcome =
             Outcome::decode(world.machine.query(&world.batch(text).encode(), &past)).unwrap();
-        assert_eq!(outcome.end, End::Done);
+        assert_eq!(outcome.end, BatchEnd::Done);
         (outcome.replies[0].clone(), past.is_needed.get())
     };
     assert_eq!(read(&world, "pttl long"), (":400\r\n".into(), false));

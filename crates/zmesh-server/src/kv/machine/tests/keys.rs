@@ -3,7 +3,7 @@
 use super::timed::{Timed, numbers};
 use super::*;
 use crate::kv::command::Kind;
-use crate::kv::command::edit::{Shape, Step};
+use crate::kv::command::edit::{CollectionShape, Step};
 use crate::kv::layout::member_part;
 use crate::kv::table::{PinState, UnpinState};
 
@@ -215,7 +215,7 @@ fn staged_collection_replaces_a_key_in_one_change() {
         (world.list_at(0).as_str(), world.redis("dbsize; keys *").as_str()),
         ("k=(hash of length 1)", ":1 *1 $1 k")
     );
-    let shape = Shape { kind: Kind::Set, length: 2, head: 0 };
+    let shape = CollectionShape { kind: Kind::Set, length: 2, head: 0 };
     world.edit([Step::Publish { key: "k".into(), shape, id: 7 }]);
     assert_eq!(
         (world.redis("smembers k; ttl k").as_str(), world.machine.len()),

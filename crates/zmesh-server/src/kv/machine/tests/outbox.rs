@@ -4,7 +4,7 @@ use zmesh_base::feature::LEVEL_MAX;
 
 use crate::codec::Row;
 use crate::kv::KvMachine;
-use crate::kv::command::edit::Edit;
+use crate::kv::command::edit::KvEdit;
 use crate::kv::command::outbox::{ClaimedJob, GroupId, Output, Transacted};
 use crate::kv::table::{ForgetGroup, TransactOutbox};
 use crate::replica::{Effects, Machine, Stamp, image_bytes};
@@ -27,7 +27,7 @@ fn process(machine: &mut KvMachine, id: u64, offset: u64, checked: u64) -> Trans
         jobs: vec![ClaimedJob { group: group(id), epoch: 0, offset }],
     };
     let outputs = [then, Output::default()];
-    apply(machine, &TransactOutbox { source: 7, checked, edit: Edit::default(), outputs })
+    apply(machine, &TransactOutbox { source: 7, checked, edit: KvEdit::default(), outputs })
 }
 
 fn was_processed(machine: &mut KvMachine, offset: u64) -> bool {

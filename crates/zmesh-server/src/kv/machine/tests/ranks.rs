@@ -2,7 +2,7 @@
 
 use fastrand::Rng;
 
-use super::super::redis::batch::{End, RedisBatch};
+use super::super::redis::batch::{BatchEnd, RedisBatch};
 use super::timed::Timed;
 
 /// A `ZADD` of members that are named after their scores.
@@ -63,7 +63,7 @@ fn work_of_a_rank_does_not_grow_with_the_set() {
     ] {
         let batch = world.batch(&[command; 400].join(";"));
         let outcome = world.outcome(&RedisBatch { watched: Some(Vec::new()), ..batch });
-        assert_eq!((outcome.end, &outcome.replies[399][..]), (End::Done, reply.as_bytes()));
+        assert_eq!((outcome.end, &outcome.replies[399][..]), (BatchEnd::Done, reply.as_bytes()));
     }
 }
 
@@ -74,6 +74,6 @@ fn changes_on_the_other_side_of_a_rank_cost_no_work() {
     let commands = (0..2_000).map(|it| format!("zadd z {it} {it}; zrank z {it}; zrange z -2 -2"));
     let batch = world.batch(&Vec::from_iter(commands).join(";"));
     let outcome = world.outcome(&RedisBatch { watched: Some(Vec::new()), ..batch });
-    assert_eq!(outcome.end, End::Done);
+    assert_eq!(outcome.end, BatchEnd::Done);
     assert_eq!(outcome.replies[5_998..], [":1999\r\n", "*1\r\n$4\r\n1998\r\n"]);
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::super::KvMachine;
-use super::super::redis::batch::{End, Outcome, RedisBatch};
+use super::super::redis::batch::{BatchEnd, Outcome, RedisBatch};
 use super::timed::{NOON, Timed};
 use crate::kv::command::VALUE_BYTES_MAX;
 use crate::replica::session::{Outcome as Submitted, Sessions, Submission};
@@ -109,7 +109,7 @@ fn missing_collection_does_not_show_the_elements_of_a_new_one() {
 fn reads_do_not_overtake_a_blocked_write() {
     let mut world = Timed::new();
     let outcome = world.outcome(&world.batch("blpop l 0; llen l"));
-    assert!(matches!(outcome.end, End::Blocked(_)) && outcome.replies.len() == 1);
+    assert!(matches!(outcome.end, BatchEnd::Blocked(_)) && outcome.replies.len() == 1);
 }
 
 #[test]

@@ -4,9 +4,9 @@ use bytes::Bytes;
 use zmesh_base::feature::LEVEL_MAX;
 
 use super::super::KvMachine;
-use super::super::redis::batch::{End, Outcome, RedisBatch};
+use super::super::redis::batch::{BatchEnd, Outcome, RedisBatch};
 use crate::codec::Row;
-use crate::kv::command::edit::{Edit, Step};
+use crate::kv::command::edit::{KvEdit, Step};
 use crate::kv::command::{
     Annotations, Command, Event, EventQuery, KeyRange, Position, Query, Response, Selection, Usage,
 };
@@ -75,7 +75,7 @@ impl Timed {
     }
 
     pub(super) fn edit(&mut self, then: impl Into<Vec<Step>>) -> Response {
-        let edit = ApplyEdit { edit: Edit { then: then.into(), ..Edit::default() } };
+        let edit = ApplyEdit { edit: KvEdit { then: then.into(), ..KvEdit::default() } };
         Response::decode(&self.apply(&edit.request().unwrap())).unwrap()
     }
 
@@ -112,7 +112,7 @@ impl Timed {
         let watch = self.machine.query(&self.batch("_watch k").encode(), &NoAppliedLog);
         let watched = Some(Outcome::decode(watch).unwrap().numbered);
         between(self);
-        self.outcome(&RedisBatch { watched, ..self.batch("set done 1") }).end == End::Done
+        self.outcome(&RedisBatch { watched, ..self.batch("set done 1") }).end == BatchEnd::Done
     }
 
     pub(super) fn ask(&self, query: &Query) -> Annotated {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use zmesh_base::feature::Feature;
 
 use super::super::args::Args;
-use super::super::batch::End;
+use super::super::batch::BatchEnd;
 use super::super::db::Db;
 use super::super::reply::{Answer, OK, Reply, require};
 use super::command::{Command, read, shrink, write};
@@ -89,7 +89,7 @@ fn flush(db: &mut Db<'_>, args: &mut Args<'_>, only: Option<u8>) -> Answer {
     };
     db.draft.restriction = restriction;
     if has_more {
-        (db.end, db.flushed) = (End::Again, only);
+        (db.end, db.flushed) = (BatchEnd::Again, only);
     }
     Ok(OK)
 }

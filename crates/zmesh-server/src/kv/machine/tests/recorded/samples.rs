@@ -7,7 +7,7 @@ use zmesh_protocol::access::Change;
 
 use crate::codec::{Encoding, Row, Wire};
 use crate::kv::command::ceiling::Ceiling;
-use crate::kv::command::edit::{Edit, Expiry, Shape, Step};
+use crate::kv::command::edit::{CollectionShape, Expiry, KvEdit, Step};
 use crate::kv::command::outbox::{
     Backlog, BacklogList, ClaimedJob, Feed, GroupId, Lane, LaneEntry, LaneItem, LanePage,
     OutboxResponse, Output, Transacted,
@@ -77,13 +77,13 @@ fn native_commands() -> Vec<Bytes> {
 }
 
 fn edits() -> Vec<Bytes> {
-    let edit = |then| bytes(ApplyEdit { edit: Edit { then, ..Edit::default() } });
+    let edit = |then| bytes(ApplyEdit { edit: KvEdit { then, ..KvEdit::default() } });
     let expire = |expiry| Step::Expire { key: K, expiry };
-    let (key, shape) = (Bytes::from("h"), Shape { kind: Kind::Hash, length: 1, head: 0 });
+    let (key, shape) = (Bytes::from("h"), CollectionShape { kind: Kind::Hash, length: 1, head: 0 });
     let (elements, trims) = (vec![(K, Some(V)), (V, None)], vec![("a".into(), "b".into())]);
     vec![
         bytes(ApplyEdit {
-            edit: Edit {
+            edit: KvEdit {
                 conditions: vec![Condition::value(K, V)],
                 then: vec![expire(Expiry::Never), expire(Expiry::At(NOW + 9))],
                 otherwise: vec![Step::Operation(Operation::get(K))],
@@ -104,7 +104,7 @@ fn edits() -> Vec<Bytes> {
 
 fn outbox_commands() -> Vec<Bytes> {
     let outputs = [Output { parcels: vec![parcel()], jobs: vec![job()] }, Output::default()];
-    let edit = Edit { then: vec![Step::Operation(Operation::set("o", V))], ..Edit::default() };
+    let edit = KvEdit { then: vec![Step::Operation(Operation::set("o", V))], ..KvEdit::default() };
     let (runs, acks) =
         (vec![Run { epoch: 1, offsets: 8..9 }], Lane { topic: TOPIC, is_acks: true });
     vec![
