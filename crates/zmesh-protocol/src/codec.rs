@@ -7,6 +7,7 @@
 //! based on a declared length that exceeds the input.
 
 mod encodings;
+mod primitives;
 mod table;
 mod wire;
 

@@ -111,7 +111,8 @@ fn no_two_unrelated_types_share_a_name() {
             types.entry(name).or_default().push(path.clone());
         }
     }
-    let mentions = |list: &str, name: &str| list.split_whitespace().filter(|it| *it == name).count();
+    let mentions =
+        |list: &str, name: &str| list.split_whitespace().filter(|it| *it == name).count();
     types.retain(|name, paths| {
         let is_role = mentions(ROLES, name) > 0 || name.ends_with("Args");
         !is_role && paths.len() > 1 + mentions(RELEASED, name) + mentions(OTHER_EXCEPTIONS, name)
