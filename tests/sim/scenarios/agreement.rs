@@ -5,6 +5,8 @@ use super::*;
 use zmesh::replica::Sessions;
 use zmesh::replica::session::{Outcome, SessionError, Submission};
 use zmesh::replica::{FEATURE_LEVEL, MemberChange};
+use zmesh_node::kv::table::PinState;
+use zmesh_protocol::codec::Row;
 
 type Counted = ClusterOf<Sessions<KvMachine>>;
 
@@ -131,4 +133,23 @@ fn newer_submission_is_unknown_until_the_level_has_risen() {
     assert!(matches!(cluster.submit(leader, &above, 2), Outcome::Done { .. }));
     let opened = cluster.submit(leader, &Submission::Open { idle: SECOND }, 3);
     assert!(matches!(opened, Outcome::Done { index: 1_001.., .. }), "{opened:?}");
+}
+
+/// Clients learn the level from any member, and a follower may apply it before a leader whose disk
+/// is slow. What they send then follows the level in the log, and so needs a stamp.
+#[test]
+fn command_that_overtakes_the_level_is_stamped() {
+    let (mut cluster, leader) = elected(3);
+    let (now, followers) = (cluster.now, [leader % 3 + 1, (leader + 1) % 3 + 1]);
+    cluster.nodes.iter_mut().for_each(|node| node.core.set_wall(now, 1_800_000_000_000));
+    cluster.at(leader).write_time = Duration::from_millis(300);
+    cluster.at(leader).core.announced(&followers.map(|it| (it, FEATURE_LEVEL)).into());
+    cluster.pass(Duration::from_millis(200));
+    let levels = [leader, followers[0]].map(|it| cluster.at(it).core.level());
+    assert_eq!(levels, [1, FEATURE_LEVEL]);
+
+    let command = PinState { id: 1 }.request().unwrap();
+    let outcome = cluster.submit(leader, &Submission::Once { command }, 1);
+    let Outcome::Done { response, .. } = outcome else { panic!("{outcome:?}") };
+    assert!(PinState::response(&response).is_some(), "{:?}", Response::decode(&response));
 }

@@ -35,7 +35,10 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         let others = self.consensus.membership().members().filter(|member| member.raft_id != me);
         let supported = others.map(|it| levels.get(&it.raft_id).copied().unwrap_or(LEVEL_MIN));
         let level = supported.fold(own_level(), u32::min);
-        if level > self.level() && self.consensus.propose_level(level).is_ok() {
+        if level > self.level()
+            && let Ok((index, _)) = self.consensus.propose_level(level)
+        {
+            self.stamping.proposed_level(level, index);
             tracing::info!(
                 level,
                 "all members support a newer feature level: raising the agreed level"

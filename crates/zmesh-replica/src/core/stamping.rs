@@ -39,6 +39,8 @@ pub(super) struct Stamping {
     timed: VecDeque<(u64, Time)>,
     /// When a tick that could not be proposed is tried again.
     tick_retry: Time,
+    /// The index at which this leader has proposed a level that has the clock.
+    starts_at: u64,
     /// The warning that was last logged.
     warning: Option<&'static str>,
 }
@@ -48,7 +50,15 @@ impl Stamping {
     pub(super) fn end_term(&mut self) {
         self.clock.follow();
         self.last_tick = (0, 0);
+        self.starts_at = 0;
         self.timed.clear();
+    }
+
+    /// Records that `level` was proposed at `index`.
+    pub(super) fn proposed_level(&mut self, level: u32, index: u64) {
+        if Feature::LogTime.is_enabled_at(level) {
+            self.starts_at = index;
+        }
     }
 
     /// Records that the current stamp was proposed.
@@ -94,10 +104,15 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
 
     /// Whether commands and reads must wait until enough voters have reported their clocks, and the
     /// stamps of earlier terms are applied.
+    ///
+    /// They also wait for an entry that may start the clock. A follower can apply and announce it
+    /// first, and a command that follows it without a stamp would be refused as unknown.
     pub(super) fn awaits_clock(&self) -> bool {
         let is_current = self.applier.point().term == self.consensus.term();
         let is_known = is_current && self.stamping.clock.is_agreed().is_some();
-        !is_known && self.is_leader() && self.has_clock()
+        let may_start = || !is_current || self.applier.index() < self.stamping.starts_at;
+        let has_wall = || self.stamping.clock.wall(self.now).is_some();
+        self.is_leader() && if self.has_clock() { !is_known } else { has_wall() && may_start() }
     }
 
     /// The stamp for the next proposal.
