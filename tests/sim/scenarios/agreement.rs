@@ -142,12 +142,13 @@ fn command_that_overtakes_the_level_is_stamped() {
     let (mut cluster, leader) = elected(3);
     let (now, followers) = (cluster.now, [leader % 3 + 1, (leader + 1) % 3 + 1]);
     cluster.nodes.iter_mut().for_each(|node| node.core.set_wall(now, 1_800_000_000_000));
-    cluster.at(leader).write_time = Duration::from_millis(300);
+    cluster.at(leader).write_time = Duration::from_millis(100);
     cluster.at(leader).core.announced(&followers.map(|it| (it, FEATURE_LEVEL)).into());
-    cluster.pass(Duration::from_millis(200));
+    cluster.pass(Duration::from_millis(100));
     let levels = [leader, followers[0]].map(|it| cluster.at(it).core.level());
     assert_eq!(levels, [1, FEATURE_LEVEL]);
 
+    cluster.at(leader).write_time = Duration::ZERO;
     let command = PinState { id: 1 }.request().unwrap();
     let outcome = cluster.submit(leader, &Submission::Once { command }, 1);
     let Outcome::Done { response, .. } = outcome else { panic!("{outcome:?}") };

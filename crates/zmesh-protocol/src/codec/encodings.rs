@@ -217,11 +217,14 @@ impl<T: Default + PartialEq, E: Encoding<T>> Encoding<Option<T>> for NonDefault<
     type Error = E::Error;
 
     fn size(value: &Option<T>) -> usize {
-        E::size(value.as_ref().unwrap_or(&T::default()))
+        value.as_ref().map_or_else(|| E::size(&T::default()), E::size)
     }
 
     fn write(value: &Option<T>, out: &mut BytesMut) {
-        E::write(value.as_ref().unwrap_or(&T::default()), out);
+        match value {
+            Some(value) => E::write(value, out),
+            None => E::write(&T::default(), out),
+        }
     }
 
     fn read(input: &mut Bytes) -> Result<Option<T>, E::Error> {

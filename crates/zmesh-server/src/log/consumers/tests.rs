@@ -114,7 +114,8 @@ fn each_record_is_assigned_to_one_consumer() {
 /// A departed consumer's records are redelivered before new records.
 #[test]
 fn departed_consumers_records_are_redelivered_first_and_in_order() {
-    let mut topic = Topic::new(6, options());
+    // A last attempt would be delivered on its own.
+    let mut topic = Topic::new(6, GroupOptions { tries_max: 3, ..options() });
     let (a, b) = (topic.join("a"), topic.join("b"));
     let held = topic.fetch(a, 3);
     topic.settle(a, Verdict::Ack, held[1]);

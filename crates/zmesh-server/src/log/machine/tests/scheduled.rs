@@ -217,7 +217,7 @@ fn past_time_means_now_and_an_absurd_one_changes_nothing() {
 
 #[test]
 fn commands_are_unknown_without_the_clock() {
-    let refused = World::new().try_schedule("t", Due::After(1), &["x"]);
+    let refused = World::without_clock().try_schedule("t", Due::After(1), &["x"]);
     assert_eq!(refused, Err(Refusal::Invalid));
 }
 
