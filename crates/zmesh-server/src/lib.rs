@@ -18,6 +18,6 @@ pub mod testing;
 use zmesh_base::{error, id, text};
 use zmesh_node::{node, replica, service};
 use zmesh_protocol::{codec, protocol};
-use zmesh_storage::{consensus, cow, wal};
+use zmesh_storage::{cow, wal};
 #[cfg(feature = "testing")]
 use {zmesh_protocol::link, zmesh_transport::transport};

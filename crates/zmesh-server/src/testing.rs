@@ -16,7 +16,6 @@ use std::time::Duration;
 use tempfile::TempDir;
 use tokio::time::Instant;
 
-use crate::consensus::Role;
 use crate::host::{Host, HostError};
 use crate::id::{InvalidNodeId, NodeId};
 use crate::kv::{Kv, SERVICE};
@@ -24,6 +23,7 @@ use crate::link::greeting::Heartbeat;
 use crate::log::Log;
 use crate::node::route::Filter;
 use crate::node::{Node, WaitError};
+use crate::replica::Role;
 use crate::replica::{self, Progress, Replica};
 use crate::transport::Address;
 use crate::transport::memory::Network;

@@ -381,6 +381,10 @@ impl DriverHandle {
     }
 
     /// Runs a blocking query. A hung driver cannot reject it, so that is done here.
+    ///
+    /// # Errors
+    ///
+    /// The replica has stopped, its driver hangs, or it refuses the query.
     pub async fn wait(&self, query: Bytes, deadline: Time) -> Reply {
         let mut is_hung = self.is_hung.subscribe();
         let reply =

@@ -50,6 +50,10 @@ impl Ceiling {
     }
 
     /// The inverse of [`numbers`](Self::numbers).
+    ///
+    /// # Errors
+    ///
+    /// [`Malformed`]: the numbers describe no ceiling.
     pub fn from_numbers(numbers: [u64; 2]) -> Result<Option<Self>, Malformed> {
         match numbers {
             [0, 0] => Ok(None),

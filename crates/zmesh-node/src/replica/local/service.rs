@@ -39,7 +39,7 @@ use super::state::ReplicaState;
 use crate::error::{Effect, ErrorCode};
 use crate::id::NodeId;
 use crate::keys::Role;
-use crate::node::shortcut::OfferedRequest;
+use crate::node::handler::shortcut::OfferedRequest;
 use crate::node::{Call, HandlerError, Node, RegisterError, RequestError};
 use crate::replica::ack::{self, Acks};
 use crate::replica::caller::has_caller_left;

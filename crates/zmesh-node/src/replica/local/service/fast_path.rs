@@ -14,7 +14,7 @@ use super::{
     time_to_work,
 };
 use crate::node::Principal;
-use crate::node::shortcut::{OfferedRequest, Responder};
+use crate::node::handler::shortcut::{OfferedRequest, Responder};
 use crate::replica::local::admission::{Admitted, Asker, Purpose};
 use crate::replica::local::state::{HELD_BYTES_MAX, HeldBytes};
 use crate::replica::operation::{OperationKind, OperationResponse};
