@@ -24,7 +24,7 @@
 //! such session, and reject the command as expired. Newer builds do the same below feature level 3.
 //!
 //! In the log, a submission may follow the leader's [stamp](super::stamp) and its
-//! [owner](super::owner), which decoding skips.
+//! [owner], which decoding skips.
 //!
 //! Numbers are little endian. Pure; decoding never panics and copies nothing.
 

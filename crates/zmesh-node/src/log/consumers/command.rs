@@ -1,7 +1,7 @@
 //! The consumer group operations of the first release, for programs that drive the state machine
 //! themselves.
 //!
-//! Clients and replicas use the [table](super::table), which has every operation. Pure; decoding
+//! Clients and replicas use the [table], which has every operation. Pure; decoding
 //! never panics and enforces all limits.
 
 use bytes::Bytes;
@@ -41,7 +41,7 @@ pub enum GroupCommand {
         /// Name of the consumer group.
         #[wire(with = GroupText)]
         group: String,
-        /// The records, at most [`BATCH_MAX`].
+        /// The records, at most [`BATCH_MAX`](super::options::BATCH_MAX).
         offsets: Vec<u64>,
     },
     /// Assigns records to a consumer.
@@ -52,7 +52,7 @@ pub enum GroupCommand {
         group: String,
         /// The id of the consumer.
         member: u64,
-        /// The maximum number of records, capped at [`BATCH_MAX`].
+        /// The maximum number of records, capped at [`BATCH_MAX`](super::options::BATCH_MAX).
         max: u32,
     },
     /// Adds a consumer, replacing any consumer of the same name. A missing consumer group is
@@ -90,7 +90,7 @@ pub enum GroupCommand {
         /// Name of the consumer group.
         #[wire(with = GroupText)]
         group: String,
-        /// The records, at most [`BATCH_MAX`].
+        /// The records, at most [`BATCH_MAX`](super::options::BATCH_MAX).
         offsets: Vec<u64>,
     },
     /// Settles deliveries on behalf of a consumer.
@@ -103,7 +103,7 @@ pub enum GroupCommand {
         member: u64,
         /// The verdict for all listed deliveries.
         verdict: Verdict,
-        /// The deliveries, at most [`BATCH_MAX`].
+        /// The deliveries, at most [`BATCH_MAX`](super::options::BATCH_MAX).
         deliveries: Vec<Settlement>,
     },
     /// Ends a round of a timer wheel, the replicated counter that measures a consumer group's
@@ -133,7 +133,7 @@ pub enum GroupQuery {
         group: String,
         /// The lowest offset of the page.
         from: u64,
-        /// The maximum number of rows, capped at [`BATCH_MAX`].
+        /// The maximum number of rows, capped at [`BATCH_MAX`](super::options::BATCH_MAX).
         max: u32,
     },
     /// Lists a page of consumer groups, sorted by name.
@@ -142,7 +142,7 @@ pub enum GroupQuery {
         /// The last name of the previous page; empty for the first page.
         #[wire(with = GroupText)]
         after: String,
-        /// The maximum number of rows, capped at [`BATCH_MAX`].
+        /// The maximum number of rows, capped at [`BATCH_MAX`](super::options::BATCH_MAX).
         max: u32,
     },
     /// Lists a page of consumers.
@@ -153,7 +153,7 @@ pub enum GroupQuery {
         group: String,
         /// The lowest id of the page.
         from: u64,
-        /// The maximum number of rows, capped at [`BATCH_MAX`].
+        /// The maximum number of rows, capped at [`BATCH_MAX`](super::options::BATCH_MAX).
         max: u32,
     },
     /// Checks whether records are available for a consumer. Sent as a waiting query (a long poll),
