@@ -90,13 +90,21 @@ pub(crate) fn check(level: &str) -> Result<EnvFilter, Failure> {
 fn in_every_crate(directive: &str) -> Vec<String> {
     const CRATES: [&str; 7] =
         ["base", "node", "ports", "protocol", "server", "storage", "transport"];
+    /// The starts of directives that also select what a release has logged under them.
+    const MOVED: [(&str, &str); 6] = [
+        ("zmesh::cli=", "zmesh::serve="),
+        ("zmesh::cli::serve", "zmesh::cli::commands::node::serve"),
+        ("zmesh::cli::serve", "zmesh::serve"),
+        ("zmesh::replica", "zmesh_replica"),
+        ("zmesh_node=", "zmesh_replica="),
+        ("zmesh_node::replica", "zmesh_replica"),
+    ];
     let module = directive.strip_prefix("zmesh::");
     let aliases = CRATES.iter().filter_map(|name| Some(format!("zmesh_{name}::{}", module?)));
-    // Most of this module is the root of a crate.
-    let replica = ["zmesh::replica", "zmesh_node::replica"].iter();
-    let replica =
-        replica.filter_map(|path| Some(format!("zmesh_replica{}", directive.strip_prefix(path)?)));
-    aliases.chain(replica).chain([directive.to_owned()]).collect()
+    let moved = MOVED
+        .iter()
+        .filter_map(|(from, to)| Some(format!("{to}{}", directive.strip_prefix(from)?)));
+    aliases.chain(moved).chain([directive.to_owned()]).collect()
 }
 
 /// Normalizes one filter directive. A single word that is not a level is rejected, because it would
@@ -333,6 +341,16 @@ mod tests {
             );
             assert!(tracing::enabled!(target: "zmesh_replica::core", tracing::Level::DEBUG));
             assert!(!tracing::enabled!(target: "zmesh_storage::consensus", tracing::Level::DEBUG));
+        });
+    }
+
+    #[test]
+    fn filter_of_a_release_selects_the_modules_that_have_moved() {
+        let filter = check("off,zmesh_node=info,zmesh::cli::serve=info").unwrap();
+        tracing::subscriber::with_default(tracing_subscriber::registry().with(filter), || {
+            assert!(tracing::enabled!(target: "zmesh_replica::driver", tracing::Level::INFO));
+            assert!(tracing::enabled!(target: "zmesh::serve::memory", tracing::Level::INFO));
+            assert!(!tracing::enabled!(target: "zmesh_storage::wal", tracing::Level::INFO));
         });
     }
 }
