@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::process::Command;
 use zmesh::ErrorCode;
 use zmesh::kv::Kv;
+use zmesh::log::Log;
 use zmesh::replica::{Client, FEATURE_LEVEL};
 use zmesh_testkit::processes::{DEADLINE, Processes};
 
@@ -112,12 +113,23 @@ async fn filled(released: &Path) -> Processes {
         }
         let run = program(released, &cluster, "fill").output().await.unwrap();
         let stderr = String::from_utf8_lossy(&run.stderr);
-        if run.status.success() {
+        assert!(run.status.success() || stderr.contains("left: 4\n right: 3"), "{stderr}");
+        if run.status.success() && jobs_in_flight(&cluster).await == 3 {
             return cluster;
         }
-        assert!(stderr.contains("left: 4\n right: 3"), "{stderr}");
     }
     panic!("the released program never fetched as many records as it asked for");
+}
+
+/// The surplus fetch may commit after the released client has counted, so this counts again after a
+/// write that changes nothing.
+async fn jobs_in_flight(cluster: &Processes) -> u64 {
+    let node = cluster.client("counter", 0).await;
+    let topic = Log::new(&node).with_timeout(DEADLINE).topic("user.jobs");
+    topic.cursor("user").store(5).await.unwrap();
+    let status = topic.group("crew").status().await.unwrap();
+    node.stop().await;
+    status.in_flight
 }
 
 /// Returns the command for the released client, connected to all members.
