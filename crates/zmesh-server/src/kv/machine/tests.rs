@@ -146,7 +146,8 @@ struct Pair {
 
 impl Pair {
     fn new(is_legacy: bool) -> Self {
-        Self { machine: store_unless(is_legacy), model: Model::default(), granted: Vec::new() }
+        let model = Model { leaves_traces: !is_legacy, ..Model::default() };
+        Self { machine: store_unless(is_legacy), model, granted: Vec::new() }
     }
 
     fn step(&mut self, index: u64, step: Step) {
@@ -248,6 +249,16 @@ impl Pair {
             let attached = model.now().into_values().filter(|it| it.lease == Some(lease.id));
             assert_eq!(lease.keys, attached.count() as u64);
         }
+    }
+}
+
+#[test]
+fn key_that_one_transaction_creates_and_deletes_matches_the_model() {
+    for is_legacy in [false, true] {
+        let then = vec![Operation::set("a", "1"), Operation::clear("a")];
+        let mut pair = Pair::new(is_legacy);
+        pair.step(2, Step::Do(Command::Transaction(Transaction { then, ..Default::default() })));
+        pair.check(&KeyRange::all(), 1, false);
     }
 }
 

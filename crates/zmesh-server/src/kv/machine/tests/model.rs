@@ -16,6 +16,8 @@ pub(super) struct Model {
     pub(super) leases: BTreeMap<u64, u64>,
     /// The oldest uncompacted revision.
     pub(super) first: u64,
+    /// Whether a key that one transaction creates and deletes takes a revision, for `WATCH`.
+    pub(super) leaves_traces: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -52,7 +54,8 @@ impl Model {
         for change in &self.changes {
             let previous = keys.get(&change.key).cloned();
             step(&mut keys, change);
-            if change.revision > after && range.contains(&change.key) {
+            let is_trace = previous.is_none() && change.new.is_none();
+            if change.revision > after && range.contains(&change.key) && !is_trace {
                 let Change { revision, key, .. } = change.clone();
                 let entry = keys.get(&key).cloned();
                 events.push(Event { revision, key, entry, previous });
@@ -95,10 +98,17 @@ impl Model {
         let operations = if unmet.is_none() { &transaction.then } else { &transaction.otherwise };
         let mut draft = BTreeMap::new();
         let mut results = Vec::new();
+        let mut created = None;
         for operation in operations {
             results.push(self.operate(index, &mut draft, operation)?);
+            created = created.or_else(|| {
+                draft.iter().find(|(_, new)| new.is_some()).map(|(key, _)| key.clone())
+            });
         }
         self.make(index, draft);
+        if let Some(key) = created.filter(|_| self.leaves_traces && self.revision() < index) {
+            self.changes.push(Change { revision: index, key, new: None });
+        }
         Some((unmet, results))
     }
 
