@@ -190,8 +190,11 @@ pub(super) async fn dialing_before_binding_becomes_ready(fixture: &impl Fixture)
 
 async fn dialing_before_binding_becomes_ready_once(fixture: &impl Fixture) -> bool {
     let mut listener = fixture.transport(Options::default());
-    let address = listener.bind(&fixture.address()).unwrap();
-    listener.unbind();
+    // libzmq closes a listener in the background, so it cannot be the one to find a free address.
+    let mut address = fixture.address();
+    if let Address::Tcp { port: port @ 0, .. } = &mut address {
+        *port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    }
     let mut dialer = fixture.transport(Options::default());
     dialer.dial(LINK, &address, routing_id()).unwrap();
     assert_eq!(poll_fn(|cx| Poll::Ready(dialer.poll_event(cx))).await, Poll::Pending);
