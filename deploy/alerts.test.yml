@@ -145,7 +145,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: zmesh}
             exp_annotations:
-              summary: "The store is running out of leases, which locks need"
+              summary: "The store has more than 50,000 leases, so a client may be leaking them"
               next: "Find the client that does not revoke its leases: zmesh kv lease list."
       - {eval_time: 4m, alertname: ZmeshClockSkew, exp_alerts: []}
       - eval_time: 16m
@@ -168,3 +168,26 @@ tests:
             exp_annotations:
               summary: "Prometheus finds no zmesh node, so no other alert can fire"
               next: "Check that the nodes exist, and that the scrape job is named zmesh."
+  - interval: 1m
+    input_series:
+      - {series: 'zmesh_disk_topic_bytes{job="zmesh", instance="a"}', values: '300x4 900x5'}
+      - {series: 'zmesh_disk_spare_bytes{job="zmesh", instance="a"}', values: '700x4 100x5'}
+      - {series: 'zmesh_state_other_bytes{job="zmesh", instance="a"}', values: '300x4 900x5'}
+      - {series: 'zmesh_state_other_limit_bytes{job="zmesh", instance="a"}', values: '1000x10'}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: ZmeshTopicsFillDisk, exp_alerts: []}
+      - eval_time: 8m
+        alertname: ZmeshTopicsFillDisk
+        exp_alerts:
+          - exp_labels: {severity: warning, job: zmesh, instance: a}
+            exp_annotations:
+              summary: "Topics have used more than 80% of their space on a"
+              next: "Find the topics that grow with zmesh status, then give them a retention limit."
+      - {eval_time: 4m, alertname: ZmeshStateFillsUp, exp_alerts: []}
+      - eval_time: 8m
+        alertname: ZmeshStateFillsUp
+        exp_alerts:
+          - exp_labels: {severity: warning, job: zmesh, instance: a}
+            exp_annotations:
+              summary: "The state outside the store has used more than 80% of its memory on a"
+              next: "Find the largest part with zmesh status, then shrink it or raise --memory-max."

@@ -56,6 +56,20 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} will be full within a day"
           next: "Set retention limits on topics (zmesh log topics), or enlarge the disk."
+      - alert: ZmeshTopicsFillDisk
+        expr: zmesh_disk_topic_bytes > 4 * zmesh_disk_spare_bytes
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Topics have used more than 80% of their space on {{ $labels.instance }}"
+          next: "Find the topics that grow with zmesh status, then give them a retention limit."
+      - alert: ZmeshStateFillsUp
+        expr: zmesh_state_other_bytes > 0.8 * zmesh_state_other_limit_bytes
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The state outside the store has used more than 80% of its memory on {{ $labels.instance }}"
+          next: "Find the largest part with zmesh status, then shrink it or raise --memory-max."
       - alert: ZmeshStoreFull
         expr: max by (job) (zmesh_store_full) == 1
         for: 1m
@@ -81,7 +95,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The store is running out of leases, which locks need"
+          summary: "The store has more than 50,000 leases, so a client may be leaking them"
           next: "Find the client that does not revoke its leases: zmesh kv lease list."
       - alert: ZmeshClockSkew
         expr: abs(zmesh_clock_skew_seconds) > 0.5

@@ -1,5 +1,6 @@
 //! Finds out how much memory a server has, and reports the settings that do not fit into it.
 
+use zmesh_base::account::StatePlan;
 use zmesh_base::platform::memory::{Available, available};
 use zmesh_node::kv::command::ceiling::Ceiling;
 use zmesh_server::serve::memory_plan::MemoryPlan;
@@ -29,7 +30,8 @@ impl ProcessMemory {
             (None, Some(Available::Machine(bytes))) => (bytes, "machine"),
             (None, None) => return None,
         };
-        let plan = MemoryPlan::new(total, configured.is_some(), config.replica.is_some());
+        let messages = config.memory().messages.map(|size| size.0);
+        let plan = MemoryPlan::new(total, configured.is_some(), config.replica.is_some(), messages);
         if let Some(Available::Cgroup(bytes) | Available::Machine(bytes)) = system
             && bytes < plan.total
         {
@@ -43,11 +45,12 @@ impl ProcessMemory {
 
     /// Logs the plan, and warns if it overrides a configured limit.
     pub(super) fn report(self, node: &Node, config: &Config) {
-        let MemoryPlan { total, messages, store } = self.plan;
+        let MemoryPlan { total, messages, store, other } = self.plan;
         let (budget, queue_total) = (node.budget().limit() as u64, node.queue_total() as u64);
         tracing::info!(
             total = %rounded(total), from = %self.source, store = %rounded(store.bytes),
-            messages = %rounded(messages), budget = %rounded(budget),
+            other_state = %rounded(other), messages = %rounded(messages),
+            budget = %rounded(budget),
             queue_total = %rounded(queue_total), "memory"
         );
         let configured = Size(config.limits.queue_total_max);
@@ -57,6 +60,16 @@ impl ProcessMemory {
                 "limits.queue_total does not fit into the node's memory: raise --memory-max"
             );
         }
+    }
+}
+
+/// Gives a member's account its limits, and announces them to the other members.
+pub(super) fn plan_state(node: &Node, memory: Option<ProcessMemory>, config: &Config) {
+    let account = zmesh_node::__private::state_account(node);
+    account.set_idempotency_ttl(config.memory().idempotency_ttl().0);
+    if let Some(plan) = memory.map(|memory| memory.plan.state()) {
+        account.set_plan(plan);
+        node.set_system_label(StatePlan::LABEL, Some(plan.label()));
     }
 }
 

@@ -60,6 +60,9 @@ impl Startup {
         };
         let ceiling = memory.filter(|_| self.config.replica.is_some()).map(|it| it.plan.store);
         ceiling.into_iter().for_each(|own| store_ceiling::announce(&node, own));
+        if self.config.replica.is_some() {
+            memory::plan_state(&node, memory, &self.config);
+        }
         let threads = self.start_threads(&node)?;
         let host = self.start_host(&node, keeper.is_some())?;
         // Replicas open their directories when their tasks first run. Yield so that a node whose
@@ -175,7 +178,10 @@ impl Startup {
                 first_token =
                     Some(founding::found(node, host, keeper, self.first_token_ttl).await?);
             }
-            keeper.save(node)?;
+            // A member that has its files must also start on a full disk. The keeper tries again.
+            keeper
+                .save(node)
+                .or_else(|error| if keeper.has_files() { Ok(()) } else { Err(error) })?;
         }
         let (store, log) = (host.map(Host::store), host.map(Host::log).unwrap_or_default());
         status::serve(node, store, log, options::build(&self.config)).map_err(taken)?;

@@ -24,6 +24,7 @@ mod join;
 mod kv;
 mod leader_tasks;
 mod lifecycle;
+mod limits;
 mod log;
 mod members;
 mod memory;

@@ -221,7 +221,8 @@ async fn write_is_one_entry_of_the_log() {
     let client = || Client::new(cluster.client(), NAME).with_timeout(DEADLINE);
     wait_for_feature_level(&client()).await;
     let end = async || client().query(Bytes::new()).await.unwrap().1.index;
-    let before = end().await;
+    // This follows the entries of the new level.
+    let before = client().command(increment()).await.unwrap().1.index;
     for number in 1..=3 {
         let client = client();
         let (_, applied) = client.command(increment()).await.unwrap();

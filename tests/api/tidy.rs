@@ -16,8 +16,8 @@ use imports::Imports;
 /// Top-level modules, lowest layer first. A module may import from its own layer and lower ones.
 const LAYERS: &[&[&str]] = &[
     &["error", "id", "mutant", "time", "codec", "cow", "member", "pending", "platform", "text"],
-    &["backoff", "feature", "memory", "origin", "polling", "tier", "timestamp", "watch"],
-    &["keys", "layout"],
+    &["backoff", "feature", "limit", "memory", "origin", "polling", "tier", "timestamp", "watch"],
+    &["account", "keys", "layout"],
     &["expand"],
     &["transport"],
     &["protocol"],

@@ -1,8 +1,7 @@
 //! Disks that are slow, full, corrupted or lose writes, and clocks that jump.
 
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::path::Path;
 
 use zmesh::kv::Kv;
 use zmesh::replica::FEATURE_LEVEL;
@@ -10,6 +9,7 @@ use zmesh::{Effect, ErrorCode};
 use zmesh_testkit::plan::ms;
 use zmesh_testkit::processes::Processes;
 use zmesh_testkit::shim::Shim;
+use zmesh_testkit::small_disk::SmallDisk;
 
 use crate::lifecycle::replace;
 use crate::scenario::{Attempts, Requirements, Scenario, rounds};
@@ -196,39 +196,6 @@ async fn step_clocks(name: &'static str, libzmq: bool) {
         attempts.until_success(steps).await;
     }
     scenario.end().await;
-}
-
-/// A file system of limited size, unmounted on drop.
-pub(crate) struct SmallDisk(PathBuf);
-
-impl SmallDisk {
-    /// Returns `None` if mounting is not permitted.
-    pub(crate) fn mount(dir: PathBuf, size: &str) -> Option<Self> {
-        std::fs::create_dir_all(&dir).unwrap();
-        let mut mount = Command::new("mount");
-        mount.args(["-t", "tmpfs", "-o", &format!("size={size}"), "none"]).arg(&dir);
-        let mounted = mount.stderr(Stdio::null()).status().is_ok_and(|status| status.success());
-        mounted.then_some(Self(dir))
-    }
-
-    /// Uses up all free space.
-    pub(crate) fn fill(&self) {
-        let ballast = std::fs::File::create(self.0.join("ballast")).unwrap();
-        let mut at = 0;
-        while ballast.write_all_at(&[1; 65_536], at).is_ok() {
-            at += 65_536;
-        }
-    }
-
-    pub(crate) fn free_space(&self) {
-        std::fs::remove_file(self.0.join("ballast")).unwrap();
-    }
-}
-
-impl Drop for SmallDisk {
-    fn drop(&mut self) {
-        drop(Command::new("umount").arg("--lazy").arg(&self.0).status());
-    }
 }
 
 /// Far more large writes than the files can hold.

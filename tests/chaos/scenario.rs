@@ -10,8 +10,8 @@ use zmesh::replica::Admin;
 use zmesh_testkit::oracle::Counts;
 use zmesh_testkit::processes::{DEADLINE, Processes};
 use zmesh_testkit::shim::Shim;
+use zmesh_testkit::small_disk::SmallDisk;
 
-use crate::disks::SmallDisk;
 use crate::load::Load;
 use crate::namespaces::Namespaces;
 use crate::proxy::Proxy;

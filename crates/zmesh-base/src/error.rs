@@ -31,7 +31,7 @@ macro_rules! error_codes {
             /// Whether the operation definitely took effect, although not every requested guarantee
             /// was met. It must not be retried.
             pub const fn is_applied(self) -> bool {
-                matches!(self, Self::NotOnAll | Self::NotRelayed)
+                matches!(self, Self::AlreadyApplied | Self::NotOnAll | Self::NotRelayed)
             }
 
             /// Every code defined in this version, in numeric order.
@@ -228,6 +228,8 @@ error_codes! {
     Outdated = 83, "OUTDATED", None, false;
     /// The transaction is committed, but the offsets of its records are not known.
     NotRelayed = 88, "NOT_RELAYED", Unknown, false;
+    /// The write was applied before, and its response is no longer kept. Do not repeat it.
+    AlreadyApplied = 89, "ALREADY_APPLIED", Unknown, false;
 }
 
 impl fmt::Display for ErrorCode {
@@ -251,9 +253,10 @@ mod tests {
 
     /// Only a committed write that missed what its caller waited for is known to have been applied.
     #[test]
-    fn only_two_errors_mean_the_write_was_applied() {
+    fn only_three_errors_mean_the_write_was_applied() {
         let applied: Vec<_> = ErrorCode::ALL.iter().filter(|code| code.is_applied()).collect();
-        assert_eq!(applied, [&ErrorCode::NotOnAll, &ErrorCode::NotRelayed]);
+        let names = Vec::from_iter(applied.iter().map(|code| code.name()));
+        assert_eq!(names, ["NOT_ON_ALL", "NOT_RELAYED", "ALREADY_APPLIED"]);
     }
 
     /// Other languages depend on these numbers: each is unique and round-trips.

@@ -10,7 +10,7 @@
 pub const LEVEL_MIN: u32 = 1;
 /// The highest feature level that this build supports. The build rejects entries and snapshots of a
 /// higher level rather than misinterpret them.
-pub const LEVEL_MAX: u32 = 4;
+pub const LEVEL_MAX: u32 = 5;
 
 macro_rules! features {
     ($($(#[$doc:meta])* $name:ident = $level:literal,)*) => {
@@ -81,6 +81,15 @@ features! {
     ScheduledRecords = 4,
     /// Moving a topic's index to disk.
     IndexPaging = 4,
+
+    /// Idempotency keys that last for a time, and one limit on the responses kept for retries.
+    RetryRetention = 5,
+    /// Leases and scheduled records that are limited by memory instead of by a count.
+    UncountedState = 5,
+    /// Record age that counts all elapsed log time.
+    ContinuousAge = 5,
+    /// Writes of a restore, which may fill the store as far as a running cluster can.
+    RestoreWrites = 5,
 }
 
 impl Feature {

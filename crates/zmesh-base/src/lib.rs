@@ -2,10 +2,12 @@
 //!
 //! This is an internal layer. Use the `zmesh` crate, which re-exports the public API.
 
+pub mod account;
 pub mod backoff;
 pub mod error;
 pub mod feature;
 pub mod id;
+pub mod limit;
 pub mod member;
 pub mod memory;
 mod mutant;

@@ -31,6 +31,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::sync::broadcast;
+use zmesh_base::account::StatePlan;
 use zmesh_base::watch;
 
 pub(crate) use self::builder::SiteSettings;
@@ -303,6 +304,7 @@ impl Node {
             all.insert(PUBLISH_LABEL.to_owned(), peers::publish_label(self.incarnation()));
             // Drop the optional system labels to fit the limit. Without them the node has no
             // pub/sub, and receives large messages unsplit.
+            drop_memory_plan_to_fit(&mut all);
             if all.len() > LABELS_MAX {
                 all.retain(|name, _| !name.starts_with(PUBLISH_LABEL) && name != PARTS_LABEL);
             }
@@ -337,6 +339,7 @@ impl Node {
                 Some(value) => labels.insert(name.to_owned(), value),
                 None => labels.remove(name),
             };
+            drop_memory_plan_to_fit(&mut labels);
             core.set_labels(now, labels);
         });
     }
@@ -520,5 +523,13 @@ impl Node {
 impl fmt::Debug for Node {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Node").field("id", &self.handle.node).finish_non_exhaustive()
+    }
+}
+
+/// Peers reject a node with too many labels. Without this one, the member's memory limits the
+/// replicated state only while it leads.
+fn drop_memory_plan_to_fit(labels: &mut Labels) {
+    if labels.len() > LABELS_MAX {
+        labels.remove(StatePlan::LABEL);
     }
 }

@@ -26,11 +26,13 @@ mod answer;
 mod policy;
 #[cfg(feature = "replica")]
 mod replicas;
+mod resources;
 
 pub(crate) use answer::serve_default;
 pub use policy::PolicyStatus;
 #[cfg(feature = "replica")]
 pub use replicas::serve;
+pub use resources::ResourceStatus;
 
 /// The subject of the request; its payload is ignored.
 pub const SUBJECT: &str = "_mesh.status";
@@ -143,6 +145,9 @@ pub struct Overview {
     /// The background tasks that keep failing on this node. The JSON omits an empty list.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub failing_tasks: Vec<FailingTask>,
+    /// What the replicated state uses. `None` unless the node is a member.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub resources: Option<ResourceStatus>,
 }
 
 /// A task that a leader runs in the background, and that has failed repeatedly or panicked. It is

@@ -35,6 +35,7 @@ use crate::id::NodeId;
 use crate::setup::Setup;
 use crate::time::{Time, earliest};
 use crate::wal;
+use accounting::Accounting;
 use acks::Acknowledgements;
 use applying::Applier;
 use catch_up::CatchUpMeter;
@@ -48,9 +49,11 @@ use role::RoleChanges;
 use snapshots::SnapshotKeeper;
 use stamping::Stamping;
 use state_hashes::Marks;
+use stopwatch::TurnStopwatch;
 use timers::AlarmQueue;
 use transfer::{FrameContent, PeerFrame};
 
+mod accounting;
 mod acks;
 mod applying;
 mod catch_up;
@@ -67,10 +70,13 @@ mod role;
 mod snapshots;
 mod stamping;
 mod state_hashes;
+mod stopwatch;
 mod timers;
 pub(super) mod transfer;
 
+pub(crate) use applying::SlowCommand;
 pub use members::MemberChange;
+pub(crate) use reads::SlowReadDone;
 
 /// Maximum number of commands or queries per prefetch, chosen so that their data fits in the CPU
 /// cache.
@@ -91,6 +97,9 @@ pub struct Core<M, T, L: Log = SharedLog> {
     has_more: bool,
     /// The writes that the driver has not taken yet.
     persists: VecDeque<Persist>,
+    /// The slow command that the driver has not taken yet.
+    slow_command: Option<SlowCommand<M>>,
+    accounting: Accounting,
     acks: Acknowledgements<T>,
     answers: Answers<T>,
     applier: Applier,
@@ -104,6 +113,7 @@ pub struct Core<M, T, L: Log = SharedLog> {
     snapshots: SnapshotKeeper,
     space: FreeSpace,
     stamping: Stamping,
+    stopwatch: TurnStopwatch,
     timers: AlarmQueue,
 }
 
@@ -158,6 +168,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         let mut core = Self {
             has_more: false,
             persists: VecDeque::new(),
+            slow_command: None,
+            accounting: Accounting::default(),
             acks: Acknowledgements::new(options.in_sync_lag_max, grace, pause_max),
             answers: Answers::new(),
             applier: Applier::new(start),
@@ -171,6 +183,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             snapshots: SnapshotKeeper::new(&consensus, &options, snapshot, older_snapshots),
             space: FreeSpace::default(),
             stamping: Stamping::default(),
+            stopwatch: TurnStopwatch::default(),
             timers: AlarmQueue::default(),
             consensus,
             machine,
@@ -253,9 +266,11 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.run_clock();
         self.propose_due_timers();
         self.propose_mark();
+        self.keep_account();
         self.transfer_if_unfit();
         self.propose_queued();
         self.advance_transfers();
+        self.resume_queries();
         self.drain();
         self.follow_up();
         self.catch_up.observe(now, &self.consensus);
@@ -394,7 +409,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
                 reads: self.reads.len(),
             },
             refusals: self.consensus.refusals(),
-            has_room: !self.space.is_full(),
+            has_room: !self.space.is_full() && !self.space.refuses_records(),
             failure: self.failure().map(str::to_owned),
         }
     }

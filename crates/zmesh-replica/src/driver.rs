@@ -9,7 +9,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use tokio::time::Sleep;
 
-use super::core::{Core, Event};
+use super::core::{Core, Event, SlowCommand, SlowReadDone};
 use super::disk::scrub::{RateLimiter, ScrubStep, Scrubber};
 use super::disk::snapshot::JobDone;
 use super::disk::store::Store;
@@ -35,6 +35,7 @@ use writes::serve_status_during;
 pub(super) mod handle;
 mod inputs;
 pub(super) mod mesh;
+mod slow_work;
 mod throttle;
 pub(super) mod ticket;
 mod writes;
@@ -53,7 +54,7 @@ const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 /// # Errors
 ///
 /// [`Stopped`]: why the replica ended without being asked to.
-pub async fn run<M: Machine>(
+pub async fn run<M: Machine + Send + 'static>(
     mesh: impl NodeAccess,
     name: &'static str,
     mut options: Options,
@@ -94,7 +95,8 @@ pub async fn run<M: Machine>(
     core.recall_promise(former);
     core.enable_thrifty();
     core.charge_responses_to(resources.responses);
-    let cached_status = (core.status(), Time::ZERO);
+    core.account_in(resources.account.open_entry());
+    core.time_work_by(shared.clock);
     // A replica has only one driver, so these cells are still empty.
     let _ = shared.bootstrap.set(store.bootstrap().encode());
     let _ = shared.raft_id.set(core.raft_id());
@@ -103,6 +105,7 @@ pub async fn run<M: Machine>(
     let mut driver = ReplicaDriver {
         mesh,
         name,
+        cached_status: (core.status(), Time::ZERO),
         core,
         store,
         shared,
@@ -110,11 +113,12 @@ pub async fn run<M: Machine>(
         unwritten: None,
         waiting,
         timer: Box::pin(tokio::time::sleep(Duration::ZERO)),
-        cached_status,
         syncing: None,
         written: None,
         job: None,
         preparation: None,
+        slow_command: None,
+        slow_read: None,
         scrub_limiter,
         pass: Pass::Idle,
         membership_changes: 0,
@@ -201,6 +205,9 @@ struct ReplicaDriver<'a, M, N> {
     job: Option<tokio::task::JoinHandle<JobDone>>,
     /// The commands that another thread is preparing.
     preparation: Option<tokio::task::JoinHandle<Vec<Attempt>>>,
+    /// The slow work on other threads. Each result comes with the time that it took.
+    slow_command: Option<tokio::task::JoinHandle<(SlowCommand<M>, Duration)>>,
+    slow_read: Option<tokio::task::JoinHandle<(SlowReadDone, Duration)>>,
     /// The schedule and rate limit of scrubbing, and the state of the current pass.
     scrub_limiter: RateLimiter,
     pass: Pass,
@@ -227,12 +234,13 @@ impl<M, N> Drop for ReplicaDriver<'_, M, N> {
     }
 }
 
-impl<M: Machine, N: NodeAccess> ReplicaDriver<'_, M, N> {
+impl<M: Machine + Send + 'static, N: NodeAccess> ReplicaDriver<'_, M, N> {
     async fn run(&mut self) -> Result<(), Stopped> {
         self.turn().await;
         while !self.shared.is_closed() {
             let is_armed = self.arm_timer();
             let (job, preparation) = (joined(&mut self.job), joined(&mut self.preparation));
+            let (command, read) = (joined(&mut self.slow_command), joined(&mut self.slow_read));
             let scrub = async {
                 match &mut self.pass {
                     Pass::Reading(job) => job.await,
@@ -249,10 +257,10 @@ impl<M: Machine, N: NodeAccess> ReplicaDriver<'_, M, N> {
             // until it is collected. The order is fixed so that simulations are reproducible.
             tokio::select! {
                 biased;
-                read = scrub => {
+                step = scrub => {
                     self.pass = Pass::Idle;
                     let (scrubber, step) =
-                        read.map_err(|error| stopped_by(StopCause::Failed, &error))?;
+                        step.map_err(|error| stopped_by(StopCause::Failed, &error))?;
                     self.scrubbed(scrubber, &step);
                 }
                 done = job => {
@@ -260,6 +268,8 @@ impl<M: Machine, N: NodeAccess> ReplicaDriver<'_, M, N> {
                     self.core.job_done(done?);
                 }
                 attempts = preparation => self.core.prepared(self.shared.clock.now(), attempts?),
+                done = command => self.switch_to_fork(done?),
+                done = read => done.map(|(done, took)| self.core.slow_read_done(done, took))?,
                 written = write => (self.syncing, self.written) = (None, Some(written)),
                 () = self.shared.wake.notified() => {}
                 () = &mut self.timer, if is_armed => {}
@@ -321,6 +331,8 @@ impl<M: Machine, N: NodeAccess> ReplicaDriver<'_, M, N> {
         if self.cached_status.1 <= now {
             self.cached_status = (self.status(), now + STATUS_INTERVAL);
             *self.shared.clock_skew.lock() = self.core.clock_skew();
+            self.core.observe_plans(|member| self.mesh.plan_of(member));
+            self.shared.is_short_of_disk.store(self.core.is_short_of_disk(), Ordering::Relaxed);
             self.core.prefer_as_leader(&self.mesh.preferred_leaders());
         }
         let mut work = TurnWork::new(self.syncing.is_some());
@@ -364,6 +376,7 @@ impl<M: Machine, N: NodeAccess> ReplicaDriver<'_, M, N> {
         self.flush_outputs();
         self.begin_job();
         self.begin_preparation();
+        self.begin_slow_work();
         if self.core.may_leave() {
             for resigned in self.resigning.drain(..) {
                 // The caller may have stopped waiting.
@@ -470,7 +483,9 @@ impl<M: Machine, N: NodeAccess> ReplicaDriver<'_, M, N> {
         }
         if let Some(job) = self.core.take_job() {
             let (files, log) = (self.store.files().clone(), self.store.log());
-            let job = if files.blocks() { job.with_image(throttled) } else { job };
+            // Beside another copy, the versions that a slow snapshot retains would be a third.
+            let is_throttled = files.blocks() && !self.core.has_copies();
+            let job = if is_throttled { job.with_image(throttled) } else { job };
             self.job = Some(spawn_background(files.blocks(), move || {
                 let done = job.run(&files);
                 // The log handle holds the directory lock, which must be kept until the job has

@@ -22,6 +22,7 @@ mod turn;
 
 pub use self::core::transfer::FileWork;
 pub use self::core::{Core, Done, Event, MemberChange, Reply};
+pub use account::{DiskUse, Footprint, Growth, Horizon, StateFull, StatePart};
 pub use applied_log::{AppliedCommands, AppliedLog, AppliedLogError, LogReader, NoAppliedLog};
 pub use disk::StoreError;
 pub use disk::join_mark::require_join;
@@ -49,6 +50,6 @@ pub use status::{
 };
 pub use turn::{do_file_work, settle};
 
-use zmesh_base::{feature, id, memory, time};
+use zmesh_base::{account, feature, id, limit, memory, time};
 use zmesh_protocol::replica::{ack, error, operation, owner, roster, stamp, submission};
 use zmesh_storage::{consensus, cow, wal};

@@ -14,6 +14,7 @@ use super::inspection::Inspector;
 use super::preparation::{Attempt, Preparer, Stage};
 use super::stamp::{Logged, Stamp};
 use super::submission::CommandId;
+use crate::account::{DiskUse, Footprint, Growth, Horizon};
 use crate::feature::{Feature, LEVEL_MAX, LEVEL_MIN};
 
 /// A state that only changes by committed commands.
@@ -166,6 +167,48 @@ pub trait Machine {
         false
     }
 
+    /// The size of the state, for the member's memory account. This is called up to ten times a
+    /// second while the state changes, and less often if it is slow.
+    fn footprint(&self) -> Footprint {
+        Footprint::default()
+    }
+
+    /// The memory that a command adds. The leader refuses it unless that fits into every member.
+    fn growth(&self, _command: &Bytes) -> Option<Growth> {
+        None
+    }
+
+    /// What a command does to the disk. This is called only while disk space is short.
+    fn disk_use(&self, _command: &Bytes) -> DiskUse {
+        DiskUse::Transient
+    }
+
+    /// A command that drops state which has become old, if there is any. The leader proposes it.
+    fn expire(&self, _horizon: &Horizon) -> Option<Bytes> {
+        None
+    }
+
+    /// Whether a command may take longer than a few milliseconds. It is then applied to a
+    /// [fork](Self::fork) on another thread, and the leader proposes one such command at a time.
+    /// An empty command stands for a step of the replicated clock.
+    fn is_slow(&self, _command: &Bytes) -> bool {
+        false
+    }
+
+    /// Whether a query may take longer than a few milliseconds. It is then answered by a
+    /// [fork](Self::fork) on another thread, which cannot read the log.
+    fn is_slow_query(&self, _query: &Bytes) -> bool {
+        false
+    }
+
+    /// An independent copy of the state machine, if making one is cheap.
+    fn fork(&self) -> Option<Self>
+    where
+        Self: Sized,
+    {
+        None
+    }
+
     /// The format of the snapshots [default: 0]. If a new build encodes the same state differently,
     /// it must return another number: replicas only compare states of the same format.
     fn format(&self) -> u32 {
@@ -215,6 +258,7 @@ pub struct Alarm {
 /// | 2 | [raising assigned numbers](crate::submission::Submission::Above); commands bound to one incarnation of a topic |
 /// | 3 | [named](CommandId) commands; mirrors; records with headers |
 /// | 4 | the store's replicated clock; expiry, typed keys and eviction; promotion of mirrors |
+/// | 5 | idempotency keys that last for a time; limits that follow memory instead of counts |
 pub const FEATURE_LEVEL: u32 = LEVEL_MAX;
 
 thread_local! {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::consensus;
 use crate::id::NodeId;
-use crate::wal;
+use crate::{limit, wal};
 
 /// Timeouts and limits of a replica.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -84,8 +84,8 @@ impl Default for Options {
     fn default() -> Self {
         Self {
             consensus: consensus::Options::default(),
-            proposals_max: 16_384,
-            proposal_bytes_max: 32 * 1024 * 1024,
+            proposals_max: limit::PROPOSALS,
+            proposal_bytes_max: limit::PROPOSAL_BYTES,
             reads_max: 65_536,
             in_sync_lag_max: Duration::from_secs(10),
             promote_lag_max: 1_000,

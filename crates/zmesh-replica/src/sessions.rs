@@ -4,8 +4,9 @@
 //! could apply it twice. [`Sessions`] is a state machine that wraps another one. It applies a
 //! command with a given session and sequence number once, caches the response, and returns it for
 //! every resubmission. The cache is part of the replicated state, so it survives leader changes,
-//! restarts and snapshots. Responses have no TTL: each is kept until the client acknowledges it or
-//! the session ends. After that, a resubmission is rejected rather than applied again.
+//! restarts and snapshots. A response is kept until the client acknowledges it, the session ends, or
+//! it [exceeds the memory](responses). After that, a resubmission is rejected rather than applied
+//! again.
 //!
 //! A client that writes only once uses a [named command](names) instead of opening a session.
 //!
@@ -31,21 +32,28 @@ use super::stamp::{Logged, Stamp};
 use super::submission::{
     self, CommandId, IDLE_MAX, IDLE_MIN, Inquiry, NUMBER_MAX, Outcome, SessionError, Submission,
 };
+use crate::account::{DiskUse, Footprint, Growth, Horizon, StatePart};
 use crate::feature::Feature;
 
 mod inner_log;
 mod names;
+mod responses;
+mod retention;
 mod session;
 mod snapshot;
 
 use inner_log::InnerLog;
-use names::{NameCache, NamedResult};
+use names::{KEY_BYTES, NameCache, NameLimits, NamedResult};
+use responses::{KeptResponse, ResponseCache};
+use retention::Retain;
 use session::{CachedResponse, ClientSession, Fingerprint, session_timer_id};
 
 /// How far a [leap](Machine::leap) raises the assigned numbers: more than a cluster uses in years.
 const LEAP: u64 = 1 << 40;
 /// The size of a submission without its command.
 const ENVELOPE_BYTES_MAX: usize = 25 + owner::PREFIX_BYTES;
+/// The largest response of a named command that is copied.
+const COPIED_BYTES_MAX: usize = 1_024;
 
 /// Limits on session state. They are part of the replicated state machine, so they must be equal on
 /// all replicas.
@@ -68,7 +76,7 @@ pub struct SessionLimits {
 
 impl Default for SessionLimits {
     fn default() -> Self {
-        Self { sessions: 4_096, results: 1_024, result_bytes: 256 * 1024 }
+        Self { sessions: crate::limit::SESSIONS, results: 1_024, result_bytes: 256 * 1024 }
     }
 }
 
@@ -90,6 +98,13 @@ pub struct Sessions<M> {
     sessions: BTreeMap<u64, Arc<ClientSession>>,
     /// The cache of named commands, which have no session.
     names: NameCache,
+    /// The named commands that have an idempotency key, once `retained_bytes` is set.
+    keys: NameCache,
+    responses: ResponseCache,
+    /// The limit on `responses`, once a leader has [set](retention) it.
+    retained_bytes: Option<u64>,
+    /// The sum of the sessions' [memory](ClientSession::memory).
+    session_bytes: u64,
     /// The offset added to a log index to get the command's [number](Effects::number).
     lift: u64,
 }
@@ -103,6 +118,23 @@ struct NumberedCommand<'a> {
     command: &'a Bytes,
 }
 
+impl<M> Sessions<M> {
+    /// Everything but the inner state machine, which is replaced. The copies share their data.
+    fn around<N>(&self, inner: N) -> Sessions<N> {
+        Sessions {
+            inner,
+            limits: self.limits,
+            sessions: self.sessions.clone(),
+            names: self.names.clone(),
+            keys: self.keys.clone(),
+            responses: self.responses.clone(),
+            retained_bytes: self.retained_bytes,
+            session_bytes: self.session_bytes,
+            lift: self.lift,
+        }
+    }
+}
+
 impl<M: Machine> Sessions<M> {
     /// Wraps a state machine, with default limits.
     pub fn new(inner: M) -> Self {
@@ -111,8 +143,17 @@ impl<M: Machine> Sessions<M> {
 
     /// Wraps a state machine with custom limits, which must be equal on all replicas.
     pub fn with_limits(inner: M, limits: SessionLimits) -> Self {
-        let (sessions, names) = (BTreeMap::new(), NameCache::default());
-        Self { inner, limits, sessions, names, lift: 0 }
+        Self {
+            inner,
+            limits,
+            sessions: BTreeMap::new(),
+            names: NameCache::default(),
+            keys: NameCache::default(),
+            responses: ResponseCache::default(),
+            retained_bytes: None,
+            session_bytes: 0,
+            lift: 0,
+        }
     }
 
     /// The inner machine.
@@ -138,11 +179,9 @@ impl<M: Machine> Sessions<M> {
 
     fn look_up(&self, id: CommandId, owner: u64) -> Inquiry {
         if submission::is_name(id) {
-            return match self.names.find(id, owner) {
+            return match self.named(id, owner) {
                 Some(named) if named.owner != owner => Inquiry::Forgotten,
-                Some(NamedResult { index, response, .. }) => {
-                    Inquiry::Done { index: *index, response: response.clone() }
-                }
+                Some(named) => self.done(named.index, &named.response),
                 None if self.names.forgotten() == 0 => Inquiry::NotSeen,
                 None => Inquiry::Forgotten,
             };
@@ -152,9 +191,37 @@ impl<M: Machine> Sessions<M> {
             return Inquiry::Forgotten;
         }
         match session.kept.get(&id.serial) {
-            Some(kept) => Inquiry::Done { index: kept.index, response: kept.response.clone() },
+            Some(kept) => self.done(kept.index, &kept.response),
             None => Inquiry::NotSeen,
         }
+    }
+
+    fn done(&self, index: u64, kept: &KeptResponse) -> Inquiry {
+        let response = self.responses.get(index, kept);
+        response.map_or(Inquiry::Forgotten, |response| Inquiry::Done { index, response })
+    }
+
+    /// What a retry of the command at `index` gets.
+    fn repeat(&self, index: u64, kept: &KeptResponse) -> Result<(u64, Bytes), SessionError> {
+        Ok((index, self.responses.get(index, kept).ok_or(SessionError::AlreadyApplied)?))
+    }
+
+    fn named(&self, id: CommandId, owner: u64) -> Option<&NamedResult> {
+        self.keys.find(id, owner).or_else(|| self.names.find(id, owner))
+    }
+
+    fn name_limits(&self) -> NameLimits {
+        NameLimits::new(&self.limits, self.retained_bytes)
+    }
+
+    /// Whether a submission repeats a command that was applied.
+    fn is_repeated(&self, submission: &Bytes) -> bool {
+        let Some(id) = self.command_id(submission) else { return false };
+        let owner = owner::detach(submission).0.unwrap_or(0);
+        if submission::is_name(id) {
+            return self.named(id, owner).is_some_and(|named| named.owner == owner);
+        }
+        self.session(id.session, owner).is_some_and(|it| it.kept.contains_key(&id.serial))
     }
 
     fn session(&self, id: u64, owner: u64) -> Option<&Arc<ClientSession>> {
@@ -184,7 +251,7 @@ impl<M: Machine> Sessions<M> {
                 Outcome::Done { index, response: Bytes::new() }
             }
             Submission::Expire { session, seen } => {
-                self.expire(session, seen, effects);
+                self.end_if_idle(session, seen, effects);
                 Outcome::Done { index, response: Bytes::new() }
             }
             Submission::Mark => {
@@ -230,7 +297,9 @@ impl<M: Machine> Sessions<M> {
         let session = self.sessions.get_mut(&id.session).filter(|it| it.admits(owner));
         let session = Arc::make_mut(session.ok_or(SessionError::Expired)?);
         session.active = index + self.lift;
-        session.acknowledge(lowest);
+        self.session_bytes -= session.memory();
+        session.acknowledge(lowest, &mut self.responses);
+        self.session_bytes += session.memory();
         if id.serial < session.lowest {
             return Err(SessionError::Stale);
         }
@@ -238,10 +307,9 @@ impl<M: Machine> Sessions<M> {
         let is_prepared =
             effects.has(Feature::Scripts) && self.inner.stage(command) != Stage::Plain;
         let body = Fingerprint::of(if is_prepared { &[] } else { command });
-        if let Some(kept) = session.kept.get(&id.serial) {
-            let same = kept.body == body;
-            return if same {
-                Ok((kept.index, kept.response.clone()))
+        if let Some(kept) = session.kept.get(&id.serial).cloned() {
+            return if kept.body == body {
+                self.repeat(kept.index, &kept.response)
             } else {
                 Err(SessionError::Mismatch)
             };
@@ -258,12 +326,13 @@ impl<M: Machine> Sessions<M> {
         if effects.is_stale {
             return Ok((index, response));
         }
-        let session = self
-            .sessions
-            .get_mut(&id.session)
-            .expect("the inner state machine cannot end a session");
-        let kept = CachedResponse { index, body, response: cached(&response, effects) };
-        Arc::make_mut(session).keep(id.serial, kept);
+        let kept = self.keep_response(index, cached(&response, effects));
+        let session = self.sessions.get_mut(&id.session).map(Arc::make_mut);
+        let session = session.expect("the inner state machine cannot end a session");
+        self.session_bytes -= session.memory();
+        session.keep(id.serial, CachedResponse { index, body, response: kept });
+        self.session_bytes += session.memory();
+        self.shrink_sessions(effects);
         Ok((index, response))
     }
 
@@ -275,45 +344,60 @@ impl<M: Machine> Sessions<M> {
         effects: &mut Effects,
     ) -> Result<(u64, Bytes), SessionError> {
         let NumberedCommand { owner, id, lowest: began, command } = numbered;
-        if let Some(known) = self.names.recall(id, owner, began)? {
-            return Ok((known.index, known.response.clone()));
+        match self.named(id, owner) {
+            Some(known) if (known.owner, known.began) == (owner, began) => {
+                return self.repeat(known.index, &known.response);
+            }
+            Some(_) => return Err(SessionError::Mismatch),
+            None if began < self.names.forgotten() => return Err(SessionError::Expired),
+            None => {}
         }
         let response = self.apply_inner(index, command, effects);
-        if !effects.is_stale {
-            let named =
-                NamedResult { id, owner, index, began, response: cached(&response, effects) };
-            self.names.keep(named, &self.limits);
+        if effects.is_stale {
+            return Ok((index, response));
+        }
+        // The copy has no spare capacity, which would add up over many names.
+        let kept = cached(&response, effects);
+        let kept =
+            if kept.len() <= COPIED_BYTES_MAX { Bytes::copy_from_slice(&kept) } else { kept };
+        if self.retained_bytes.is_some() && submission::is_keyed(began) {
+            let response = self.keep_response(index, kept);
+            self.keys.push(NamedResult { id, owner, index, began, response });
+        } else {
+            let response = KeptResponse::Inline(kept);
+            self.names.push(NamedResult { id, owner, index, began, response });
+            self.names.shrink_to(self.name_limits());
         }
         Ok((index, response))
     }
 
     fn open(&mut self, id: u64, owner: u64, idle: Duration, effects: &mut Effects) {
         while self.sessions.len() >= self.limits.sessions.max(1) {
-            let longest = self.sessions.iter().min_by_key(|(_, session)| session.active);
-            let Some((&longest, _)) = longest else { break };
-            self.end(longest, effects);
+            self.end_longest_idle(effects);
         }
-        let session = ClientSession {
-            owner,
-            idle: idle.clamp(IDLE_MIN, IDLE_MAX),
-            active: id,
-            lowest: 0,
-            kept: BTreeMap::new(),
-            kept_bytes: 0,
-        };
+        let session = ClientSession::new(owner, idle.clamp(IDLE_MIN, IDLE_MAX), id, 0);
         effects.set_alarm(session.alarm(id));
         self.sessions.insert(id, Arc::new(session));
     }
 
-    fn end(&mut self, session: u64, effects: &mut Effects) {
-        if self.sessions.remove(&session).is_some() {
-            effects.clear_alarm(session_timer_id(session));
+    fn end(&mut self, id: u64, effects: &mut Effects) {
+        if let Some(session) = self.sessions.remove(&id) {
+            self.session_bytes -= session.memory();
+            session.kept.values().for_each(|it| self.responses.release(it.index, &it.response));
+            effects.clear_alarm(session_timer_id(id));
+        }
+    }
+
+    fn end_longest_idle(&mut self, effects: &mut Effects) {
+        let longest = self.sessions.iter().min_by_key(|(_, session)| session.active);
+        if let Some((&longest, _)) = longest {
+            self.end(longest, effects);
         }
     }
 
     /// Handles a session's idle timer: ends the session if it has had no command since the timer
     /// was set.
-    fn expire(&mut self, id: u64, seen: u64, effects: &mut Effects) {
+    fn end_if_idle(&mut self, id: u64, seen: u64, effects: &mut Effects) {
         match self.sessions.get(&id) {
             Some(session) if session.active != seen => effects.set_alarm(session.alarm(id)),
             Some(_) => self.end(id, effects),
@@ -364,6 +448,12 @@ impl<M: Machine> Machine for Sessions<M> {
                 self.with_inner(effects, |inner, effects| inner.tick(index, effects));
                 return Outcome::Done { index, response: Bytes::new() }.encode();
             }
+        }
+        if let Some(retain) =
+            Retain::decode(command).filter(|_| effects.has(Feature::RetryRetention))
+        {
+            self.retain(retain);
+            return Outcome::Done { index, response: Bytes::new() }.encode();
         }
         let (owner, _) = owner::detach(command);
         let outcome = match Submission::decode(command) {
@@ -421,7 +511,7 @@ impl<M: Machine> Machine for Sessions<M> {
 
     fn inquire_as(&self, id: CommandId, owner: u64, is_in_flight: bool) -> Bytes {
         let known = self.look_up(id, owner);
-        let is_unknown_name = submission::is_name(id) && self.names.find(id, owner).is_none();
+        let is_unknown_name = submission::is_name(id) && self.named(id, owner).is_none();
         if is_in_flight && (is_unknown_name || known == Inquiry::NotSeen) {
             return Inquiry::InProgress.encode();
         }
@@ -463,12 +553,10 @@ impl<M: Machine> Machine for Sessions<M> {
     }
 
     fn stage(&self, command: &Bytes) -> Stage {
-        let owner = || owner::detach(command).0.unwrap_or(0);
-        let is_applied = |id| matches!(self.look_up(id, owner()), Inquiry::Done { .. });
         match submission::command_of(command)
             .map_or(Stage::Plain, |command| self.inner.stage(&command))
         {
-            Stage::Unprepared if self.command_id(command).is_some_and(is_applied) => Stage::Plain,
+            Stage::Unprepared if self.is_repeated(command) => Stage::Plain,
             stage @ (Stage::Plain | Stage::Prepared | Stage::Unprepared) => stage,
         }
     }
@@ -508,22 +596,85 @@ impl<M: Machine> Machine for Sessions<M> {
     }
 
     fn is_long_ago(&self, index: u64) -> bool {
-        self.names.is_long_ago(index, &self.limits)
+        self.names.is_long_ago(index, self.name_limits())
+    }
+
+    fn footprint(&self) -> Footprint {
+        let mut footprint = self.inner.footprint();
+        let sessions = ClientSession::base_memory(self.sessions.len()) + self.session_bytes;
+        footprint.add(StatePart::Sessions, sessions + self.names.memory() + self.responses.bytes());
+        footprint.add(StatePart::IdempotencyKeys, self.keys.memory());
+        footprint
+    }
+
+    fn growth(&self, submission: &Bytes) -> Option<Growth> {
+        let (command, has_key) = match Submission::decode(submission).ok()? {
+            Submission::Numbered { id, lowest, command } => {
+                (command, submission::is_name(id) && submission::is_keyed(lowest))
+            }
+            Submission::Once { command } => (command, false),
+            Submission::Above { .. }
+            | Submission::End { .. }
+            | Submission::Expire { .. }
+            | Submission::Mark
+            | Submission::Open { .. } => return None,
+        };
+        let is_kept = has_key && self.retained_bytes.is_some();
+        let key = is_kept.then(|| Growth::new(StatePart::IdempotencyKeys, KEY_BYTES));
+        let all = self.inner.growth(&command).into_iter().chain(key);
+        let growth = all.reduce(|inner, key| Growth::new(inner.part, inner.bytes + key.bytes));
+        growth.filter(|_| !self.is_repeated(submission))
+    }
+
+    fn disk_use(&self, submission: &Bytes) -> DiskUse {
+        match submission::command_of(submission) {
+            // A client must be able to learn the outcome of a command.
+            Some(_) if self.is_repeated(submission) => DiskUse::Transient,
+            Some(command) => self.inner.disk_use(&command),
+            // A client needs a session in order to free space.
+            None if matches!(Submission::decode(submission), Ok(Submission::Open { .. })) => {
+                DiskUse::Frees
+            }
+            None => DiskUse::Transient,
+        }
+    }
+
+    fn expire(&self, horizon: &Horizon) -> Option<Bytes> {
+        let inner = || Some(Submission::Once { command: self.inner.expire(horizon)? }.encode());
+        self.next_retain(horizon).map(Retain::encode).or_else(inner)
+    }
+
+    fn is_slow(&self, submission: &Bytes) -> bool {
+        let is_step = Stamp::detach(submission).is_some_and(|(stamp, _)| stamp.step.is_some());
+        let is_slow =
+            |command: Bytes| self.inner.is_slow(&command) && !self.is_repeated(submission);
+        (is_step && self.inner.is_slow(&Bytes::new()))
+            || submission::command_of(submission).is_some_and(is_slow)
+    }
+
+    fn is_slow_query(&self, query: &Bytes) -> bool {
+        self.inner.is_slow_query(query)
+    }
+
+    fn fork(&self) -> Option<Self> {
+        Some(self.around(self.inner.fork()?))
     }
 
     fn snapshot(&self) -> Image {
-        let (sessions, inner) = (self.sessions.clone(), self.inner.snapshot());
-        let (lift, forgotten, names) = (self.lift, self.names.forgotten(), self.names.kept());
+        let (own, inner) = (self.around(()), self.inner.snapshot());
         Box::new(move |out| {
-            snapshot::write(lift, forgotten, &names, &sessions, out)?;
+            snapshot::write(&own, out)?;
+            drop(own);
             inner(out)
         })
     }
 
     fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), InvalidSnapshot> {
-        let (lift, names, sessions) = snapshot::read(snapshot, &self.limits)?;
+        let own = snapshot::read(snapshot, self.limits)?;
         self.inner.restore(snapshot)?;
-        (self.lift, self.names, self.sessions) = (lift, names, sessions);
+        (self.lift, self.names, self.sessions) = (own.lift, own.names, own.sessions);
+        (self.keys, self.responses) = (own.keys, own.responses);
+        (self.retained_bytes, self.session_bytes) = (own.retained_bytes, own.session_bytes);
         Ok(())
     }
 }

@@ -13,7 +13,7 @@ use super::disk::store::Store;
 use super::disk::writer::Writer;
 use super::machine::Machine;
 use crate::consensus::Persist;
-use crate::wal::{Point, WalError};
+use crate::wal::{Point, Wal, WalError};
 
 /// Performs the work left by a turn of the core, in the only safe order: sends, writes, and the
 /// work that the writes trigger, until none is left. Returns the completed operations in order.
@@ -152,6 +152,7 @@ impl TurnWork {
             return next;
         }
         core.set_room(store.has_room() && unwritten.is_none());
+        exchange_space(core, &mut store.wal(), unwritten.is_some());
         if std::mem::take(&mut self.files_first) { NextWork::More } else { NextWork::Done }
     }
 
@@ -231,6 +232,21 @@ pub fn do_file_work<M: Machine, T>(core: &mut Core<M, T>, store: &mut Store) -> 
         report(core, result);
     }
     install(core, store) || any
+}
+
+/// Tells the core how much space is left, and the WAL what the core needs. Nothing fits behind a
+/// write that `is_blocked`.
+fn exchange_space<M: Machine, T>(core: &mut Core<M, T>, wal: &mut Wal, is_blocked: bool) {
+    let mut space = wal.space();
+    if is_blocked {
+        space.remainder = 0;
+    }
+    let (reserve, is_stale) = core.observe_space(space);
+    wal.share_reserve(reserve);
+    if is_stale {
+        wal.expire_free_space();
+    }
+    core.locate_snapshots(|index| wal.segment_of(index));
 }
 
 fn file(writer: &Writer, work: FileWork) -> FileResult {

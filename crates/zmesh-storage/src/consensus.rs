@@ -104,6 +104,9 @@ pub struct Consensus<L: Log> {
     offered: Vec<(u64, Snapshot)>,
     refusals: Refusals,
     has_room: bool,
+    is_low: bool,
+    /// The bytes of entries that are accepted without room.
+    remainder: u64,
     /// The last status report from each other member, by raft id.
     reports: BTreeMap<u64, Report>,
     /// Whether this replica syncs writes before confirming them, and the raft ids of replicas that
@@ -182,6 +185,8 @@ impl<L: Log> Consensus<L> {
             offered: Vec::new(),
             refusals: Refusals::default(),
             has_room: true,
+            is_low: false,
+            remainder: 0,
             reports: BTreeMap::new(),
             synced: true,
             unsynced: BTreeSet::new(),
@@ -556,8 +561,10 @@ impl<L: Log> Consensus<L> {
             // need almost no space.
             let content =
                 |entry: &Entry| !entry.get_data().is_empty() || !entry.get_context().is_empty();
-            let drops_entries = !self.has_room || self.is_disk_behind();
-            if drops_entries && message.get_entries().iter().any(content) {
+            let entries = message.get_entries();
+            if entries.iter().any(content)
+                && (self.is_disk_behind() || !self.reserve_space(entries))
+            {
                 continue;
             }
             if message.get_msg_type() == MessageType::MsgSnapshot {
@@ -593,7 +600,8 @@ impl<L: Log> Consensus<L> {
     }
 
     fn post(&mut self, messages: Vec<Message>) {
-        let report = Report { promise: self.promise.advertised(), has_room: self.has_room };
+        let (has_room, is_low) = (self.has_room, self.is_low);
+        let report = Report { promise: self.promise.advertised(), has_room, is_low };
         for mut message in messages {
             if message.get_msg_type() == MessageType::MsgHeartbeatResponse {
                 report.put(&mut message);

@@ -60,6 +60,7 @@ pub use index::is_index;
 pub use memory_disk::{Fault, Keep, MemoryDisk, Operation};
 pub use read_only::ReadOnlyDisk;
 pub use scrub::SegmentScrub;
+pub use space::WalSpace;
 #[doc(hidden)]
 pub use sync::Unsynced;
 pub use uptime::Uptime;
@@ -73,6 +74,7 @@ use self::outline::Outline;
 use self::record::{PAYLOAD_BYTES_MAX, WalRecord, encoded_bytes};
 use self::sealed::Sealed;
 use self::segment::{START, Segment, to_u32};
+use self::space::SpaceGauge;
 use self::table::EntryTable;
 use self::window::TailCache;
 use crate::id::NodeId;
@@ -228,6 +230,7 @@ pub struct Wal {
     has_space: bool,
     /// Disk space that allocating a new segment must leave free.
     free_bytes_min: u64,
+    gauge: SpaceGauge,
     poison: Option<String>,
     _lock: DirectoryLock,
 }
@@ -577,8 +580,12 @@ impl Wal {
         if segment.name.sequence.is_multiple_of(checkpoint::INTERVAL) {
             checkpoint::write(&*self.disk, &segment, &self.table);
         }
+        let (file, unused) = (Arc::clone(&self.active.file), self.offset..self.active.allocated);
         self.activate(segment);
-        self.finish_segment()
+        self.finish_segment()?;
+        // Otherwise, records could take more space after their relocation than before.
+        file.deallocate(unused.start.into()..unused.end.into());
+        Ok(())
     }
 
     fn activate(&mut self, segment: Segment) {
@@ -603,6 +610,7 @@ impl Wal {
         let mut deleted = false;
         while let Some(old) = self.sealed.pop_before(sequence) {
             deleted = true;
+            self.expire_free_space();
             index::remove(&*self.disk, &index::path_of(&old));
             if let Err(error) = self.disk.remove(&old) {
                 result = Err(WalError::io("delete", &old)(error));

@@ -25,6 +25,7 @@ pub mod plan;
 pub mod processes;
 pub mod raw;
 pub mod shim;
+pub mod small_disk;
 mod target;
 pub mod trace;
 pub mod waiting;

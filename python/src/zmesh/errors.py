@@ -194,6 +194,7 @@ CODES: dict[str, _Code] = {
     "WRONG_TYPE": _Code(82, "none", False, "read it with a Redis client; `describe` returns its type"),
     "OUTDATED": _Code(83, "none", False, "upgrade or start that member; see `zmesh status --all`"),
     "NOT_RELAYED": _Code(88, "unknown", False, "it is committed: see `node.outbox.backlogs()`"),
+    "ALREADY_APPLIED": _Code(89, "unknown", False, "do not repeat it; read the result instead"),
 }
 """The protocol's error codes, as listed in docs/internals/wire.md."""
 

@@ -41,6 +41,11 @@ impl RecordKeeper {
         self.administrator.as_ref().map(|(file, _)| file.as_path())
     }
 
+    /// Whether the files exist, although they may be out of date.
+    pub(crate) fn has_files(&self) -> bool {
+        self.record_file.as_deref().into_iter().chain(self.administrator_file()).all(Path::exists)
+    }
+
     /// The administrator's key, which this node accepts even before the cluster has a policy.
     pub(crate) fn implied(&self) -> AllowList {
         let mut list = AllowList::default();

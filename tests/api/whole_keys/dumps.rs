@@ -99,6 +99,7 @@ async fn dump_outlasts_the_history() {
 async fn restore_that_cannot_finish_writes_nothing() {
     let (from, to) = (Store::start().await, Store::start().await);
     from.redis(EVERY_TYPE).await;
+    from.kv.set("larger than the reserve", vec![b'v'; 2 << 20]).await.unwrap();
     from.cluster.log().topic("orders").append(Record::new("tea")).await.unwrap();
     let dump = dumped(from.export()).await;
     let refusal = async || {

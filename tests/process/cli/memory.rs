@@ -31,11 +31,11 @@ async fn store_limits_follow_the_memory_of_the_smallest_member() {
     let client = processes.client("client", 0).await;
     let kv = Kv::new(&client);
     let quota = async || kv.usage().await.ok().map(|usage| usage.state.limits.bytes_max >> 20);
-    until("a lower quota", async || quota().await.filter(|mib| *mib == 48)).await;
+    until("a lower quota", async || quota().await.filter(|mib| *mib == 132)).await;
     processes.stop(1).await;
     processes.set_environment(1, [("ZMESH_MEMORY_MAX", "1GiB".into())]);
     processes.spawn(1).await;
-    until("a higher quota", async || quota().await.filter(|mib| *mib > 48)).await;
+    until("a higher quota", async || quota().await.filter(|mib| *mib > 132)).await;
 }
 
 #[tokio::test]
@@ -43,12 +43,12 @@ async fn explicit_store_limit_that_contradicts_memory_max_is_an_error_at_the_sta
     let mut processes = Processes::start(1).await;
     let client = processes.client("client", 0).await;
     let kv = Kv::new(&client);
-    kv.limits(Limits { bytes_max: 100 << 20, ..Limits::default() }).await.unwrap();
+    kv.limits(Limits { bytes_max: 200 << 20, ..Limits::default() }).await.unwrap();
     processes.kill(0).await;
     processes.set_environment(0, [("ZMESH_MEMORY_MAX", "512MiB".into())]);
     let (code, log) = processes.spawn_in_vain(0).await;
     assert_eq!(code, Some(2), "{log}");
-    assert!(log.contains("zmesh kv limits --bytes-max 48MiB --history-bytes-max 12MiB"), "{log}");
+    assert!(log.contains("zmesh kv limits --bytes-max 132MiB --history-bytes-max 33MiB"), "{log}");
 }
 
 #[tokio::test]
@@ -62,7 +62,7 @@ async fn store_compacts_or_refuses_before_the_node_reaches_its_limit() {
     for number in 0..120_usize {
         let set = kv.set(format!("k{}", number.saturating_sub(60)), value.clone()).await;
         let is_full = set.as_ref().is_err_and(|it| it.code() == ErrorCode::QuotaExceeded);
-        assert!(if number < 66 { set.is_ok() } else { is_full }, "{number}: {set:?}");
+        assert!(if number < 77 { set.is_ok() } else { is_full }, "{number}: {set:?}");
     }
     assert!(peak_mib(served.pid()) < 512);
     let raised = served.run(&["kv", "limits", "--bytes-max", "1GiB"]);
@@ -199,7 +199,7 @@ async fn load(address: &str, request: &[u8], clients: usize) -> Vec<Vec<u8>> {
     answers.await.expect("an answer for every client").into_iter().map(|it| it.0).collect()
 }
 
-fn peak_mib(pid: u32) -> u64 {
+pub(super) fn peak_mib(pid: u32) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("a live node");
     peak.trim().trim_end_matches(" kB").parse::<u64>().unwrap() / 1_024

@@ -146,15 +146,15 @@ fn keys_are_set_read_and_cleared() {
     assert_eq!(served.ready, "ready node=a address=ipc://socket\n");
     let run = |args: &[&str]| served.run(args);
 
-    // The feature level agreement takes a log entry too, and each write takes one.
-    assert_eq!(run(&["kv", "set", "colour", "red"]), done("OK revision 4\n"));
-    assert_eq!(run(&["kv", "set", "colour", "green"]), done("OK revision 5\n"));
+    // The feature level agreement takes two log entries, and each write takes one.
+    assert_eq!(run(&["kv", "set", "colour", "red"]), done("OK revision 5\n"));
+    assert_eq!(run(&["kv", "set", "colour", "green"]), done("OK revision 6\n"));
     assert_eq!(run(&["kv", "get", "colour"]), done("green"));
     assert_eq!(
         served.json(&["kv", "get", "colour"]),
         json!({
             "key": "colour", "value": "green", "encoding": "utf-8",
-            "revision": 5, "created": 4, "version": 2,
+            "revision": 6, "created": 5, "version": 2,
         })
     );
     assert_eq!(run(&["kv", "get", "--stale", "colour"]), done("green"));
@@ -171,7 +171,7 @@ fn keys_are_set_read_and_cleared() {
     let found = served.json(&["kv", "get", "bytes"]);
     assert_eq!((&found["value"], &found["encoding"]), (&json!("/wAK"), &json!("base64")));
 
-    assert_eq!(run(&["kv", "clear", "colour"]), done("OK revision 7\n"));
+    assert_eq!(run(&["kv", "clear", "colour"]), done("OK revision 8\n"));
     assert_eq!(run(&["kv", "get", "colour"]).exit, 1);
 
     // A restart loses nothing.
@@ -198,8 +198,8 @@ fn status_and_peers_describe_the_node() {
         ("/replica/phase", json!("running")),
         ("/replica/role", json!("leader")),
         ("/replica/leader", json!("a")),
-        ("/replica/commit", json!(4)),
-        ("/replica/applied", json!(4)),
+        ("/replica/commit", json!(5)),
+        ("/replica/applied", json!(5)),
         ("/replica/voters", json!(["a"])),
         ("/replica/followers", json!([])),
         ("/drops/ticks_refused_full", json!(0)),

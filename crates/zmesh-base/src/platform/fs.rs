@@ -47,3 +47,16 @@ pub fn allocate(file: &File, bytes: u64) -> io::Result<bool> {
         Err(error) => Err(error.into()),
     }
 }
+
+/// Gives back the disk space of a range of a file, which then reads as zeros. Does nothing where
+/// that is not possible.
+pub fn punch_hole(file: &File, range: std::ops::Range<u64>) {
+    #[cfg(target_os = "linux")]
+    {
+        let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+        let bytes = range.end.saturating_sub(range.start);
+        _ = retry_on_intr(|| rustix::fs::fallocate(file, flags, range.start, bytes));
+    }
+    #[cfg(not(target_os = "linux"))]
+    let _ = (file, range);
+}

@@ -29,7 +29,12 @@ fn on_linux(read: impl Fn(&Path) -> Option<String>) -> Option<Available> {
     });
     let files = limit_files(&text("/proc/self/cgroup"), &text("/proc/self/mountinfo"));
     // A group without a limit has `max` in version 2, and a huge number in version 1.
-    let limits = files.iter().filter_map(|file| read(file)?.trim().parse::<u64>().ok());
+    let limits = files.iter().filter_map(|file| {
+        // In version 1, the statistics have the limit of the ancestors that are not visible.
+        let text = read(file)?;
+        let inherited = text.lines().find_map(|it| it.strip_prefix("hierarchical_memory_limit "));
+        inherited.unwrap_or(&text).trim().parse::<u64>().ok()
+    });
     let limit = limits.min().filter(|limit| *limit < machine.unwrap_or(1 << 60));
     limit.map(Available::Cgroup).or_else(|| machine.map(Available::Machine))
 }
@@ -42,9 +47,11 @@ fn limit_files(cgroups: &str, mounts: &str) -> Vec<PathBuf> {
         let (place, kind) = line.split_once(" - ")?;
         let (mut place, mut kind) = (place.split(' ').skip(3), kind.split(' '));
         let (root, point) = (place.next()?, Path::new(place.next()?));
-        let (is_unified, file) = match kind.next()? {
-            "cgroup2" => (true, "memory.max"),
-            "cgroup" if has_memory(kind.nth(1)?) => (false, "memory.limit_in_bytes"),
+        let (is_unified, files) = match kind.next()? {
+            "cgroup2" => (true, &["memory.max", "memory.high"][..]),
+            "cgroup" if has_memory(kind.nth(1)?) => {
+                (false, &["memory.limit_in_bytes", "memory.stat"][..])
+            }
             _ => return None,
         };
         let group = cgroups.lines().find_map(|line| {
@@ -55,7 +62,8 @@ fn limit_files(cgroups: &str, mounts: &str) -> Vec<PathBuf> {
         })?;
         // A container often sees only its own group, at the mount point.
         let group = group.strip_prefix(root).unwrap_or_else(|_| Path::new(""));
-        Some(group.ancestors().map(|group| point.join(group).join(file)).collect::<Vec<_>>())
+        let groups = group.ancestors().map(|group| point.join(group));
+        Some(Vec::from_iter(groups.flat_map(|group| files.iter().map(move |it| group.join(it)))))
     };
     mounts.lines().filter_map(of_mount).flatten().collect()
 }
@@ -100,6 +108,15 @@ mod tests {
         assert_eq!(found(cgroups, &mounts("/"), &on_host), Some(Cgroup(600)));
         let inside = [("/m/memory.limit_in_bytes", "600")];
         assert_eq!(found(cgroups, &mounts("/docker/1"), &inside), Some(Cgroup(600)));
+    }
+
+    #[test]
+    fn throttling_limit_and_limit_of_a_hidden_ancestor_count() {
+        let files = [("/cg/memory.max", "700"), ("/cg/memory.high", "600\n")];
+        assert_eq!(found("0::/", UNIFIED, &files), Some(Cgroup(600)));
+        let mounts = "40 36 0:36 /pod/1 /m rw - cgroup cgroup rw,memory";
+        let files = [("/m/memory.stat", "cache 0\nhierarchical_memory_limit 500\nrss 1\n")];
+        assert_eq!(found("4:memory:/pod/1", mounts, &files), Some(Cgroup(500)));
     }
 
     #[test]

@@ -23,7 +23,7 @@ use crate::log::is_name;
 use crate::node::Node;
 
 /// The maximum number of documents that one [`Documents`] and its clones may have open.
-pub const DOCUMENTS_MAX: usize = 256;
+pub const DOCUMENTS_MAX: usize = zmesh_base::limit::OPEN_DOCUMENTS;
 
 /// A handle to the documents of the mesh. Clones are cheap.
 ///

@@ -14,10 +14,10 @@ use super::numbers;
 use crate::protocol::json;
 
 /// The maximum size of a document or a patch, as compact JSON.
-pub const DOCUMENT_BYTES_MAX: usize = 1024 * 1024;
+pub const DOCUMENT_BYTES_MAX: usize = zmesh_base::limit::DOCUMENT_BYTES;
 /// The maximum nesting depth of a document's arrays and objects. JSON parsers stop at 128, and the
 /// stored format wraps a document in a few more levels.
-pub const NESTING_MAX: usize = 100;
+pub const NESTING_MAX: usize = zmesh_base::limit::DOCUMENT_NESTING;
 /// The maximum nesting depth of a patch, which wraps each value in an array and an object.
 pub(super) const PATCH_NESTING_MAX: usize = NESTING_MAX + 2;
 

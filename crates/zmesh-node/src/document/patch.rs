@@ -14,7 +14,7 @@ use super::json::{self, DOCUMENT_BYTES_MAX, NESTING_MAX, PATCH_NESTING_MAX, Unfi
 use super::places::Places;
 
 /// The maximum number of operations in a patch.
-pub const OPERATIONS_MAX: usize = 1_000;
+pub const OPERATIONS_MAX: usize = zmesh_base::limit::PATCH_OPERATIONS;
 
 /// Why a patch cannot be applied.
 #[derive(Clone, Debug, PartialEq)]

@@ -90,6 +90,8 @@ pub struct Kv {
     acks: Acks,
     /// Whether the handle sees [rows](Self::rows) instead of keys.
     sees_rows: bool,
+    /// Whether its edits may exceed the store's limit.
+    is_restoring: bool,
 }
 
 /// The result of an acknowledged write.
@@ -127,7 +129,13 @@ impl Kv {
     }
 
     fn with(client: Client) -> Self {
-        Self { client, timeout: Duration::from_secs(5), acks: Acks::Quorum, sees_rows: false }
+        Self {
+            client,
+            timeout: Duration::from_secs(5),
+            acks: Acks::Quorum,
+            sees_rows: false,
+            is_restoring: false,
+        }
     }
 
     /// Sets the operation timeout, including retries [default: 5 s].
@@ -183,6 +191,10 @@ impl Kv {
     #[doc(hidden)]
     pub fn rows(&self) -> Self {
         Self { sees_rows: true, ..self.clone() }
+    }
+
+    pub(crate) fn restoring(&self) -> Self {
+        Self { is_restoring: true, ..self.clone() }
     }
 
     /// Returns a handle pinned to the given cluster. See [`Client::of_cluster`].

@@ -43,9 +43,9 @@ use crate::codec::{Malformed, Rest, Value, Wire};
 use encodings::CheckedOnRead;
 
 /// Maximum key size in bytes. A key must not be empty.
-pub const KEY_BYTES_MAX: usize = 4 * 1024;
+pub const KEY_BYTES_MAX: usize = zmesh_base::limit::KEY_BYTES;
 /// Maximum value size in bytes. A value may be empty.
-pub const VALUE_BYTES_MAX: usize = 8 * 1024 * 1024;
+pub const VALUE_BYTES_MAX: usize = zmesh_base::limit::VALUE_BYTES;
 
 /// A command that modifies the store.
 #[derive(Clone, Debug, Eq, PartialEq, Wire)]

@@ -71,6 +71,9 @@ zmesh_protocol::table! {
     /// Applies several steps atomically.
     #[wire(check = |it: &Self| it.edit.check())]
     [12] LogicalKeys => ApplyEdit { edit: KvEdit as CheckedOnRead } -> Settled as Tagged<7>;
+    /// An [`ApplyEdit`] that may also use the reserve and the history's memory.
+    #[wire(check = |it: &Self| it.edit.check())]
+    [25] RestoreWrites => RestoreEdit { edit: KvEdit as CheckedOnRead } -> Settled as Tagged<7>;
     /// Keeps the current state readable, or renews the pin with this id.
     [13] LogicalKeys => PinState { id: u64 } -> Pinned;
     /// Releases a pin.

@@ -5,7 +5,7 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 /// Maximum length in bytes of a topic or cursor name. The minimum is 1.
-pub const NAME_BYTES_MAX: usize = 255;
+pub const NAME_BYTES_MAX: usize = zmesh_base::limit::NAME_BYTES;
 /// Whether `name` is a valid topic or cursor name: ASCII letters, digits, `.`, `_` and `-`.
 pub fn is_name(name: &[u8]) -> bool {
     let is_valid = |byte: &u8| byte.is_ascii_alphanumeric() || b"._-".contains(byte);

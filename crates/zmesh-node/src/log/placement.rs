@@ -6,7 +6,7 @@
 
 /// The maximum number of Raft groups. Each adds labels to every node that replicates it, and a node
 /// has at most 64 labels.
-pub const GROUPS_MAX: u16 = 16;
+pub const GROUPS_MAX: u16 = zmesh_base::limit::LOG_GROUPS;
 /// The label with which a node that runs log replicas announces the number of Raft groups.
 pub const GROUPS_LABEL: &str = "_log.groups";
 

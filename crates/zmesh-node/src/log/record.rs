@@ -20,14 +20,14 @@ use zmesh_base::feature::{Feature, LEVEL_MAX};
 use crate::protocol::headers::Headers;
 
 /// Maximum key size in bytes. A key, if present, must not be empty.
-pub const KEY_BYTES_MAX: usize = 4 * 1024;
+pub const KEY_BYTES_MAX: usize = zmesh_base::limit::RECORD_KEY_BYTES;
 /// Maximum record size in bytes, including key and headers: 8 MiB minus 1 KiB, which leaves space
 /// for framing in an 8 MiB payload. A node with a lower payload limit accepts less.
-pub const RECORD_BYTES_MAX: usize = 8 * 1024 * 1024 - 1024;
+pub const RECORD_BYTES_MAX: usize = zmesh_base::limit::RECORD_BYTES;
 /// Maximum encoded size of the records of one batch, including their headers.
 pub const BATCH_BYTES_MAX: usize = RECORD_BYTES_MAX + RECORD_HEADER_BYTES;
 /// Maximum records per batch. The minimum is 1.
-pub const BATCH_RECORDS_MAX: usize = 65_536;
+pub const BATCH_RECORDS_MAX: usize = zmesh_base::limit::BATCH_RECORDS;
 /// The size of the length fields that precede a record's key.
 const RECORD_HEADER_BYTES: usize = 6;
 /// The size of the length field that precedes a record's headers.

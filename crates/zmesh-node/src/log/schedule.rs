@@ -14,6 +14,8 @@ use crate::codec::Wire;
 /// [id](super::Scheduled::id).
 pub const SCHEDULED_HEADER: &str = "zmesh-scheduled";
 /// Maximum pending scheduled records per Raft group, across all topics.
+///
+/// This applies below feature level 5. From then on, only memory limits them.
 pub const SCHEDULED_MAX: u64 = 5_000_000;
 /// How far in the future a record can be scheduled: 100 years.
 pub const SCHEDULE_DELAY_MAX: Duration = AGE_MAX;

@@ -19,7 +19,7 @@ use super::options::TopicOptions;
 use super::relayed::{Intake, Lineage, OrUnknown, ProcessedJobs, RelayedOffset, Run};
 use super::schedule::{Due, FirstScheduled, IDS_MAX, Listing, are_items};
 use crate::codec::{Feature, List, Name, Padded, Plain, Reader, Repeated, Rest};
-use crate::codec::{Row, Tagged, Trailing, Value};
+use crate::codec::{Row, Tagged, Trailing, Value, Wire};
 
 /// The encoding of a response without content.
 pub type AsDone = Tagged<0>;
@@ -190,8 +190,24 @@ zmesh_protocol::table! {
 
     /// The [`MoveIndexPage`] commands that are due, in order.
     [23] IndexPaging => NextIndexPages {} -> Vec<Bytes> as Repeated<Value>;
+    /// What the records take on disk.
+    [24] UncountedState => GetDiskReport {} -> DiskReport as Tagged<24>;
+    /// The parts to relocate, so that no record is in an entry below `end`.
+    [25] UncountedState => NextRelocationBelow { end: u64 } -> Bytes as AsProposal;
     /// A [`ListTopics`] or [`CountScheduled`], limited to the topics that its caller may see.
     [30] Permissions => ListPermitted { restricted: Bytes as Rest } -> Bytes as Rest;
+}
+
+/// What the records of a Raft group take on disk, in bytes.
+#[derive(Clone, Debug, Eq, PartialEq, Wire)]
+pub struct DiskReport {
+    /// The records that are retained or scheduled.
+    pub retained: u64,
+    /// The Raft log from the oldest of them on.
+    pub log: u64,
+    /// The largest topics without a retention limit.
+    #[wire(with = List<(Plain, Name)>)]
+    pub growing: Vec<(u64, Bytes)>,
 }
 
 impl LogCommand {

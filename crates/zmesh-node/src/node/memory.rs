@@ -10,6 +10,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 
+use zmesh_base::account::StateAccount;
+
 use crate::link::send_queue::QueueLimits;
 use crate::memory::{Budget, Exhausted, Priority, SMALL_BYTES_MAX};
 
@@ -46,6 +48,8 @@ pub(crate) struct Memory {
     queue_bytes_min: usize,
     held: Arc<AtomicUsize>,
     replicas: AtomicUsize,
+    /// The account of the replicated state, which has a total of its own.
+    pub(crate) state: StateAccount,
 }
 
 impl Memory {
@@ -59,6 +63,7 @@ impl Memory {
             queue_bytes_min: message_bytes_max.saturating_add(HEADROOM_BYTES),
             held: Arc::default(),
             replicas: AtomicUsize::new(0),
+            state: StateAccount::default(),
         }
     }
 

@@ -103,6 +103,7 @@ impl ClientError {
             | Self::OtherCluster { .. }
             | Self::Stopped { .. }
             | Self::TwoClusters { .. } => false,
+            Self::Unknown { code: ErrorCode::AlreadyApplied, .. } => false,
             Self::NoReplica | Self::Unknown { .. } => true,
             Self::Refused { code, .. } => code.is_retryable(),
         }

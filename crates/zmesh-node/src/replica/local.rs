@@ -22,12 +22,13 @@ pub use handle::WeakReplica;
 pub use handle::{Replica, block_on};
 pub use zmesh_replica::{
     Acknowledging, Action, Alarm, AppliedCommands, AppliedLog, AppliedLogError, Confidence, Core,
-    Done, Effects, Event, FEATURE_LEVEL, FileWork, Hashes, Image, InSync, InvalidSnapshot, Job,
-    JobDone, Leadership, Machine, MemberChange, NoAppliedLog, Options, Progress, RecoverError,
-    Recovered, Repair, RepairError, ReplicaSettings, Reply, Report, Scrub, Sessions, Setup,
-    SharedLog, SnapshotError, SnapshotFiles, Snapshots, StateHash, Status, Store, StoreError,
-    SyncMode, Transfer, VerifyError, Waiting, apply_repair, do_file_work, image_bytes, may_rejoin,
-    name_aside, plan_repair, prepare_rejoin, recover, settle, understand_only, verify,
+    DiskUse, Done, Effects, Event, FEATURE_LEVEL, FileWork, Footprint, Growth, Hashes, Horizon,
+    Image, InSync, InvalidSnapshot, Job, JobDone, Leadership, Machine, MemberChange, NoAppliedLog,
+    Options, Progress, RecoverError, Recovered, Repair, RepairError, ReplicaSettings, Reply,
+    Report, Scrub, Sessions, Setup, SharedLog, SnapshotError, SnapshotFiles, Snapshots, StateFull,
+    StateHash, StatePart, Status, Store, StoreError, SyncMode, Transfer, VerifyError, Waiting,
+    apply_repair, do_file_work, image_bytes, may_rejoin, name_aside, plan_repair, prepare_rejoin,
+    recover, settle, understand_only, verify,
 };
 #[doc(hidden)]
 pub use zmesh_replica::{

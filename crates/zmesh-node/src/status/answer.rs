@@ -54,6 +54,7 @@ impl Overview {
             handler_errors: node.handler_errors(),
             disk_free_bytes: None,
             failing_tasks: Vec::new(),
+            resources: None,
         };
         overview.count("handler", &node.handled());
         overview
@@ -68,6 +69,7 @@ impl Overview {
         self.served.retain(|pattern| verbs.iter().any(|verb| rights.overlaps(*verb, pattern)));
         if !rights.is_unrestricted() {
             self.failing_tasks.iter_mut().for_each(|task| task.error = None);
+            self.resources.iter_mut().for_each(|it| it.growing_topics.clear());
         }
         self
     }

@@ -6,13 +6,15 @@ use std::time::Duration;
 
 use super::answer::{ANSWERS_MAX, encode};
 use super::{
-    Build, FailingTask, Follower, Overview, ReplicaStatus, Running, SUBJECT, Status, StoreStatus,
+    Build, FailingTask, Follower, Overview, ReplicaStatus, ResourceStatus, Running, SUBJECT,
+    Status, StoreStatus,
 };
-use crate::codec::Row;
+use crate::codec::{Encoding, Row};
 use crate::id::NodeId;
 use crate::keys;
 use crate::kv::table::GetUsage;
 use crate::kv::{Backlog, SERVICE, Usage};
+use crate::log::table::{DiskReport, GetDiskReport};
 use crate::node::{Node, RegisterError};
 use crate::replica::{self, Progress};
 
@@ -71,6 +73,9 @@ impl Overview {
             overview.count("sync", &syncs);
         }
         overview.disk_free_bytes = replica.and_then(|replica| replica.disk_free_bytes(node));
+        if replica.is_some() {
+            overview.resources = Some(resources(node, log).await);
+        }
         // A program may pass the replica of its own state machine, which knows no query of the store.
         let has_store = overview.status.labels.contains_key(&format!("_{SERVICE}.raft"));
         if let Some(replica) = replica.filter(|_| has_store && overview.status.running().is_some())
@@ -80,6 +85,22 @@ impl Overview {
         }
         overview
     }
+}
+
+async fn resources(node: &Node, log: &[replica::Replica]) -> ResourceStatus {
+    let mut resources = ResourceStatus::of(&node.memory().state.totals());
+    for group in if resources.is_disk_filling_up() { log } else { &[] } {
+        let growing = disk_report(group).await.into_iter().flat_map(|report| report.growing);
+        let named = growing.map(|(bytes, name)| (String::from_utf8_lossy(&name).into(), bytes));
+        resources.growing_topics.extend(named);
+    }
+    resources
+}
+
+async fn disk_report(group: &replica::Replica) -> Option<DiskReport> {
+    let read = group.read_stale(GetDiskReport {}.request().ok()?);
+    let applied = tokio::time::timeout(USAGE_TIMEOUT, read).await.ok()?.ok()?;
+    <GetDiskReport as Row>::Reply::decode(applied.response).ok()
 }
 
 /// Reads the usage locally, so that it is also known without a quorum.

@@ -67,6 +67,9 @@ pub(super) async fn metrics(mesh: &Mesh, traffic: &RouteMetrics, format: Format)
     let mut text = MetricsText::new(format);
     numbers.node(&mut text);
     memory::memory(mesh.node.budget(), &mut text);
+    if mesh.host.is_some() {
+        memory::state(&zmesh_node::__private::state_account(&mesh.node).totals(), &mut text);
+    }
     messaging::publications(&mesh.node, &mut text);
     messaging::sites(&mesh.node, &mut text);
     access::access(&mesh.node, &mut text);

@@ -178,6 +178,7 @@ fn usual_status(code: ErrorCode) -> StatusCode {
         | Code::StaleSerial
         | Code::TopicExists
         | Code::TopicRemade
+        | Code::AlreadyApplied
         | Code::WrongType => StatusCode::CONFLICT,
         Code::Compacted | Code::OffsetTooOld => StatusCode::GONE,
         Code::PayloadTooLarge => StatusCode::PAYLOAD_TOO_LARGE,

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use uuid::Uuid;
+use zmesh_base::account::StateFull;
 use zmesh_base::error::{Effect, ErrorCode};
 use zmesh_base::memory::Exhausted;
 
@@ -101,8 +102,8 @@ pub enum ReplicaError {
         /// Initial members that have not been seen.
         missing: Vec<NodeId>,
     },
-    /// The disk has no space for more entries. Nothing was proposed; reads still work.
-    #[error("no space left for the log")]
+    /// The disk has no space for more entries. Nothing was proposed; reads and deletes still work.
+    #[error("no space left for the log: trim or delete topics, delete keys, or enlarge the disk")]
     NoSpace,
     /// Another replica is the leader. The operation was not proposed here, or a new leader
     /// overwrote its entry, so it can never take effect.
@@ -162,6 +163,12 @@ pub enum ReplicaError {
     /// A script timed out while the leader was running scripts. Nothing was changed.
     #[error("timed out while other scripts were running: try again, or end them with SCRIPT KILL")]
     ScriptsRunning,
+    /// The operation timed out behind other slow ones. Nothing was changed.
+    #[error("timed out while other operations on large amounts of data were running: try again")]
+    Overloaded,
+    /// The members have no memory for the state that the command adds. It was not proposed.
+    #[error(transparent)]
+    StateFull(StateFull),
 }
 
 impl ReplicaError {
@@ -179,7 +186,8 @@ impl ReplicaError {
             Self::MemberName => ErrorCode::InvalidPayload,
             Self::MemberOutdated { .. } => ErrorCode::Refused,
             Self::MemberUnknown { .. } => ErrorCode::MemberUnknown,
-            Self::Memory(_) | Self::ScriptsRunning => ErrorCode::Busy,
+            Self::Memory(_) | Self::Overloaded | Self::ScriptsRunning => ErrorCode::Busy,
+            Self::StateFull(_) => ErrorCode::QuotaExceeded,
             Self::NoQuorum => ErrorCode::NoQuorum,
             Self::NoSpace => ErrorCode::NoSpace,
             Self::NotFormed { .. } => ErrorCode::NotFormed,

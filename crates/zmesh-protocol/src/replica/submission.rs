@@ -228,16 +228,26 @@ pub enum SessionError {
     /// The client has already acknowledged the outcome of this sequence number.
     #[error("the sequence number was already acknowledged")]
     Stale,
+    /// An earlier submission of the command was applied, and its response has been evicted.
+    #[error("it was applied before, and its response is no longer kept: do not repeat it")]
+    AlreadyApplied,
 }
 
 impl SessionError {
     /// All reasons, in the order of their wire values.
-    const ALL: [Self; 5] =
-        [Self::Expired, Self::Full, Self::Malformed, Self::Mismatch, Self::Stale];
+    const ALL: [Self; 6] = [
+        Self::Expired,
+        Self::Full,
+        Self::Malformed,
+        Self::Mismatch,
+        Self::Stale,
+        Self::AlreadyApplied,
+    ];
 
     /// The code on the wire.
     pub const fn code(self) -> ErrorCode {
         match self {
+            Self::AlreadyApplied => ErrorCode::AlreadyApplied,
             Self::Expired => ErrorCode::SessionExpired,
             Self::Full => ErrorCode::SessionFull,
             Self::Malformed => ErrorCode::InvalidPayload,
@@ -253,6 +263,7 @@ impl SessionError {
             Self::Malformed => 3,
             Self::Mismatch => 4,
             Self::Stale => 5,
+            Self::AlreadyApplied => 6,
         }
     }
 }
@@ -435,6 +446,12 @@ pub const fn id_of_key(key: IdempotencyKey) -> CommandId {
 #[inline]
 pub const fn began_of_key(key: IdempotencyKey) -> u64 {
     CONTENT | key.content & (CONTENT - 1)
+}
+
+/// Whether a name with this start index is an idempotency key.
+#[inline]
+pub const fn is_keyed(began: u64) -> bool {
+    began & CONTENT != 0
 }
 
 /// The state machine's command in an encoded submission, if there is one.

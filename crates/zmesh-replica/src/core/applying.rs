@@ -1,8 +1,12 @@
 //! Drains the consensus outputs incrementally, and applies committed entries as soon as possible.
 //!
+//! A [slow](Machine::is_slow) command is applied to a fork of the state machine, on another thread.
+//! Meanwhile the replica goes on with the state before it, and then switches to the fork.
+//!
 //! Pure. Invariant: entries are applied in order, each once.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -11,8 +15,7 @@ use crate::consensus::Log;
 use crate::machine::{Effects, Machine};
 use crate::wal;
 
-/// Maximum number of entries applied in one turn before yielding to other work. Small entries may
-/// exceed it slightly.
+/// Maximum number of entries applied in one turn before yielding to other work.
 const APPLIED_MAX: u64 = 16_384;
 
 /// The number of entries applied between two calls of the `pause` callback: about 0.1 ms of work.
@@ -24,23 +27,50 @@ const UNAPPLIED_BYTES_MAX: usize = 8 << 20;
 pub(super) struct Applier {
     /// The last applied entry.
     applied: wal::Point,
-    /// The applied index at the start of the turn.
+    /// The applied index at the start of the turn, and the time spent on entries since.
     turn_start: u64,
+    turn_time: Duration,
     /// Batches of committed entries, each with the write that must be persisted first, if any.
-    backlog: VecDeque<(Option<u64>, Vec<wal::Entry>)>,
+    backlog: VecDeque<(Option<u64>, VecDeque<wal::Entry>)>,
     /// The size of the commands in the backlog.
     backlog_bytes: usize,
+    /// Whether the first entry of the backlog is being applied to a fork.
+    is_forked: bool,
     effects: Effects,
+}
+
+/// A command to apply to a fork of the state machine, on another thread than the replica's.
+pub(crate) struct SlowCommand<M> {
+    fork: M,
+    index: u64,
+    command: Bytes,
+    effects: Effects,
+    response: Bytes,
+}
+
+impl<M: Machine> SlowCommand<M> {
+    /// Applies the command. Pass the result to [`Core::slow_command_done`].
+    pub(crate) fn run(mut self) -> Self {
+        self.response = self.fork.apply(self.index, &self.command, &mut self.effects);
+        self
+    }
 }
 
 impl Applier {
     pub(super) fn new(applied: wal::Point) -> Self {
-        let (backlog, effects) = (VecDeque::new(), Effects::default());
-        Self { applied, turn_start: applied.index, backlog, backlog_bytes: 0, effects }
+        Self {
+            applied,
+            turn_start: applied.index,
+            turn_time: Duration::ZERO,
+            backlog: VecDeque::new(),
+            backlog_bytes: 0,
+            is_forked: false,
+            effects: Effects::default(),
+        }
     }
 
     pub(super) fn begin_turn(&mut self) {
-        self.turn_start = self.applied.index;
+        (self.turn_start, self.turn_time) = (self.applied.index, Duration::ZERO);
     }
 
     /// Releases the entries that waited for this write, or for an earlier one.
@@ -69,25 +99,45 @@ impl Applier {
         !self.backlog.is_empty()
     }
 
-    /// Whether there are committed entries that are not blocked on a write.
+    /// Whether there are committed entries that wait neither for a write nor for a slow command.
     pub(super) fn may_apply(&self) -> bool {
-        self.backlog.front().is_some_and(|(barrier, _)| barrier.is_none())
+        !self.is_forked && self.backlog.front().is_some_and(|(barrier, _)| barrier.is_none())
+    }
+
+    /// Whether so many entries wait behind a slow command that no more should be proposed.
+    pub(super) fn is_congested(&self) -> bool {
+        self.is_forked && self.holds(APPLIED_MAX, UNAPPLIED_BYTES_MAX)
     }
 
     fn push(&mut self, committed: Vec<wal::Entry>, barrier: Option<u64>) {
         if !committed.is_empty() {
             self.backlog_bytes += committed.iter().map(|it| it.data.len()).sum::<usize>();
-            self.backlog.push_back((barrier, committed));
+            self.backlog.push_back((barrier, committed.into()));
         }
     }
 
+    /// The next entry and those of its batch.
+    fn upcoming(&self) -> impl Iterator<Item = &wal::Entry> {
+        self.backlog.front().into_iter().flat_map(|(_, entries)| entries)
+    }
+
+    fn pop(&mut self) -> Option<wal::Entry> {
+        let (_, entries) = self.backlog.front_mut()?;
+        let entry = entries.pop_front()?;
+        if entries.is_empty() {
+            self.backlog.pop_front();
+        }
+        self.backlog_bytes -= entry.data.len();
+        Some(entry)
+    }
+
     fn unapplied(&self) -> u64 {
-        let last = self.backlog.back().and_then(|(_, entries)| entries.last());
+        let last = self.backlog.back().and_then(|(_, entries)| entries.back());
         last.map_or(0, |last| last.index - self.index())
     }
 
-    fn is_full(&self) -> bool {
-        self.unapplied() >= APPLIED_MAX || self.backlog_bytes >= UNAPPLIED_BYTES_MAX
+    fn holds(&self, entries: u64, bytes: usize) -> bool {
+        self.unapplied() >= entries || self.backlog_bytes >= bytes
     }
 
     fn count_in_turn(&self) -> u64 {
@@ -107,37 +157,63 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         if self.damage.has_failed() || !self.applier.may_apply() {
             return false;
         }
-        if self.applier.count_in_turn() >= APPLIED_MAX {
+        if self.has_applied_enough() {
             self.has_more = true;
             return false;
         }
         let awaited_clock = self.awaits_clock();
-        while self.applier.may_apply() {
-            let Some((_, entries)) = self.applier.backlog.pop_front() else { break };
-            for (position, entry) in entries.iter().enumerate() {
-                if position.is_multiple_of(PREFETCHED_MAX) {
-                    let next = entries[position..].iter().take(PREFETCHED_MAX);
-                    self.machine.prefetch_commands(&mut next.map(|it| it.data.clone()));
-                }
-                self.applier.backlog_bytes -= entry.data.len();
-                self.apply_entry(entry);
-                if self.applier.count_in_turn().is_multiple_of(PAUSE_AFTER) {
-                    pause();
-                }
+        let (mut began, mut position) = (self.stopwatch.read(), 0_usize);
+        while self.applier.may_apply() && !self.has_applied_enough() {
+            if position.is_multiple_of(PREFETCHED_MAX) {
+                let next = self.applier.upcoming().take(PREFETCHED_MAX);
+                self.machine.prefetch_commands(&mut next.map(|it| it.data.clone()));
             }
-            self.consensus.applied(self.applier.index());
+            position += 1;
+            self.apply_next();
+            let ended = self.stopwatch.read();
+            self.spent_applying(ended - std::mem::replace(&mut began, ended));
+            if self.applier.count_in_turn().is_multiple_of(PAUSE_AFTER) {
+                pause();
+            }
         }
-        // Commands that waited for the start of log time are proposed in the next turn.
-        self.has_more |= awaited_clock && !self.awaits_clock();
-        self.drain();
-        self.follow_up();
+        self.finish_applying(awaited_clock);
         true
+    }
+
+    /// Takes the command that must be applied on another thread, if the next one is slow.
+    pub(crate) fn take_slow_command(&mut self) -> Option<SlowCommand<M>> {
+        self.slow_command.take()
+    }
+
+    /// Switches to the fork that has applied the slow command, which `took` this long. Returns the
+    /// former state machine, which may be slow to drop.
+    pub(crate) fn slow_command_done(&mut self, done: SlowCommand<M>, took: Duration) -> M {
+        let SlowCommand { fork, effects, response, .. } = done;
+        if self.damage.has_failed() {
+            return fork;
+        }
+        let awaited_clock = self.awaits_clock();
+        let former = std::mem::replace(&mut self.machine, fork);
+        (self.applier.effects, self.applier.is_forked) = (effects, false);
+        let entry = self.applier.pop().expect("the slow command stays in the backlog");
+        self.record_applied(&entry, response);
+        self.snapshots.worked(took);
+        self.finish_applying(awaited_clock);
+        former
     }
 
     /// Drains the consensus outputs until none are left or the apply backlog is full. The limit
     /// matters at startup, when a replica replays its whole log.
     pub(super) fn drain(&mut self) {
-        while !self.applier.is_full() {
+        // Heartbeats are outputs too, so what was in flight must fit behind a slow command.
+        let (entries, bytes) = if self.applier.is_forked {
+            (self.options.proposals_max as u64, self.options.proposal_bytes_max)
+        } else {
+            (0, 0)
+        };
+        let (entries, bytes) =
+            (APPLIED_MAX.saturating_add(entries), UNAPPLIED_BYTES_MAX.saturating_add(bytes));
+        while !self.applier.holds(entries, bytes) {
             self.begin_round();
             let Some(output) = self.consensus.poll() else { break };
             let barrier = output.persist.as_ref().map(|persist| persist.number);
@@ -158,7 +234,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     /// Does the work that depends on the applied index, when nothing more can be applied for now.
     pub(super) fn follow_up(&mut self) {
         self.observe_disk_latency();
-        if self.applier.may_apply() && self.applier.count_in_turn() < APPLIED_MAX {
+        if self.applier.may_apply() && !self.has_applied_enough() {
             return;
         }
         self.take_snapshot();
@@ -167,39 +243,70 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.expire();
     }
 
-    fn apply_entry(&mut self, entry: &wal::Entry) {
-        assert_eq!(
-            entry.index,
-            self.applier.index() + 1,
-            "committed entries come in order, each once"
-        );
+    /// The number of committed entries queued for applying.
+    pub(crate) fn unapplied(&self) -> u64 {
+        self.applier.unapplied()
+    }
+
+    fn has_applied_enough(&self) -> bool {
+        self.applier.count_in_turn() >= APPLIED_MAX || self.applier.turn_time > self.turn_time_max()
+    }
+
+    fn spent_applying(&mut self, time: Duration) {
+        self.applier.turn_time += time;
+        self.snapshots.worked(time);
+    }
+
+    fn finish_applying(&mut self, awaited_clock: bool) {
+        self.consensus.applied(self.applier.index());
+        // Commands that waited for the start of log time, or for a slow command, are proposed in
+        // the next turn.
+        self.has_more |= (awaited_clock && !self.awaits_clock()) || self.may_propose_slow();
+        self.drain();
+        self.follow_up();
+    }
+
+    /// Applies the next entry, or forks the state machine for it.
+    fn apply_next(&mut self) {
+        let Some(next) = self.applier.upcoming().next() else { return };
+        let (index, term) = (next.index, next.term);
+        assert_eq!(index, self.applier.index() + 1, "committed entries come in order, each once");
+        // A new leader's first entry has no command.
+        let is_command = next.kind == wal::EntryKind::Normal && !next.data.is_empty();
+        let is_slow = is_command && self.is_slow(&next.data);
+        let fork = is_slow.then(|| Some((self.machine.fork()?, next.data.clone()))).flatten();
+        self.applier.effects.level = self.consensus.membership().level();
+        self.applier.effects.is_awaited = self.proposals.is_proposed((index, term));
+        if let Some((fork, command)) = fork {
+            let (effects, response) = (std::mem::take(&mut self.applier.effects), Bytes::new());
+            self.slow_command = Some(SlowCommand { fork, index, command, effects, response });
+            self.applier.is_forked = true;
+            return;
+        }
+        let Some(entry) = self.applier.pop() else { return };
+        let mut response = Bytes::new();
+        if is_command {
+            response = self.machine.apply(index, &entry.data, &mut self.applier.effects);
+        } else if entry.kind == wal::EntryKind::Membership {
+            self.consensus.apply_membership(&entry);
+        }
+        self.record_applied(&entry, response);
+    }
+
+    /// Whether a command is applied aside.
+    pub(super) fn is_slow(&self, command: &Bytes) -> bool {
+        self.stopwatch.is_running() && self.machine.is_slow(command)
+    }
+
+    fn record_applied(&mut self, entry: &wal::Entry, response: Bytes) {
         let point = wal::Point { index: entry.index, term: entry.term };
         self.applier.applied = point;
         self.snapshots.applied(entry);
-        let response = match entry.kind {
-            wal::EntryKind::Membership => {
-                self.consensus.apply_membership(entry);
-                Bytes::new()
-            }
-            // A new leader's first entry has no command.
-            wal::EntryKind::Normal if entry.data.is_empty() => Bytes::new(),
-            wal::EntryKind::Normal => {
-                self.applier.effects.level = self.consensus.membership().level();
-                self.applier.effects.is_awaited =
-                    self.proposals.is_proposed((entry.index, entry.term));
-                self.machine.apply(entry.index, &entry.data, &mut self.applier.effects)
-            }
-        };
         self.timers.take(self.now, &mut self.applier.effects);
         if std::mem::take(&mut self.applier.effects.marked) {
             self.mark(point);
         }
         let is_stale = std::mem::take(&mut self.applier.effects.is_stale);
         self.decide_proposals(point, response, is_stale);
-    }
-
-    /// The number of committed entries queued for applying.
-    pub(crate) fn unapplied(&self) -> u64 {
-        self.applier.unapplied()
     }
 }

@@ -1,15 +1,42 @@
-//! When a full disk refuses writes.
+//! When a disk that is nearly full, or full, refuses writes.
+//!
+//! Freeing space takes space: for a command, for a snapshot, and for relocating the records that
+//! stay. So commands stop in the order of their [use](DiskUse) of the disk:
+//!
+//! 1. Retained records stop when only the node's reserve is left.
+//! 2. Other commands stop when no further segment can be allocated: the disk is full.
+//! 3. Commands that free space go on in the remainder of the last segment.
 //!
 //! A write needs space on a quorum. A leader whose own disk is full asks the followers for theirs,
 //! and holds writes back while leadership may still move to one that has space.
 //!
-//! Pure.
+//! Pure. A core without an account knows only the second stage.
+
+use std::time::Duration;
+
+use bytes::Bytes;
 
 use super::Core;
+use super::snapshots::DiskPressure;
+use crate::account::{AccountTotals, DiskUse, ReplicaUse};
 use crate::consensus::Log;
 use crate::error::ReplicaError;
 use crate::machine::Machine;
 use crate::time::Time;
+use crate::wal::WalSpace;
+
+/// The log is freed in steps from one snapshot to the next. Relocating the records of one step takes
+/// at most one of this many parts of the log.
+const RELOCATION_PARTS: u64 = 16;
+/// With less than this beyond the reserve, the largest command may be refused.
+const LOW_BYTES: u64 = crate::limit::VALUE_BYTES as u64 + (1 << 20);
+/// The part of the remainder that is kept for elections, and the part that ticks leave for commands.
+const ELECTION_BYTES: u64 = 16 << 10;
+const COMMAND_BYTES: u64 = 48 << 10;
+/// How often the free space is measured while records are kept on the disk or space is short, and
+/// otherwise.
+const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
+const IDLE_MEASURE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Whether the local disk has space for more entries.
 #[derive(Debug, Default)]
@@ -18,11 +45,42 @@ pub(super) struct FreeSpace {
     /// The time until which a leader with a full disk waits for the followers to report their free
     /// space.
     reports_deadline: Time,
+    wal: WalSpace,
+    /// Whether the state machine keeps records in the log.
+    holds_records: bool,
+    /// The space that the node's replicas need in order to shrink.
+    reserve: u64,
+    /// Whether any replica of the node has little more than the reserve left.
+    is_node_low: bool,
+    /// Whether records were refused at the last observation.
+    was_low: bool,
+    /// When the free space was last measured.
+    measured: Option<Time>,
 }
 
 impl FreeSpace {
     pub(super) fn is_full(&self) -> bool {
         self.is_full
+    }
+
+    /// Whether only the reserve is left for the records of this state machine.
+    pub(super) fn refuses_records(&self) -> bool {
+        self.holds_records && self.spare() == Some(0)
+    }
+
+    /// Whether the last segment still accepts entries, so that no write waits for space.
+    pub(super) fn takes_entries(&self) -> bool {
+        self.remainder() > 0
+    }
+
+    /// The space beyond the reserve, if it is known.
+    fn spare(&self) -> Option<u64> {
+        Some(self.wal.free?.saturating_add(self.wal.remainder).saturating_sub(self.reserve))
+    }
+
+    /// The bytes of entries that a full disk still accepts.
+    fn remainder(&self) -> u64 {
+        self.wal.remainder.saturating_sub(ELECTION_BYTES)
     }
 
     /// Refuses an entry that the local disk cannot take.
@@ -46,6 +104,103 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             tracing::warn!("no space left for the log: rejecting writes");
             self.request_space_reports();
         }
+    }
+
+    /// Passes in the space of the WAL. Returns the node's reserve, and whether the free space is to
+    /// be measured again.
+    pub(crate) fn observe_space(&mut self, wal: WalSpace) -> (u64, bool) {
+        if !self.accounting.is_enabled() {
+            return (0, false);
+        }
+        let space = &mut self.space;
+        space.wal = wal;
+        let is_low = space.refuses_records();
+        match (std::mem::replace(&mut space.was_low, is_low), is_low) {
+            (false, true) => tracing::warn!(
+                reserve = space.reserve,
+                "the disk is nearly full: rejecting records; trim or delete topics"
+            ),
+            (true, false) => tracing::info!("disk space is available again: accepting records"),
+            (false, false) | (true, true) => {}
+        }
+        self.consensus.set_reserve(is_low, space.remainder());
+        let is_urgent = space.is_node_low || self.machine.log_floor().is_some();
+        let interval = if is_urgent { MEASURE_INTERVAL } else { IDLE_MEASURE_INTERVAL };
+        let is_due =
+            space.measured.is_none_or(|at| wal.free.is_some() && at + interval <= self.now);
+        if is_due {
+            space.measured = Some(self.now);
+        }
+        (space.reserve, is_due)
+    }
+
+    /// Whether any member should give disk space back, even if that takes a lot of rewriting.
+    pub(crate) fn is_short_of_disk(&self) -> bool {
+        self.space.is_node_low || self.consensus.is_any_low()
+    }
+
+    /// This replica's part of the node's reserve.
+    pub(super) fn disk_needs(&self) -> ReplicaUse {
+        let (log, segment) = (self.accounting.footprint().log_bytes, self.space.wal.segment);
+        let working = log.map_or(segment / 8, |log| log / RELOCATION_PARTS);
+        ReplicaUse {
+            disk_reserve: self.next_snapshot_bytes_max() + working,
+            // Only whole segments are freed, and the next one is allocated first.
+            disk_scratch: log.unwrap_or(0).min(segment.saturating_mul(2)),
+            disk_spare: if self.space.is_full { Some(0) } else { self.space.spare() },
+            ..ReplicaUse::default()
+        }
+    }
+
+    pub(super) fn observe_reserve(&mut self, totals: &AccountTotals) {
+        let log_bytes = self.accounting.footprint().log_bytes;
+        self.space.reserve = totals.disk_reserve;
+        self.space.is_node_low = totals.disk_spare.is_some_and(|spare| spare < LOW_BYTES);
+        self.space.holds_records = log_bytes.is_some();
+        self.snapshots.set_pressure(DiskPressure { log_bytes, spare: totals.disk_spare });
+    }
+
+    /// Refuses a command for which too few disks have space.
+    pub(super) fn check_space(&self, command: &Bytes) -> Result<(), ReplicaError> {
+        let bytes = (self.proposals.bytes() + command.len()) as u64;
+        let is_low = self.space.spare().is_some_and(|spare| spare < bytes);
+        if !(is_low || self.space.is_full() || self.consensus.is_any_low()) {
+            return Ok(());
+        }
+        let usable = self.space.wal.allocatable.max(self.space.remainder());
+        match self.machine.disk_use(command) {
+            DiskUse::Frees if self.may_use_remainder(command) => Ok(()),
+            DiskUse::Retains if !self.quorum_has_spare(is_low) => Err(ReplicaError::NoSpace),
+            // An entry that cannot be written would hold back the commands that free space.
+            DiskUse::Rewrites if is_low && usable < bytes + COMMAND_BYTES => {
+                Err(ReplicaError::NoSpace)
+            }
+            DiskUse::Frees | DiskUse::Retains | DiskUse::Rewrites | DiskUse::Transient | _ => {
+                self.check_quorum_space()
+            }
+        }
+    }
+
+    /// Whether a command is proposed although disks are full.
+    pub(super) fn may_use_remainder(&self, command: &Bytes) -> bool {
+        self.proposals.bytes().max(command.len()) as u64 <= self.space.remainder()
+            && self.machine.disk_use(command) == DiskUse::Frees
+    }
+
+    /// Whether ticks go on although disks are full, because they enforce the retention of records.
+    pub(super) fn may_tick_on_remainder(&self) -> bool {
+        self.space.holds_records && self.space.remainder() > COMMAND_BYTES
+    }
+
+    fn quorum_has_spare(&self, is_low: bool) -> bool {
+        let has_spare = |raft_id| {
+            if raft_id == self.raft_id() {
+                return !is_low;
+            }
+            !self.consensus.is_low(raft_id) && (!is_low || self.is_active(raft_id))
+        };
+        let voters = || self.consensus.membership().members().filter(|member| member.voter);
+        voters().filter(|voter| has_spare(voter.raft_id)).count() > voters().count() / 2
     }
 
     /// Refuses a new write that neither this leader nor a successor could commit.

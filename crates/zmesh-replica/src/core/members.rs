@@ -190,7 +190,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     }
 
     pub(super) fn answer_done(&mut self, ticket: impl Into<Option<T>>) {
-        self.answer_query(ticket, Ok(bytes::Bytes::new()));
+        self.answer_query(ticket, self.applier.index(), Ok(bytes::Bytes::new()));
     }
 
     pub(super) fn is_active(&self, raft_id: u64) -> bool {

@@ -19,6 +19,8 @@ pub(super) struct OpenOperation<T> {
     pub(super) id: Option<CommandId>,
     pub(super) bytes: Bytes,
     pub(super) size: usize,
+    /// The memory that the command adds to the state.
+    pub(super) growth: u64,
     pub(super) deadline: Time,
     pub(super) acks: Acks,
     /// What this read has waited for, beyond its read round.
@@ -32,7 +34,7 @@ impl<T> OpenOperation<T> {
     pub(super) fn new(bytes: Bytes, deadline: Time, ticket: T) -> Self {
         let size = bytes.len();
         let (id, acks, ticket) = (None, Acks::Quorum, Some(ticket));
-        Self { id, bytes, size, deadline, acks, waited: Waited::No, ticket }
+        Self { id, bytes, size, growth: 0, deadline, acks, waited: Waited::No, ticket }
     }
 }
 
@@ -85,6 +87,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         }
         self.expire_proposals();
         self.reads.expire_linearizable(self.now, &mut self.answers);
+        self.expire_slow_reads();
         self.leadership.expire(self.now, &mut self.answers);
         self.expire_blocking_queries();
         self.acks.expire(self.now, &mut self.answers);

@@ -1,8 +1,11 @@
 //! Accepts commands, proposes them to the consensus layer, and answers them once the log decides.
 //!
+//! A command waits for all before it in the log. So only one [slow](Machine::is_slow) command is in
+//! the log at a time, and quick ones overtake the others.
+//!
 //! Pure. Invariant: the byte count is the size of the commands that are held here.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
@@ -27,6 +30,9 @@ pub(super) struct Proposals<T> {
     preparing: Preparing<T>,
     /// Commands accepted for the next proposal.
     queued: Vec<OpenOperation<T>>,
+    /// Slow commands, and the term and index of the last one that was proposed.
+    slow: VecDeque<OpenOperation<T>>,
+    last_slow: (u64, u64),
     /// Proposed commands and membership changes, by index and term.
     proposed: BTreeMap<(u64, u64), OpenOperation<T>>,
     bytes: usize,
@@ -35,7 +41,8 @@ pub(super) struct Proposals<T> {
 impl<T> Proposals<T> {
     pub(super) fn new() -> Self {
         let (queued, proposed) = (Vec::new(), BTreeMap::new());
-        Self { preparing: Preparing::default(), queued, proposed, bytes: 0 }
+        let (slow, last_slow) = (VecDeque::new(), (0, 0));
+        Self { preparing: Preparing::default(), queued, slow, last_slow, proposed, bytes: 0 }
     }
 
     /// Waits for a membership change that was proposed at this index and term.
@@ -49,12 +56,14 @@ impl<T> Proposals<T> {
     }
 
     pub(super) fn take_all(&mut self) -> Vec<OpenOperation<T>> {
-        let Self { mut preparing, queued, proposed, .. } = std::mem::replace(self, Self::new());
-        queued.into_iter().chain(proposed.into_values()).chain(preparing.take_all()).collect()
+        let Self { mut preparing, queued, slow, proposed, .. } =
+            std::mem::replace(self, Self::new());
+        let accepted = queued.into_iter().chain(slow).chain(proposed.into_values());
+        accepted.chain(preparing.take_all()).collect()
     }
 
     pub(super) fn len(&self) -> usize {
-        self.preparing.len() + self.queued.len() + self.proposed.len()
+        self.preparing.len() + self.queued.len() + self.slow.len() + self.proposed.len()
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -62,7 +71,8 @@ impl<T> Proposals<T> {
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &OpenOperation<T>> {
-        self.queued.iter().chain(self.proposed.values()).chain(self.preparing.iter())
+        let accepted = self.queued.iter().chain(&self.slow).chain(self.proposed.values());
+        accepted.chain(self.preparing.iter())
     }
 
     /// Whether commands wait for the next proposal.
@@ -95,12 +105,14 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     /// [`None`](Acks::None) is immediately. An [`All`](Acks::All) write that is committed but does
     /// not reach its level by the deadline fails with [`ReplicaError::NotOnAll`].
     pub fn propose_with(&mut self, command: Bytes, acks: Acks, deadline: Time, ticket: T) {
-        if let Err(error) = self.may_propose(&command).and_then(|()| self.may_acknowledge(acks)) {
-            return self.answers.push(ticket, Err(error));
-        }
+        let allowed = self.may_propose(&command).and_then(|()| self.may_acknowledge(acks));
+        let growth = match allowed.and_then(|()| self.admit_growth(&command)) {
+            Ok(growth) => growth,
+            Err(error) => return self.answers.push(ticket, Err(error)),
+        };
         let id = self.machine.command_id(&command);
         let mut operation =
-            OpenOperation { id, acks, ..OpenOperation::new(command, deadline, ticket) };
+            OpenOperation { id, acks, growth, ..OpenOperation::new(command, deadline, ticket) };
         self.proposals.bytes += operation.size;
         self.answers.expire_at(deadline);
         if acks == Acks::None {
@@ -110,12 +122,32 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         }
         if self.machine.stage(&operation.bytes) == Stage::Unprepared && self.has_clock() {
             self.await_preparation(operation)
+        } else if self.is_slow(&operation.bytes) && !self.is_retry(&operation) {
+            self.proposals.slow.push_back(operation)
         } else {
             self.proposals.queued.push(operation)
         }
     }
 
+    /// Whether the command is in the log already, so that applying it again costs nothing.
+    fn is_retry(&self, operation: &OpenOperation<T>) -> bool {
+        operation.id.is_some() && self.proposals.proposed.values().any(|it| it.id == operation.id)
+    }
+
+    /// Whether a slow command waits, and the previous one is applied.
+    pub(super) fn may_propose_slow(&self) -> bool {
+        !self.proposals.slow.is_empty()
+            && self.proposals.last_slow <= (self.consensus.term(), self.applier.index())
+    }
+
     pub(super) fn may_propose(&self, command: &Bytes) -> Result<(), ReplicaError> {
+        self.leads()?;
+        // A full disk is the more useful reason, since it also holds back what is in flight.
+        self.check_space(command).and_then(|()| self.may_propose_any(command))
+    }
+
+    /// Like [`may_propose`](Self::may_propose), regardless of disk space.
+    pub(super) fn may_propose_any(&self, command: &Bytes) -> Result<(), ReplicaError> {
         self.leads()?;
         let (bytes, bytes_max) = (command.len(), self.options.command_bytes_max);
         if bytes == 0 {
@@ -124,9 +156,9 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         if bytes > bytes_max {
             return Err(ReplicaError::CommandTooLarge { bytes, bytes_max });
         }
-        self.check_quorum_space()?;
         let full = self.proposals.len() >= self.options.proposals_max
             || self.consensus.is_disk_behind()
+            || self.applier.is_congested()
             || self.proposals.bytes + bytes > self.options.proposal_bytes_max.max(bytes);
         if full { Err(ReplicaError::ProposalsFull) } else { Ok(()) }
     }
@@ -134,7 +166,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     pub(super) fn propose_queued(&mut self) {
         // A leader proposes nothing during a transfer. Afterwards, either the new leader accepts
         // the commands or this one resumes.
-        if self.proposals.queued.is_empty()
+        if (self.proposals.queued.is_empty() && !self.may_propose_slow())
             || self.consensus.is_transferring()
             || self.awaits_voter_with_space()
             || self.awaits_clock()
@@ -142,12 +174,20 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         {
             return;
         }
-        let queued = std::mem::take(&mut self.proposals.queued);
+        let mut queued = std::mem::take(&mut self.proposals.queued);
+        let has_slow = self.may_propose_slow();
+        if has_slow {
+            let count = if self.is_leader() { 1 } else { self.proposals.slow.len() };
+            queued.extend(self.proposals.slow.drain(..count));
+        }
         if self.is_leader() && self.space.is_full() {
-            for operation in queued {
-                self.reject(operation, ReplicaError::NoSpace);
+            let refused = queued.extract_if(.., |it| !self.may_use_remainder(&it.bytes));
+            Vec::from_iter(refused)
+                .into_iter()
+                .for_each(|it| self.reject(it, ReplicaError::NoSpace));
+            if queued.is_empty() {
+                return;
             }
-            return;
         }
         let mut stamp = self.stamp();
         let starts_ttl = |it: &OpenOperation<T>| self.machine.may_start_ttl(&it.bytes);
@@ -162,6 +202,9 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         let entries = commands.collect();
         if let Some(indexes) = self.propose_operations(queued, entries, false) {
             self.stamping.stamped();
+            if has_slow {
+                self.proposals.last_slow = (self.consensus.term(), *indexes.end());
+            }
             if let Some(position) = last_timed {
                 self.proposed_ttl(indexes.start() + position as u64);
             }
@@ -282,6 +325,10 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         {
             self.reject(operation, ReplicaError::NoQuorum);
         }
+        let (late, rest): (VecDeque<_>, _) =
+            self.proposals.slow.drain(..).partition(|it| it.deadline <= now);
+        self.proposals.slow = rest;
+        late.into_iter().for_each(|operation| self.reject(operation, ReplicaError::Overloaded));
         self.expire_unprepared();
     }
 

@@ -2,7 +2,7 @@
 //!
 //! Pure. Invariant: the count is the number of reads that are held here.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,9 +18,16 @@ use crate::submission::CommandId;
 use crate::time::Time;
 use contact::LeaderContact;
 use responses::{Evaluated, Responses};
+use slow::SlowReads;
 
 mod contact;
 mod responses;
+mod slow;
+
+pub(crate) use slow::SlowReadDone;
+
+/// How long a stale read, which has no deadline of its own, waits for its turn.
+const STALE_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// The reads that are accepted and not yet answered.
 pub(super) struct Reads<T> {
@@ -32,6 +39,10 @@ pub(super) struct Reads<T> {
     confirmed: BTreeMap<u64, Vec<OpenOperation<T>>>,
     /// Blocking queries waiting for their condition. Any replica can serve them.
     blocking: Vec<OpenOperation<T>>,
+    /// Stale reads, and blocking queries to poll, for which an earlier turn had no time left.
+    stale: VecDeque<OpenOperation<T>>,
+    unpolled: VecDeque<OpenOperation<T>>,
+    slow: SlowReads<T>,
     /// The applied index at which the blocking queries were last polled.
     polled_at: u64,
     count: usize,
@@ -47,6 +58,9 @@ impl<T> Reads<T> {
             rounds: BTreeMap::new(),
             confirmed: BTreeMap::new(),
             blocking: Vec::new(),
+            stale: VecDeque::new(),
+            unpolled: VecDeque::new(),
+            slow: SlowReads::new(),
             polled_at: applied,
             count: 0,
             contact: LeaderContact::new(now, grace),
@@ -87,6 +101,8 @@ impl<T> Reads<T> {
         let mut reads = self.take_unconfirmed();
         reads.extend(std::mem::take(&mut self.confirmed).into_values().flatten());
         reads.append(&mut self.blocking);
+        reads.extend(self.stale.drain(..).chain(self.unpolled.drain(..)));
+        reads.extend(self.slow.take_all());
         self.count = 0;
         reads
     }
@@ -106,9 +122,10 @@ impl<T> Reads<T> {
         self.count
     }
 
+    /// The reads that time out.
     pub(super) fn iter(&self) -> impl Iterator<Item = &OpenOperation<T>> {
         let started = self.rounds.values().chain(self.confirmed.values()).flatten();
-        self.fresh.iter().chain(started).chain(&self.blocking)
+        self.fresh.iter().chain(started).chain(&self.blocking).chain(self.slow.waiting())
     }
 
     /// Whether a linearizable read is in progress.
@@ -139,7 +156,10 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         let is_cheaper = self.options.read_leases
             || !self.reads.rounds.is_empty()
             || !self.reads.fresh.is_empty();
-        let must_wait = self.awaits_clock() || self.stalled_ttl().is_some();
+        let must_wait = self.awaits_clock()
+            || self.stalled_ttl().is_some()
+            || self.has_read_enough()
+            || self.is_slow_query(&query);
         if is_cheaper || !is_current || must_wait || !self.consensus.leads_with(followers) {
             return self.read(query, deadline, ticket);
         }
@@ -193,8 +213,12 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         if self.reads.count >= self.options.reads_max {
             return self.answers.push(ticket, Err(ReplicaError::ProposalsFull));
         }
+        if self.has_read_enough() {
+            self.reads.count += 1;
+            return self.reads.unpolled.push_back(OpenOperation::new(query, deadline, ticket));
+        }
         if let Some(evaluated) = self.evaluate_blocking(&query) {
-            return self.answer_query(ticket, evaluated.response);
+            return self.answer_query(ticket, self.applier.index(), evaluated.response);
         }
         if self.reads.contact.is_lost(self.now) {
             return self.answers.push(ticket, Err(ReplicaError::NoQuorum));
@@ -210,10 +234,41 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         (self.applier.index(), self.machine.query(query, &self.past()))
     }
 
-    /// Completes a query from this replica's applied state.
-    pub(crate) fn answer_stale(&mut self, query: &Bytes, ticket: impl Into<Option<T>>) {
-        let evaluated = self.evaluate(query, self.log_now());
-        self.answer_query(ticket, evaluated.response);
+    /// Accepts or rejects a query of this replica's applied state.
+    pub(crate) fn read_locally(&mut self, query: Bytes, ticket: T) {
+        if self.has_read_enough() && self.reads.count >= self.options.reads_max {
+            return self.answers.push(ticket, Err(ReplicaError::ProposalsFull));
+        }
+        self.reads.count += 1;
+        self.answer_stale(OpenOperation::new(query, self.now + STALE_WAIT_MAX, ticket));
+    }
+
+    fn answer_stale(&mut self, read: OpenOperation<T>) {
+        if self.is_slow_query(&read.bytes) {
+            self.answers.expire_at(read.deadline);
+            return self.reads.slow.push(read, false);
+        }
+        if self.has_read_enough() {
+            self.has_more = true;
+            return self.reads.stale.push_back(read);
+        }
+        let evaluated = self.evaluate(&read.bytes, self.log_now());
+        self.conclude_read(read, evaluated, self.applier.index(), false);
+    }
+
+    /// Continues with the queries for which earlier turns had no time left. They have a time of
+    /// their own, so that they and the linearizable reads cannot starve each other.
+    pub(super) fn resume_queries(&mut self) {
+        while !(self.has_read_enough()
+            || (self.reads.stale.is_empty() && self.reads.unpolled.is_empty()))
+        {
+            self.reads.stale.pop_front().into_iter().for_each(|read| self.answer_stale(read));
+            let Some(query) = self.reads.unpolled.pop_front() else { continue };
+            let response = self.evaluate_blocking(&query.bytes).map(|it| it.response);
+            self.conclude_poll(query, response);
+        }
+        self.has_more |= !(self.reads.stale.is_empty() && self.reads.unpolled.is_empty());
+        self.reads.responses.renew_time();
     }
 
     /// Starts a read round that confirms leadership with a quorum for all waiting reads. While the
@@ -251,7 +306,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
                 let next = operations.as_slice().iter().take(PREFETCHED_MAX);
                 self.machine.prefetch_queries(&mut next.map(|it| it.bytes.clone()));
                 for _ in 0..PREFETCHED_MAX.min(operations.len()) {
-                    if self.reads.responses.is_turn_full() {
+                    if self.reads.responses.is_turn_full() || self.has_read_enough() {
                         self.has_more = true;
                         return self.reads.confirmed.entry(index).or_default().extend(operations);
                     }
@@ -267,17 +322,28 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             let read = OpenOperation { waited: Waited::StalledTtl, ..read };
             return self.reads.confirmed.entry(index).or_default().push(read);
         }
-        // After a tick, only the time in the log counts, so the read needs no second one.
-        let now = self.log_now().filter(|_| read.waited != Waited::Tick);
-        let Evaluated { response, depends_on_now } = match read.id {
+        let evaluated = match read.id {
             Some(id) => {
                 let owner = owner::of_inquiry(&read.bytes);
                 let response =
                     Ok(self.machine.inquire_as(id, owner, self.proposals.is_in_flight(id)));
                 Evaluated { response, depends_on_now: false }
             }
-            None => self.evaluate(&read.bytes, now),
+            None if self.is_slow_query(&read.bytes) => return self.reads.slow.push(read, true),
+            None => self.evaluate(&read.bytes, self.time_of(&read)),
         };
+        self.conclude_read(read, evaluated, self.applier.index(), true);
+    }
+
+    /// Answers a read that was evaluated at the index `applied`, or makes it wait for a tick.
+    fn conclude_read(
+        &mut self,
+        read: OpenOperation<T>,
+        evaluated: Evaluated,
+        applied: u64,
+        is_linearizable: bool,
+    ) {
+        let depends_on_now = evaluated.depends_on_now && is_linearizable;
         if depends_on_now && self.proposals.is_exclusive() {
             // The read waits until ticks are no longer held back.
             self.proposals.owe_tick();
@@ -295,7 +361,9 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
                 return self.reads.confirmed.entry(tick).or_default().push(read);
             }
             // Keys must also expire while the log cannot grow.
-            None | Some(Err(ReplicaError::NoSpace)) => self.answer_query(read.ticket, response),
+            None | Some(Err(ReplicaError::NoSpace)) => {
+                self.answer_query(read.ticket, applied, evaluated.response)
+            }
             Some(Err(error)) => self.answers.push(read.ticket, Err(error)),
         }
         self.reads.count -= 1;
@@ -313,24 +381,38 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         let due =
             self.reads.blocking.extract_if(.., |it| self.machine.may_answer(&it.bytes, since));
         for operation in Vec::from_iter(due) {
+            if self.has_read_enough() && !answers.contains_key(&operation.bytes) {
+                self.has_more = true;
+                self.reads.unpolled.push_back(operation);
+                continue;
+            }
             let known = answers.entry(operation.bytes.clone());
             let poll = || self.evaluate_blocking(&operation.bytes).map(|it| it.response);
-            match known.or_insert_with(poll).clone() {
-                Some(response) => {
-                    self.reads.count -= 1;
-                    self.answer_query(operation.ticket, response);
-                }
-                None => self.reads.blocking.push(operation),
-            }
+            let response = known.or_insert_with(poll).clone();
+            self.conclude_poll(operation, response);
         }
+    }
+
+    fn conclude_poll(
+        &mut self,
+        query: OpenOperation<T>,
+        response: Option<Result<Bytes, ReplicaError>>,
+    ) {
+        let Some(response) = response else {
+            self.answers.expire_at(query.deadline);
+            return self.reads.blocking.push(query);
+        };
+        self.reads.count -= 1;
+        self.answer_query(query.ticket, self.applier.index(), response);
     }
 
     pub(super) fn answer_query(
         &mut self,
         ticket: impl Into<Option<T>>,
+        index: u64,
         response: Result<Bytes, ReplicaError>,
     ) {
-        let (index, term) = (self.applier.index(), self.consensus.term());
+        let term = self.consensus.term();
         let level = ack::held(AckLevel::Quorum, self.consensus.is_durable());
         self.answers
             .push(ticket, response.map(|response| Applied { index, term, level, response }));
@@ -341,8 +423,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         let now = self.now;
         for operation in Vec::from_iter(self.reads.blocking.extract_if(.., |it| it.deadline <= now))
         {
-            self.reads.count -= 1;
-            self.answer_stale(&operation.bytes, operation.ticket);
+            self.answer_stale(operation);
         }
     }
 }

@@ -33,6 +33,30 @@ const ENTRY_BYTES: u64 = 40;
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// A transfer fails when the receiver has been silent for this many election timeouts.
 const SILENT_TIMEOUTS: u32 = 5;
+/// The log bytes that a second of applying counts for, since a restart repeats that work.
+const WORK_BYTES_PER_SECOND: u128 = 16 << 20;
+/// Space is freed from one snapshot to the next. So on a small disk, each covers at most one of
+/// this many parts of the spare space, or the minimum.
+const SPARE_PARTS: u64 = 64;
+const INTERVAL_BYTES_MIN: u64 = 1 << 20;
+/// While there is space, such an early snapshot must cover this many times its own size.
+const EARLY_FACTOR: u64 = 8;
+
+/// What the disk asks of the snapshots.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct DiskPressure {
+    /// See [`Footprint::log_bytes`](crate::Footprint::log_bytes).
+    pub(super) log_bytes: Option<u64>,
+    /// The space beyond the node's reserve, if it is known.
+    pub(super) spare: Option<u64>,
+}
+
+/// What was applied since a snapshot.
+#[derive(Clone, Copy, Debug, Default)]
+struct ReplayCost {
+    bytes: u64,
+    time: Duration,
+}
 
 /// The core's snapshot state: retention, transfers and background jobs.
 pub(super) struct SnapshotKeeper {
@@ -47,10 +71,11 @@ pub(super) struct SnapshotKeeper {
     inspecting: Option<Point>,
     /// Whether the lack of a snapshot to offer has been logged.
     warned: bool,
-    /// The size of the entries applied since the newest snapshot.
-    bytes: u64,
-    /// The point of the snapshot being written, and the value of `bytes` when it was taken.
-    writing: Option<(Point, u64)>,
+    /// What was applied since the newest snapshot.
+    replay: ReplayCost,
+    /// The point of the snapshot being written, and the value of `replay` when it was taken.
+    writing: Option<(Point, ReplayCost)>,
+    pressure: DiskPressure,
     jobs: VecDeque<Job>,
     busy: bool,
     /// Whether a snapshot is needed because there is none to offer, or the newest is damaged.
@@ -88,8 +113,9 @@ impl SnapshotKeeper {
             inspecting: None,
             warned: false,
             newest,
-            bytes: 0,
+            replay: ReplayCost::default(),
             writing: None,
+            pressure: DiskPressure::default(),
             jobs: VecDeque::new(),
             busy: false,
             wanted: false,
@@ -117,7 +143,18 @@ impl SnapshotKeeper {
     }
 
     pub(super) fn applied(&mut self, entry: &Entry) {
-        self.bytes += entry.data.len() as u64 + ENTRY_BYTES;
+        self.replay.bytes += entry.data.len() as u64 + ENTRY_BYTES;
+    }
+
+    /// Counts the time that applying entries took.
+    pub(super) fn worked(&mut self, time: Duration) {
+        self.replay.time += time;
+    }
+
+    pub(super) fn set_pressure(&mut self, pressure: DiskPressure) {
+        self.pressure = pressure;
+        let newest = self.newest.as_ref().map_or(0, |newest| newest.bytes);
+        self.retention.set_sizes(newest, pressure.log_bytes.unwrap_or(0));
     }
 
     /// Handles a frame of a snapshot transfer.
@@ -156,11 +193,20 @@ impl SnapshotKeeper {
         if self.wanted || (self.log_is_full && entries > 0) {
             return true;
         }
-        let over_threshold =
-            entries >= options.snapshot_entries || self.bytes >= options.snapshot_bytes;
+        let work = self.replay.time.as_millis() * WORK_BYTES_PER_SECOND / 1_000;
+        let cost = self.replay.bytes.max(work.try_into().unwrap_or(u64::MAX));
+        let over_threshold = entries >= options.snapshot_entries || cost >= options.snapshot_bytes;
         // Rewriting a large state after only a few entries would wear out the disk.
-        let outgrew_snapshot = self.bytes >= self.newest.as_ref().map_or(0, |newest| newest.bytes);
-        entries > 0 && over_threshold && outgrew_snapshot
+        let newest = self.newest.as_ref().map_or(0, |newest| newest.bytes);
+        let early = match self.pressure {
+            DiskPressure { spare: Some(0), .. } => newest,
+            DiskPressure { spare: Some(spare), log_bytes: Some(_) } => {
+                (spare / SPARE_PARTS).max(newest.saturating_mul(EARLY_FACTOR))
+            }
+            DiskPressure { .. } => u64::MAX,
+        };
+        let frees_space = self.replay.bytes >= early.max(INTERVAL_BYTES_MIN);
+        entries > 0 && ((over_threshold && cost >= newest) || frees_space)
     }
 
     /// Drops log entries and files that are no longer needed.
@@ -181,7 +227,7 @@ impl SnapshotKeeper {
     }
 
     fn written(&mut self, result: Result<Snapshot, SnapshotError>, now: Time) {
-        let Some((point, bytes)) = self.writing.take() else { return };
+        let Some((point, covered)) = self.writing.take() else { return };
         let snapshot = match result {
             Ok(snapshot) => snapshot,
             Err(error) => {
@@ -198,7 +244,8 @@ impl SnapshotKeeper {
         if self.newest.as_ref().is_none_or(|newest| newest.point.index <= point.index) {
             self.retention.put(snapshot.clone());
             self.newest = Some(snapshot);
-            self.bytes = self.bytes.saturating_sub(bytes);
+            self.replay.bytes = self.replay.bytes.saturating_sub(covered.bytes);
+            self.replay.time = self.replay.time.saturating_sub(covered.time);
             self.wanted = false;
         }
         self.prune();
@@ -243,7 +290,8 @@ impl SnapshotKeeper {
     /// changed.
     fn update_low_water_mark(&mut self, low_water: Option<u64>) -> bool {
         self.low_water = low_water;
-        self.retention.set_low_on_space(self.log_is_full || self.was_refused);
+        let is_low = self.pressure.spare == Some(0);
+        self.retention.set_low_on_space(self.log_is_full || self.was_refused || is_low);
         if self.retention.needs_pruning(low_water) {
             self.prune();
         }
@@ -304,10 +352,18 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
 
     /// An upper bound on the size of the next snapshot.
     pub(crate) fn next_snapshot_bytes_max(&self) -> u64 {
-        let SnapshotKeeper { newest, bytes, low_water, .. } = &self.snapshots;
+        let SnapshotKeeper { newest, replay, low_water, pressure, .. } = &self.snapshots;
         let newest = newest.as_ref().map_or(0, |newest| newest.bytes);
         // If a state machine refers to the log, its snapshots contain little of the log's data.
-        newest + if low_water.is_some() { newest } else { *bytes }
+        newest + if low_water.or(pressure.log_bytes).is_some() { newest } else { replay.bytes }
+    }
+
+    /// Passes in which WAL segment holds a log index, so that the snapshots that are kept divide
+    /// the log evenly.
+    pub(crate) fn locate_snapshots(&mut self, segment_of: impl Fn(u64) -> u32) {
+        if self.accounting.is_enabled() {
+            self.snapshots.retention.locate(segment_of);
+        }
     }
 
     /// Updates the snapshot that the consensus layer offers.
@@ -332,7 +388,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     /// any other work is in progress.
     pub fn installable(&self) -> Option<&Snapshot> {
         let idle = !self.damage.has_failed()
-            && !self.space.is_full()
+            && (!self.space.is_full() || self.space.takes_entries())
             && !self.has_more
             && self.persists.is_empty()
             && !self.applier.has_backlog()
@@ -376,7 +432,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         // The consensus layer offers the snapshot it has installed.
         self.snapshots.offered = Some(snapshot.clone());
         self.snapshots.newest = Some(snapshot);
-        self.snapshots.bytes = 0;
+        self.snapshots.replay = ReplayCost::default();
         self.snapshots.low_water = self.machine.log_floor();
         self.snapshots.prune();
         self.update_offered_snapshot();
@@ -422,7 +478,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         let point = self.applier.point();
         let membership = self.consensus.membership().clone();
         let image = self.machine.snapshot();
-        self.snapshots.writing = Some((point, self.snapshots.bytes));
+        self.snapshots.writing = Some((point, self.snapshots.replay));
         self.snapshots.jobs.push_back(Job::Write { point, membership, image });
     }
 }

@@ -143,7 +143,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         }
         if self.stamp().is_some()
             && self.tick_due().is_some_and(|due| due <= self.now)
-            && self.propose_tick().is_err()
+            && self.propose_tick(self.may_tick_on_remainder()).is_err()
         {
             self.stamping.tick_retry = self.now + self.options.consensus.heartbeat_interval;
         }
@@ -161,7 +161,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
                 Ok(index)
             }
             // The proposal is sent in the next turn.
-            _ => self.propose_tick().inspect(|_| self.has_more = true),
+            _ => self.propose_tick(false).inspect(|_| self.has_more = true),
         }
     }
 
@@ -218,11 +218,13 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         Some(due.max(self.stamping.tick_retry))
     }
 
-    fn propose_tick(&mut self) -> Result<u64, ReplicaError> {
+    fn propose_tick(&mut self, may_use_remainder: bool) -> Result<u64, ReplicaError> {
         let stamp = self.stamp().ok_or_else(|| self.not_leader())?;
         let tick = stamp.attach(&[]);
-        self.may_propose(&tick)?;
-        self.space.check()?;
+        if !may_use_remainder {
+            self.check_quorum_space().and_then(|()| self.space.check())?;
+        }
+        self.may_propose_any(&tick)?;
         let (index, _) = self.consensus.propose(vec![tick]).map_err(|_| self.not_leader())?;
         self.stamping.clock.stamped();
         self.stamping.last_tick = (index, stamp.time);

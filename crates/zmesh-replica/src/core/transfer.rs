@@ -1,6 +1,6 @@
 //! Transfers snapshot files between replicas.
 //!
-//! The receiver requests chunks a few at a time, and repeats unanswered requests. As a result, the
+//! The receiver requests chunks a [few at a time](window), and repeats lost requests. As a result, the
 //! receiver is never overloaded, only lost chunks are resent, and a transfer resumes after a lost
 //! connection or with a new leader that has the same file. The sender only tracks the receiver's
 //! progress. If the receiver stays silent, the sender aborts, and the leader offers a snapshot
@@ -9,6 +9,7 @@
 //! Pure: time enters as `now`, file operations leave as [`FileWork`].
 
 mod frame;
+mod window;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -17,21 +18,18 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 pub(crate) use self::frame::{FrameContent, PeerFrame};
+use self::window::{ChunkRequest, PROBE_INTERVAL, RequestWindow};
 use crate::consensus::{Offer, Snapshot};
 use crate::status::Transfer;
 use crate::time::{Time, earliest};
 use crate::wal::Point;
 
-/// Maximum number of outstanding chunk requests per receiver.
-const PARTS_ASKED_MAX: usize = 4;
 /// Maximum number of pending disk reads on a sender, across all receivers. Excess requests are
 /// dropped and must be repeated.
 const READS_MAX: usize = 16;
 /// Maximum size of a chunk.
 const PART_BYTES_MAX: usize = 1024 * 1024;
-/// The time after which an unanswered chunk request is repeated.
-const RETRY_INTERVAL: Duration = Duration::from_millis(400);
-/// A receiver aborts after this long without a chunk.
+/// A receiver aborts after this long without a chunk or an offer.
 const RECEIVE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Short tasks on the snapshot files, to be performed immediately and in order.
@@ -82,10 +80,7 @@ enum ReceiveStage {
 struct Incoming {
     offer: Offer,
     stage: ReceiveStage,
-    /// The offset of the first chunk that has not been requested.
-    next: u64,
-    /// The outstanding requests: the offset of each chunk, and when it was requested.
-    requested: BTreeMap<u64, Time>,
+    window: RequestWindow,
     received: u64,
     /// When a chunk was last received, and when a frame was last sent.
     last_received: Time,
@@ -212,9 +207,7 @@ impl Transfers {
             if incoming.offer.snapshot.is_same_file(&offer.snapshot) {
                 incoming.offer = offer;
                 incoming.last_received = now;
-                for requested in incoming.requested.values_mut() {
-                    *requested = Time::ZERO;
-                }
+                incoming.window.restart();
                 return self.request_parts(now);
             }
             // A snapshot that is being checked cannot be replaced; the leader will offer it again.
@@ -224,10 +217,9 @@ impl Transfers {
         }
         self.work.push_back(FileWork::Begin);
         self.incoming = Some(Incoming {
+            window: RequestWindow::new(offer.snapshot.bytes, self.part_bytes),
             offer,
             stage: ReceiveStage::Receiving,
-            next: 0,
-            requested: BTreeMap::new(),
             received: 0,
             last_received: now,
             last_sent: now,
@@ -290,18 +282,18 @@ impl Transfers {
 
     fn part(&mut self, from: u64, point: Point, offset: u64, data: Bytes, now: Time) {
         let Some(incoming) = &mut self.incoming else { return };
-        let of = &incoming.offer.snapshot;
-        let bytes = of.bytes.saturating_sub(offset).min(self.part_bytes);
-        let expected = incoming.offer.from == from
-            && of.point == point
-            && incoming.stage == ReceiveStage::Receiving
-            && data.len() as u64 == bytes;
-        if !expected || incoming.requested.remove(&offset).is_none() {
+        let bytes = data.len() as u64;
+        let is_expected = incoming.offer.from == from
+            && incoming.offer.snapshot.point == point
+            && incoming.stage == ReceiveStage::Receiving;
+        if !is_expected {
             return;
         }
-        incoming.received += bytes;
-        incoming.last_received = now;
-        self.work.push_back(FileWork::Write { offset, data });
+        if incoming.window.received(offset, bytes, now) {
+            incoming.received += bytes;
+            incoming.last_received = now;
+            self.work.push_back(FileWork::Write { offset, data });
+        }
         self.request_parts(now);
     }
 
@@ -312,28 +304,15 @@ impl Transfers {
             return;
         }
         let (from, point) = (incoming.offer.from, incoming.offer.snapshot.point);
-        let bytes = incoming.offer.snapshot.bytes;
-        while incoming.requested.len() < PARTS_ASKED_MAX && incoming.next < bytes {
-            incoming.requested.insert(incoming.next, Time::ZERO);
-            incoming.next += self.part_bytes;
-        }
-        if incoming.requested.is_empty() {
+        if incoming.window.is_complete() {
             incoming.stage = ReceiveStage::Checking;
             self.check = Some(incoming.offer.snapshot.clone());
             return;
         }
-        let due = |requested: &Time| *requested == Time::ZERO || *requested + RETRY_INTERVAL <= now;
-        let mut again = Vec::new();
-        for (offset, requested) in
-            incoming.requested.iter_mut().filter(|(_, requested)| due(requested))
-        {
-            *requested = now;
-            again.push(*offset);
-        }
         incoming.last_sent = now;
-        let part_bytes = u32::try_from(self.part_bytes).unwrap_or(u32::MAX);
-        for offset in again {
-            self.send(from, point, FrameContent::Ask { offset, bytes: part_bytes });
+        for ChunkRequest { offset, bytes } in incoming.window.take_requests(now) {
+            let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
+            self.send(from, point, FrameContent::Ask { offset, bytes });
         }
     }
 
@@ -407,7 +386,7 @@ impl Transfers {
         if incoming.stage == ReceiveStage::Receiving {
             return self.request_parts(now);
         }
-        if silent(incoming.last_sent, RETRY_INTERVAL) {
+        if silent(incoming.last_sent, PROBE_INTERVAL) {
             incoming.last_sent = now;
             let (from, point) = (incoming.offer.from, incoming.offer.snapshot.point);
             self.send(from, point, FrameContent::Hold);
@@ -419,9 +398,7 @@ impl Transfers {
         let outgoing =
             self.outgoing.values().map(|outgoing| outgoing.last_received + self.timeout).min();
         let incoming = self.incoming.as_ref().map(|incoming| {
-            let requested =
-                incoming.requested.values().copied().min().unwrap_or(incoming.last_sent);
-            requested + RETRY_INTERVAL
+            incoming.window.poll_timeout().unwrap_or(incoming.last_sent + PROBE_INTERVAL)
         });
         earliest(outgoing, incoming)
     }

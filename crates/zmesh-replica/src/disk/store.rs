@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::condemned;
 use super::error::StoreError;
@@ -300,6 +300,11 @@ impl Store {
     /// Makes the WAL leave this many bytes of disk space free when it grows.
     pub fn leave_free(&mut self, bytes: u64) {
         self.wal.lock().leave_free(bytes);
+    }
+
+    /// Locks the WAL.
+    pub(crate) fn wal(&self) -> MutexGuard<'_, Wal> {
+        self.wal.lock()
     }
 
     /// Whether [`Self::find_room`] has work to do.

@@ -16,7 +16,7 @@ use crate::operation::MemberVerb;
 /// clients.
 const BUSY_FROM: usize = 4;
 
-impl<M: Machine, N: NodeAccess> ReplicaDriver<'_, M, N> {
+impl<M: Machine + Send + 'static, N: NodeAccess> ReplicaDriver<'_, M, N> {
     pub(super) fn take_inputs(&mut self) {
         let mut inputs = std::mem::take(&mut self.inputs);
         self.shared.take(&mut inputs);
@@ -55,7 +55,7 @@ impl<M: Machine, N: NodeAccess> ReplicaDriver<'_, M, N> {
                     let followers = if is_busy { &[] } else { &followers[..] };
                     self.core.read_in_parallel(followers, query, deadline, reply);
                 }
-                DriverInput::ReadStale { query, reply } => self.core.answer_stale(&query, reply),
+                DriverInput::ReadStale { query, reply } => self.core.read_locally(query, reply),
                 DriverInput::Resign { reply } => {
                     self.core.resign();
                     self.resigning.push(reply);

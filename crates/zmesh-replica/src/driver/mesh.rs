@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::handle::Leadership;
+use crate::account::{StateAccount, StatePlan};
 use crate::id::{Incarnation, NodeId};
 use crate::memory::Budget;
 
@@ -35,6 +36,9 @@ pub trait NodeAccess {
     /// Whether a connected node announces that its directory belongs, or belonged, to a member.
     fn was_member(&self, node: &NodeId) -> bool;
 
+    /// The memory that a connected node announces for replicated state.
+    fn plan_of(&self, node: &NodeId) -> Option<StatePlan>;
+
     /// The connected nodes that should lead rather than this one.
     fn preferred_leaders(&self) -> Vec<NodeId>;
 
@@ -63,6 +67,8 @@ pub struct Resources {
     pub replication_bytes_max: usize,
     /// The budget for large responses.
     pub responses: Budget,
+    /// The account of the node's replicated state.
+    pub account: StateAccount,
 }
 
 /// What a node announces about its replica.

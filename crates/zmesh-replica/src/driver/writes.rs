@@ -22,7 +22,7 @@ const HUNG_AFTER: Duration = Duration::from_secs(1);
 /// The number of committed entries from which applying them during a sync is worth a wake-up.
 const OVERLAPPED_FROM: u64 = 16;
 
-impl<M: Machine, N: NodeAccess> ReplicaDriver<'_, M, N> {
+impl<M: Machine + Send + 'static, N: NodeAccess> ReplicaDriver<'_, M, N> {
     /// Starts a write, and returns once the log can be read again.
     pub(super) async fn write(&mut self, work: &mut TurnWork, persist: Persist) {
         let has_work = self.core.has_more() || self.core.unapplied() >= OVERLAPPED_FROM;

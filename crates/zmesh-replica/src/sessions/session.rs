@@ -5,10 +5,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bytes::Bytes;
-
+use super::responses::{KeptResponse, ResponseCache};
 use crate::machine::Alarm;
 use crate::submission::Submission;
+
+/// The memory of a session, and of each of its commands beyond the response.
+const SESSION_BYTES: u64 = 1_024;
+const COMMAND_BYTES: u64 = 128;
 
 /// The session of one client.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -23,6 +26,8 @@ pub(super) struct ClientSession {
     pub(super) kept: BTreeMap<u64, CachedResponse>,
     /// The total size of the responses in `kept`, in bytes.
     pub(super) kept_bytes: usize,
+    /// The part of that which is not in the [`ResponseCache`].
+    inline_bytes: usize,
 }
 
 /// The result of a command.
@@ -30,7 +35,7 @@ pub(super) struct ClientSession {
 pub(super) struct CachedResponse {
     pub(super) index: u64,
     pub(super) body: Fingerprint,
-    pub(super) response: Bytes,
+    pub(super) response: KeptResponse,
 }
 
 /// Identifies the content of a command, to detect reuse of a sequence number.
@@ -41,24 +46,47 @@ pub(super) struct Fingerprint {
 }
 
 impl ClientSession {
+    pub(super) const fn new(owner: u64, idle: Duration, active: u64, lowest: u64) -> Self {
+        Self { owner, idle, active, lowest, kept: BTreeMap::new(), kept_bytes: 0, inline_bytes: 0 }
+    }
+
+    /// The memory of its commands, apart from their cached responses.
+    pub(super) fn memory(&self) -> u64 {
+        self.kept.len() as u64 * COMMAND_BYTES + self.inline_bytes as u64
+    }
+
+    /// The memory of this many sessions without commands.
+    pub(super) const fn base_memory(count: usize) -> u64 {
+        count as u64 * SESSION_BYTES
+    }
+
+    pub(super) fn take_kept(&mut self) -> BTreeMap<u64, CachedResponse> {
+        (self.kept_bytes, self.inline_bytes) = (0, 0);
+        std::mem::take(&mut self.kept)
+    }
+
     /// Whether a caller may use the session. One without an owner has every right.
     pub(super) fn admits(&self, owner: u64) -> bool {
         owner == 0 || owner == self.owner
     }
 
-    pub(super) fn acknowledge(&mut self, lowest: u64) {
+    pub(super) fn acknowledge(&mut self, lowest: u64, responses: &mut ResponseCache) {
         if lowest <= self.lowest {
             return;
         }
         self.lowest = lowest;
         // Remove entries individually instead of splitting the map: usually there is only one.
         while let Some(first) = self.kept.first_entry().filter(|first| *first.key() < lowest) {
-            self.kept_bytes -= first.remove().response.len();
+            let CachedResponse { index, response, .. } = first.remove();
+            self.kept_bytes -= response.size();
+            self.inline_bytes -= response.inline_bytes();
+            responses.release(index, &response);
         }
     }
 
     pub(super) fn keep(&mut self, serial: u64, kept: CachedResponse) {
-        self.kept_bytes += kept.response.len();
+        self.kept_bytes += kept.response.size();
+        self.inline_bytes += kept.response.inline_bytes();
         self.kept.insert(serial, kept);
     }
 

@@ -9,7 +9,13 @@
 //! kept      serial u64 | index u64 | body bytes u64 | body CRC32C u32 | response bytes u64 | response
 //! ```
 //!
-//! In version 4, each name and each session begins with its owner (u64).
+//! From version 4 on, each name and each session begins with its owner (u64). In version 5, the
+//! following comes before the names, and a response whose size has bit 63 set has no content:
+//!
+//! ```text
+//! retention  limit u64 | count u64 | (index u64 | response bytes u64 | response)...
+//!            | the idempotency keys, as names
+//! ```
 //!
 //! The writer uses the lowest version that can represent the state, so that equal states produce
 //! equal bytes in every build. Numbers are little endian. Pure; the input is validated, and memory
@@ -20,53 +26,54 @@ use std::io::{self, Read, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::SessionLimits;
-use super::names::{NameCache, NamedResult};
+use super::names::{NameCache, NameLimits, NamedResult};
+use super::responses::{KeptResponse, ResponseCache};
 use super::session::{CachedResponse, ClientSession, Fingerprint};
-use crate::cow::Queue;
+use super::{SessionLimits, Sessions};
 use crate::machine::InvalidSnapshot;
 use crate::submission::{self, CommandId, IDLE_MAX, IDLE_MIN, NUMBER_MAX};
 
 /// The format versions. `LIFTED` adds the offset between log indexes and assigned numbers,
-/// `NAMED` the cache of named commands, and `OWNED` the owners.
+/// `NAMED` the cache of named commands, `OWNED` the owners, and `RETAINED` the retention.
 const PLAIN: u8 = 1;
 const LIFTED: u8 = 2;
 const NAMED: u8 = 3;
 const OWNED: u8 = 4;
+const RETAINED: u8 = 5;
 
-type SessionMap = BTreeMap<u64, Arc<ClientSession>>;
+/// Set in the size of a response that is in the cache, or was evicted.
+const CACHED: u64 = 1 << 63;
 
-pub(super) fn write(
-    lift: u64,
-    forgotten: u64,
-    names: &Queue<NamedResult>,
-    sessions: &SessionMap,
-    out: &mut dyn Write,
-) -> io::Result<()> {
+pub(super) fn write(state: &Sessions<()>, out: &mut dyn Write) -> io::Result<()> {
+    let Sessions { lift, names, sessions, .. } = state;
     let mut out = Summing { inner: out, checksum: 0 };
     let has_owners =
         names.iter().any(|it| it.owner != 0) || sessions.values().any(|it| it.owner != 0);
-    // A name is only evicted by a newer one, so the cache is never empty after an eviction.
+    // Before version 5, a name is only evicted by a newer one, so the cache is never empty after an
+    // eviction.
     let version = match lift {
+        _ if state.retained_bytes.is_some() => RETAINED,
         _ if has_owners => OWNED,
-        _ if !names.is_empty() => NAMED,
+        _ if names.len() > 0 => NAMED,
         0 => PLAIN,
         _ => LIFTED,
     };
+    let has_owners = version >= OWNED;
     out.put(&[version])?;
     if version >= LIFTED {
-        out.put_u64(lift)?;
+        out.put_u64(*lift)?;
+    }
+    if let Some(limit) = state.retained_bytes {
+        out.put_u64(limit)?;
+        out.put_u64(state.responses.len() as u64)?;
+        for (index, response) in state.responses.iter() {
+            out.put_u64(*index)?;
+            out.put_response(&KeptResponse::Inline(response.clone()))?;
+        }
+        write_names(&state.keys, has_owners, &mut out)?;
     }
     if version >= NAMED {
-        out.put_u64(forgotten)?;
-        out.put_u64(names.len() as u64)?;
-        for NamedResult { id, owner, index, began, response } in names.iter() {
-            has_owners.then(|| out.put_u64(*owner)).transpose()?;
-            for number in [id.session, id.serial, *index, *began, response.len() as u64] {
-                out.put_u64(number)?;
-            }
-            out.put(response)?;
-        }
+        write_names(names, has_owners, &mut out)?;
     }
     out.put_u64(sessions.len() as u64)?;
     for (id, session) in sessions {
@@ -80,32 +87,55 @@ pub(super) fn write(
                 out.put_u64(number)?;
             }
             out.put(&kept.body.checksum.to_le_bytes())?;
-            out.put_u64(kept.response.len() as u64)?;
-            out.put(&kept.response)?;
+            out.put_response(&kept.response)?;
         }
     }
     let checksum = out.checksum;
     out.put(&checksum.to_le_bytes())
 }
 
+fn write_names(
+    names: &NameCache,
+    has_owners: bool,
+    out: &mut Summing<&mut dyn Write>,
+) -> io::Result<()> {
+    out.put_u64(names.forgotten())?;
+    out.put_u64(names.len() as u64)?;
+    for NamedResult { id, owner, index, began, response } in names.iter() {
+        has_owners.then(|| out.put_u64(*owner)).transpose()?;
+        for number in [id.session, id.serial, *index, *began] {
+            out.put_u64(number)?;
+        }
+        out.put_response(response)?;
+    }
+    Ok(())
+}
+
 pub(super) fn read(
     snapshot: &mut dyn Read,
-    limits: &SessionLimits,
-) -> Result<(u64, NameCache, SessionMap), InvalidSnapshot> {
+    limits: SessionLimits,
+) -> Result<Sessions<()>, InvalidSnapshot> {
     let mut input = Summing { inner: snapshot, checksum: 0 };
     let [version] = input.take::<1>()?;
-    if !(PLAIN..=OWNED).contains(&version) {
+    if !(PLAIN..=RETAINED).contains(&version) {
         return Err(InvalidSnapshot::new("unknown version of the sessions"));
     }
     let lift = if version >= LIFTED { input.take_u64()? } else { 0 };
     if lift > NUMBER_MAX || (version == LIFTED && lift == 0) {
         return Err(InvalidSnapshot::new("invalid number offset"));
     }
-    let names = match version {
-        NAMED | OWNED => read_names(&mut input, version, limits)?,
-        _ => NameCache::default(),
+    let (mut retained_bytes, mut responses, mut keys) = Default::default();
+    if version == RETAINED {
+        retained_bytes = Some(input.take_u64()?);
+        responses = read_responses(&mut input)?;
+        keys = read_names(&mut input, version, None)?;
+    }
+    let names = if version >= NAMED {
+        read_names(&mut input, version, Some(NameLimits::new(&limits, retained_bytes)))?
+    } else {
+        NameCache::default()
     };
-    let mut sessions = SessionMap::new();
+    let mut sessions = BTreeMap::<u64, Arc<ClientSession>>::new();
     for _ in 0..input.take_u64()? {
         let (id, session) = read_session(&mut input, version)?;
         if sessions.last_key_value().is_some_and(|(last, _)| *last >= id) {
@@ -117,27 +147,50 @@ pub(super) fn read(
     if input.take::<4>()? != checksum.to_le_bytes() {
         return Err(InvalidSnapshot::new("wrong checksum of the sessions"));
     }
-    Ok((lift, names, sessions))
+    let session_bytes = sessions.values().map(|session| session.memory()).sum();
+    Ok(Sessions {
+        inner: (),
+        limits,
+        sessions,
+        names,
+        keys,
+        responses,
+        retained_bytes,
+        session_bytes,
+        lift,
+    })
+}
+
+fn read_responses(input: &mut Summing<&mut dyn Read>) -> Result<ResponseCache, InvalidSnapshot> {
+    let (mut responses, mut last) = (ResponseCache::default(), 0);
+    for _ in 0..input.take_u64()? {
+        let (index, bytes) = (input.take_u64()?, input.take_u64()?);
+        if index <= std::mem::replace(&mut last, index) {
+            return Err(InvalidSnapshot::new("responses are not in order"));
+        }
+        responses.insert(index, input.take_bytes(bytes)?.into());
+    }
+    Ok(responses)
 }
 
 fn read_names(
     input: &mut Summing<&mut dyn Read>,
     version: u8,
-    limits: &SessionLimits,
+    limits: Option<NameLimits>,
 ) -> Result<NameCache, InvalidSnapshot> {
     let forgotten = input.take_u64()?;
     let (mut names, mut last) = (NameCache::forgotten_up_to(forgotten), forgotten);
     for _ in 0..input.take_u64()? {
         let owner = read_owner(input, version)?;
         let id = CommandId { session: input.take_u64()?, serial: input.take_u64()? };
-        let (index, began, response_bytes) =
-            (input.take_u64()?, input.take_u64()?, input.take_u64()?);
-        let response = input.take_bytes(response_bytes)?.into();
+        let (index, began) = (input.take_u64()?, input.take_u64()?);
+        let response = input.take_response(version)?;
         if !submission::is_name(id) || index <= last || names.find(id, owner).is_some() {
             return Err(InvalidSnapshot::new("invalid command name"));
         }
         last = index;
-        names.keep(NamedResult { id, owner, index, began, response }, limits);
+        names.push(NamedResult { id, owner, index, began, response });
+        limits.into_iter().for_each(|limits| names.shrink_to(limits));
     }
     if names.forgotten() == forgotten {
         Ok(names)
@@ -147,7 +200,7 @@ fn read_names(
 }
 
 fn read_owner(input: &mut Summing<&mut dyn Read>, version: u8) -> Result<u64, InvalidSnapshot> {
-    if version == OWNED { input.take_u64() } else { Ok(0) }
+    if version >= OWNED { input.take_u64() } else { Ok(0) }
 }
 
 fn read_session(
@@ -160,18 +213,16 @@ fn read_session(
     if active < id || !(IDLE_MIN..=IDLE_MAX).contains(&idle) {
         return Err(InvalidSnapshot::new("invalid session"));
     }
-    let mut session =
-        ClientSession { owner, idle, active, lowest, kept: BTreeMap::new(), kept_bytes: 0 };
+    let mut session = ClientSession::new(owner, idle, active, lowest);
     for _ in 0..input.take_u64()? {
         let (serial, index, bytes) = (input.take_u64()?, input.take_u64()?, input.take_u64()?);
         let body = Fingerprint { bytes, checksum: u32::from_le_bytes(input.take()?) };
-        let response_bytes = input.take_u64()?;
-        let response = input.take_bytes(response_bytes)?;
+        let response = input.take_response(version)?;
         let last = session.kept.last_key_value().map_or(0, |(last, _)| *last);
         if serial <= last || serial < lowest || index > active {
             return Err(InvalidSnapshot::new("invalid result in a session"));
         }
-        session.keep(serial, CachedResponse { index, body, response: response.into() });
+        session.keep(serial, CachedResponse { index, body, response });
     }
     Ok((id, session))
 }
@@ -191,6 +242,16 @@ impl Summing<&mut dyn Write> {
     fn put_u64(&mut self, number: u64) -> io::Result<()> {
         self.put(&number.to_le_bytes())
     }
+
+    fn put_response(&mut self, response: &KeptResponse) -> io::Result<()> {
+        match response {
+            KeptResponse::Cached(bytes) => self.put_u64(*bytes as u64 | CACHED),
+            KeptResponse::Inline(response) => {
+                self.put_u64(response.len() as u64)?;
+                self.put(response)
+            }
+        }
+    }
 }
 
 impl Summing<&mut dyn Read> {
@@ -203,6 +264,16 @@ impl Summing<&mut dyn Read> {
 
     fn take_u64(&mut self) -> Result<u64, InvalidSnapshot> {
         Ok(u64::from_le_bytes(self.take()?))
+    }
+
+    fn take_response(&mut self, version: u8) -> Result<KeptResponse, InvalidSnapshot> {
+        let bytes = self.take_u64()?;
+        match u32::try_from(bytes ^ CACHED) {
+            Ok(bytes) if version == RETAINED => Ok(KeptResponse::Cached(bytes as usize)),
+            Ok(_) | Err(_) => {
+                Ok(KeptResponse::Inline(self.take_bytes(bytes)?.into_boxed_slice().into()))
+            }
+        }
     }
 
     fn take_bytes(&mut self, count: u64) -> Result<Vec<u8>, InvalidSnapshot> {

@@ -7,6 +7,7 @@ use crate::applied_log::{AppliedCommands, AppliedLogError};
 use crate::machine::{FEATURE_LEVEL, image_bytes};
 
 mod names;
+mod retention;
 
 /// A state machine that sums bytes, which reveals a command that is applied twice.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -482,7 +483,7 @@ proptest! {
             prop_assert!(world.sessions.len() <= small().sessions);
             prop_assert_eq!(world.alarms.len(), world.sessions.len());
             for session in world.sessions.sessions.values() {
-                let bytes: usize = session.kept.values().map(|kept| kept.response.len()).sum();
+                let bytes: usize = session.kept.values().map(|kept| kept.response.size()).sum();
                 prop_assert_eq!(session.kept_bytes, bytes);
                 prop_assert!(session.kept.len() <= small().results + oldest);
             }

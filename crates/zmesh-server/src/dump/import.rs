@@ -81,7 +81,7 @@ impl Import {
         let (kv, log) = (Kv::new(node).with_timeout(OPERATION_MAX), Log::new(node));
         Self {
             node: node.clone(),
-            keys: Writer::new(&kv, None),
+            keys: Writer::new(&zmesh_node::__private::restoring(&kv), None),
             kv,
             log: log.with_timeout(OPERATION_MAX),
             is_merge: false,

@@ -31,7 +31,8 @@ use crate::codec::Row as _;
 #[cfg(feature = "lua")]
 use crate::replica::Preparer;
 use crate::replica::{
-    Alarm, AppliedLog, Effects, Image, Inspector, InvalidSnapshot, Logged, Machine, Stage, Stamp,
+    Alarm, AppliedLog, DiskUse, Effects, Footprint, Growth, Image, Inspector, InvalidSnapshot,
+    Logged, Machine, Stage, Stamp,
 };
 use crate::restriction::Restriction;
 
@@ -39,6 +40,7 @@ mod backlogs;
 mod batches;
 mod capacity;
 mod commands;
+mod costs;
 mod draft;
 mod events;
 mod features;
@@ -77,11 +79,13 @@ mod transaction;
 mod upkeep;
 mod version;
 mod view;
+mod watched;
 
+pub(crate) use capacity::restore_allowance;
 pub use leases::{LEASE_KEYS_MAX, LEASE_TTL_MAX, LEASE_TTL_MIN, LEASES_MAX};
 pub use scripted::rehearsal::{Rehearsal, rehearse};
 
-use capacity::Gauge;
+use capacity::{Gauge, SpacePriority};
 use draft::{Draft, DraftAccess, Drafted, RowChanges};
 use features::StoreFeatures;
 use index::StoreIndex;
@@ -96,6 +100,7 @@ use store::{KeyStore, NewValue};
 use transaction::Transactor;
 use version::cost;
 use view::KeyView;
+use watched::WatchedRanges;
 
 /// The replicated map. Clones share unchanged data.
 #[derive(Clone, Debug, Default)]
@@ -110,7 +115,10 @@ pub struct KvMachine {
     /// part of the replicated state.
     revision_offset: RevisionOffset,
     pins: Pins,
+    watched: WatchedRanges,
     policy_observer: policy::Observer,
+    /// The memory of the policy.
+    policy_bytes: u64,
     gauge: Gauge,
     meter: QuotaMeter,
     /// That of the command that is being applied.
@@ -221,6 +229,18 @@ impl KvMachine {
         outputs: Option<Outputs<'_>>,
         effects: &Effects,
     ) -> Result<Settled, Response> {
+        self.transact_with(revision, edit, outputs, SpacePriority::Ordinary, effects)
+    }
+
+    /// Runs a transaction whose priority is at least `least`.
+    fn transact_with(
+        &mut self,
+        revision: u64,
+        edit: &KvEdit,
+        outputs: Option<Outputs<'_>>,
+        least: SpacePriority,
+        effects: &Effects,
+    ) -> Result<Settled, Response> {
         self.check_attachments(edit)?;
         let moment = Moment::new(self.time, None);
         let features =
@@ -231,7 +251,7 @@ impl KvMachine {
         let transactor =
             Transactor::new(Keyspace::new(draft, &moment), before, &self.leases, revision);
         let (drafted, mut settled) =
-            transactor.run(edit, outputs, self.has_marks(effects)).inspect_err(|it| {
+            transactor.run(edit, outputs, least, self.has_marks(effects)).inspect_err(|it| {
                 if let Response::Failed { failure: Failure::Quota { .. }, .. } = it {
                     self.gauge.reject(&self.store);
                 }
@@ -286,13 +306,17 @@ impl KvMachine {
     ) {
         let Self { store, leases, index, meter, .. } = self;
         let is_traced = |row: &[u8]| leaves_traces && Row::of(row).key().is_some();
-        let mut has_marks_changed = false;
+        let (mut has_marks_changed, earlier) = (false, store.events.len());
         store.commit(revision, changes, is_traced, |before, after| {
             has_marks_changed |= mirrors::is_mark(after.key());
             index.replaced(before, after);
             leases.replaced(before, after);
             meter.replaced(before, after);
         });
+        let added = self.store.events.len() - earlier;
+        if let Some(before) = self.store.trim_guarding(self.watched.guard(), added) {
+            self.watched.carry(&before, self.time.now);
+        }
         if has_marks_changed {
             self.index.has_mirrors = mirrors::any(&self.store);
         }
@@ -364,6 +388,10 @@ impl Machine for KvMachine {
             return Some(self.query(bytes, past));
         };
         if let StoreQuery::GetEvents(events) = &query {
+            if self.features().has(Feature::LogTime) {
+                let now = past.now().unwrap_or(0).max(self.time.now);
+                self.watched.polled(&events.query.range, lens, now);
+            }
             return match self.events(&events.query, lens, restriction.as_ref()) {
                 Ok(found) if !self.store.is_answered(&events.query, &found) => None,
                 found => Some(found.map_or_else(failed, Response::Events).encode()),
@@ -444,6 +472,30 @@ impl Machine for KvMachine {
 
     fn next_timer(&self, after: u64) -> Option<u64> {
         self.next_work(after)
+    }
+
+    fn footprint(&self) -> Footprint {
+        self.measure()
+    }
+
+    fn growth(&self, command: &Bytes) -> Option<Growth> {
+        costs::growth(command)
+    }
+
+    fn disk_use(&self, command: &Bytes) -> DiskUse {
+        costs::disk_use(command)
+    }
+
+    fn is_slow(&self, command: &Bytes) -> bool {
+        self.is_slow_command(command)
+    }
+
+    fn is_slow_query(&self, query: &Bytes) -> bool {
+        self.is_slow_read(query)
+    }
+
+    fn fork(&self) -> Option<Self> {
+        Some(Self { watched: self.watched.shared(), ..self.clone() })
     }
 
     fn snapshot(&self) -> Image {

@@ -26,7 +26,8 @@ use super::table::{AcknowledgeJobs, ListCursors, ListTopics, LogCommand, ReadRec
 use crate::codec::Row;
 use crate::log::batch::Batch;
 use crate::replica::{
-    Alarm, AppliedLog, Effects, Image, Inspector, InvalidSnapshot, Logged, Machine, Stamp,
+    Alarm, AppliedLog, DiskUse, Effects, Footprint, Growth, Image, Inspector, InvalidSnapshot,
+    Logged, Machine, Stamp,
 };
 use legacy::apply_timer_changes;
 use part::RelocationPart;
@@ -37,6 +38,7 @@ use timers::LogTimers;
 use topic::{RecordLocation, TopicState};
 
 mod clock;
+mod costs;
 mod dispatch;
 mod groups;
 mod inspector;
@@ -55,11 +57,11 @@ mod timers;
 pub(crate) mod topic;
 
 /// Maximum topics per Raft group.
-pub const TOPICS_MAX: usize = 100_000;
+pub const TOPICS_MAX: usize = zmesh_base::limit::TOPICS;
 /// Maximum cursors per topic.
-pub const TOPIC_CURSORS_MAX: usize = 1_024;
+pub const TOPIC_CURSORS_MAX: usize = zmesh_base::limit::TOPIC_CURSORS;
 /// Maximum cursors per Raft group, across all topics.
-pub const CURSORS_MAX: usize = 100_000;
+pub const CURSORS_MAX: usize = zmesh_base::limit::CURSORS;
 /// Maximum consumer groups per Raft group, across all topics.
 pub const CONSUMER_GROUPS_MAX: usize = 10_000;
 
@@ -352,18 +354,20 @@ impl LogMachine {
     /// Collects the records to relocate: those whose old entries keep the Raft log from being
     /// truncated to its target size.
     fn spare(&self, slack: u64, past: &dyn AppliedLog) -> Result<Bytes, Refusal> {
-        let retained = self.bytes.saturating_add(self.schedules.bytes());
-        let wanted = retained.saturating_mul(2).saturating_add(slack);
+        let wanted = self.retained_bytes().saturating_mul(2).saturating_add(slack);
+        let is_due = self.log_floor().is_some_and(|floor| self.extent.since(floor) > wanted);
+        self.relocation_below(if is_due { self.extent.last(wanted) } else { 0 }, past)
+    }
+
+    /// Collects the next records of the topics that have some in entries below `end`.
+    fn relocation_below(&self, end: u64, past: &dyn AppliedLog) -> Result<Bytes, Refusal> {
         let mut carry = Relocation::new(past);
-        if self.log_floor().is_some_and(|floor| self.extent.since(floor) > wanted) {
-            let end = self.extent.last(wanted);
-            for name in self.low_water_marks.range(..(end, 0)).map(|(_, name)| name) {
-                if let Some(topic) = self.topics.get(name) {
-                    carry.add_below(name, topic, end)?;
-                }
-                if carry.is_full() {
-                    break;
-                }
+        for name in self.low_water_marks.range(..(end, 0)).map(|(_, name)| name) {
+            if let Some(topic) = self.topics.get(name) {
+                carry.add_below(name, topic, end)?;
+            }
+            if carry.is_full() {
+                break;
             }
         }
         Ok(carry.finish())
@@ -477,6 +481,18 @@ impl Machine for LogMachine {
 
     fn next_timer(&self, after: u64) -> Option<u64> {
         self.timers.next(after)
+    }
+
+    fn footprint(&self) -> Footprint {
+        self.measure()
+    }
+
+    fn growth(&self, command: &Bytes) -> Option<Growth> {
+        self.growth_of(command)
+    }
+
+    fn disk_use(&self, command: &Bytes) -> DiskUse {
+        costs::disk_use(command)
     }
 
     fn snapshot(&self) -> Image {

@@ -7,6 +7,7 @@
 pub(super) mod cleaner;
 mod key_scans;
 mod pager;
+mod reclaimer;
 mod releaser;
 
 use std::collections::hash_map::RandomState;
@@ -107,6 +108,7 @@ pub fn keep(replica: &Replica, upkeep: Upkeep) {
 
 fn maintain(replica: &Replica, upkeep: Upkeep, keys_max: usize) {
     spawn_leader_task(replica, key_scans::KeyScanner::default);
+    spawn_leader_task(replica, reclaimer::Reclaimer::default);
     spawn_leader_task(replica, releaser::Releaser::default);
     spawn_leader_task(replica, move || Maintenance { upkeep, keys_max });
 }

@@ -1,7 +1,8 @@
 //! Shell: Keeps the store within the memory of its smallest member.
 //!
 //! Every member announces what it can hold, and the leader writes the lowest value to the log as
-//! the store's [`Ceiling`]. Nothing is written while the store's limits fit anyway.
+//! the store's [`Ceiling`]. Nothing is written while the store's limits fit anyway. Tiny rows take
+//! more memory than the limits count, so the ceiling sinks as the store fills with them.
 
 use std::time::Duration;
 
@@ -9,9 +10,9 @@ use tokio::time::sleep;
 use zmesh_base::feature::Feature;
 use zmesh_node::__private::{Leader, LeaderTask, TaskError, spawn_leader_task};
 use zmesh_node::kv::command::ceiling::Ceiling;
-use zmesh_node::kv::table::{GetUsage, SetCeiling};
-use zmesh_node::kv::{Kv, Limits, Usage};
-use zmesh_protocol::codec::Row;
+use zmesh_node::kv::table::{GetState, GetUsage, SetCeiling};
+use zmesh_node::kv::{Kv, Limits, State, Usage};
+use zmesh_protocol::codec::{Encoding, Row};
 
 use crate::node::Node;
 use crate::replica::{Progress, Replica, Status};
@@ -25,6 +26,11 @@ const SHORT_INTERVAL: Duration = Duration::from_millis(10);
 const QUICK_CHECKS: u32 = 50;
 /// How long the cluster has to answer.
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// The memory that a row and an expiry timer take beyond what the limits count.
+const ROW_EXCESS_BYTES: u64 = 42;
+const TIMER_BYTES: u64 = 70;
+/// A member's plan leaves one of this many parts of its ceiling for that.
+const EXCESS_PARTS: u64 = 6;
 
 /// Announces how much this member can hold.
 pub fn announce(node: &Node, own: Ceiling) {
@@ -102,13 +108,22 @@ async fn change(node: &Node, store: &Replica, own: Ceiling) -> Option<Option<Cei
     let Progress::Running(status) = store.status().await else { return None };
     let usage = local_usage(store).await.filter(|_| status.applied >= status.commit)?;
     let others = status.members.iter().filter(|member| member.node != *node.id());
-    let others = others.map(|member| match node.peer(member.node.as_str()) {
-        Some(peer) => peer.labels.get(LABEL).and_then(|label| parse(label)),
-        // An absent member may be the one that needs the current ceiling.
-        None => usage.ceiling,
-    });
-    let wanted = wanted(others.flatten().chain([own]), &usage);
+    let peers = Vec::from_iter(others.map(|member| node.peer(member.node.as_str())));
+    let announced = peers.iter().flatten().filter_map(|peer| parse(peer.labels.get(LABEL)?));
+    // An absent member may be the one that needs the current ceiling.
+    let absent = usage.ceiling.filter(|_| peers.iter().any(Option::is_none));
+    let rows = store.read_stale(GetState {}.request().ok()?).await.ok()?;
+    let State { keys: rows, .. } = <GetState as Row>::Reply::decode(rows.response).ok()?;
+    let excess = rows * ROW_EXCESS_BYTES + usage.expiring * TIMER_BYTES;
+    let wanted = wanted(announced.chain([own]).map(|it| lowered(it, excess)).chain(absent), &usage);
     (wanted != usage.ceiling).then_some(wanted)
+}
+
+/// What a member can hold while the rows take `excess` bytes more than the limits count.
+fn lowered(own: Ceiling, excess: u64) -> Ceiling {
+    let over = excess.saturating_sub(own.bytes / EXCESS_PARTS);
+    let steps = own.bytes.saturating_sub(over / Ceiling::STEP_BYTES * Ceiling::STEP_BYTES);
+    Ceiling { bytes: steps.max(Ceiling::STEP_BYTES.min(own.bytes)), ..own }
 }
 
 /// The ceiling for members that can hold this much.

@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use raft::prelude::Message;
+use raft::prelude::{Entry, Message};
 
 use super::{Consensus, Log};
 
@@ -17,26 +17,36 @@ use super::{Consensus, Log};
 pub(super) struct Report {
     pub(super) promise: Duration,
     pub(super) has_room: bool,
+    /// Whether only the reserve is left, which retained records may not use.
+    pub(super) is_low: bool,
 }
 
-/// Flags in the `log term` field: `REPORTS` means that a report is present, and `IS_FULL` that the
-/// sender's disk is full.
+/// Flags in the `log term` field: `REPORTS` means that a report is present, `IS_FULL` that the
+/// sender's disk is full, and `IS_LOW` that only its reserve is left.
 const REPORTS: u64 = 1;
 const IS_FULL: u64 = 2;
+const IS_LOW: u64 = 4;
+/// An upper bound on the overhead of an entry in the WAL.
+const ENTRY_BYTES: usize = 64;
 
 impl Report {
+    fn is_short(&self) -> bool {
+        self.is_low || !self.has_room
+    }
+
     /// Writes the report into a heartbeat response. The promise is stored in `reject hint`, in
     /// milliseconds.
     pub(super) fn put(self, answer: &mut Message) {
-        answer.log_term = REPORTS | if self.has_room { 0 } else { IS_FULL };
+        let flag = |is_set, flag| if is_set { flag } else { 0 };
+        answer.log_term = REPORTS | flag(!self.has_room, IS_FULL) | flag(self.is_low, IS_LOW);
         answer.reject_hint = u64::try_from(self.promise.as_millis()).unwrap_or(u64::MAX);
     }
 
     /// Reads the report from a heartbeat response; `None` if the sender includes none.
     pub(super) fn of(answer: &Message) -> Option<Self> {
         let promise = Duration::from_millis(answer.reject_hint);
-        let has_room = answer.log_term & IS_FULL == 0;
-        (answer.log_term & REPORTS != 0).then_some(Self { promise, has_room })
+        let (has_room, is_low) = (answer.log_term & IS_FULL == 0, answer.log_term & IS_LOW != 0);
+        (answer.log_term & REPORTS != 0).then_some(Self { promise, has_room, is_low })
     }
 }
 
@@ -45,6 +55,34 @@ impl<L: Log> Consensus<L> {
     /// `None` if it has not reported.
     pub fn has_room(&self, raft_id: u64) -> Option<bool> {
         self.reports.get(&raft_id).map(|report| report.has_room)
+    }
+
+    /// Whether another member has reported that it has no space for more retained records.
+    pub fn is_low(&self, raft_id: u64) -> bool {
+        self.reports.get(&raft_id).is_some_and(Report::is_short)
+    }
+
+    /// Whether any member has reported that it has no space for more retained records.
+    pub fn is_any_low(&self) -> bool {
+        self.reports.values().any(Report::is_short)
+    }
+
+    /// Sets whether only the disk's reserve is left, and how many bytes of entries this replica
+    /// still accepts once it has no [room](Self::set_room).
+    pub fn set_reserve(&mut self, is_low: bool, remainder: u64) {
+        (self.is_low, self.remainder) = (is_low, remainder);
+    }
+
+    /// Whether the disk accepts these entries. A full one takes what fits into its remainder, so
+    /// that a command which frees space can commit.
+    pub(super) fn reserve_space(&mut self, entries: &[Entry]) -> bool {
+        if self.has_room {
+            return true;
+        }
+        let size = |entry: &Entry| entry.get_data().len() + entry.get_context().len() + ENTRY_BYTES;
+        let left = self.remainder.checked_sub(entries.iter().map(size).sum::<usize>() as u64);
+        self.remainder = left.unwrap_or(self.remainder);
+        left.is_some()
     }
 
     /// Honors the promise not to vote that this replica may have made before its restart; `former`
@@ -93,7 +131,7 @@ mod tests {
         let mut answer = Message::default();
         assert_eq!(Report::of(&answer), None);
         for has_room in [true, false] {
-            let report = Report { promise: Duration::from_millis(150), has_room };
+            let report = Report { promise: Duration::from_millis(150), has_room, is_low: true };
             report.put(&mut answer);
             assert_eq!(Report::of(&answer), Some(report));
         }

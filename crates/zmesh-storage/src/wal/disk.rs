@@ -8,6 +8,7 @@
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, ErrorKind};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use zmesh_base::platform;
@@ -171,6 +172,9 @@ pub trait DiskFile: Send + Sync + std::fmt::Debug {
     ///
     /// `StorageFull` if the disk is full, or any other I/O error.
     fn allocate(&self, bytes: u64) -> io::Result<()>;
+
+    /// Gives back the disk space of a range of zeros, if that is possible. The length stays.
+    fn deallocate(&self, _range: Range<u64>) {}
 
     /// Makes written bytes and the length durable.
     ///
@@ -373,6 +377,10 @@ impl DiskFile for RealFile {
 
     fn allocate(&self, bytes: u64) -> io::Result<()> {
         if platform::fs::allocate(&self.0, bytes)? { Ok(()) } else { self.fill(bytes) }
+    }
+
+    fn deallocate(&self, range: Range<u64>) {
+        platform::fs::punch_hole(&self.0, range);
     }
 
     fn sync_data(&self) -> io::Result<()> {

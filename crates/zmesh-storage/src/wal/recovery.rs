@@ -123,6 +123,7 @@ fn assemble(
         prepared: None,
         has_space: false,
         free_bytes_min: 0,
+        gauge: Default::default(),
         poison: None,
         _lock: lock,
     }

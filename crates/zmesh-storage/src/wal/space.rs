@@ -22,17 +22,64 @@ const LOW_WATER_SHARE: u64 = 8;
 /// The minimum segment size is the configured size divided by this.
 const SMALLEST_SHARE: u64 = 8;
 
+/// The disk space of a [`Wal`], in bytes.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct WalSpace {
+    /// The free space of the disk when it was last measured, if the disk reports it.
+    pub free: Option<u64>,
+    /// The unused part of the active segment, which is allocated already.
+    pub remainder: u64,
+    /// How much of the free space further segments can take.
+    pub allocatable: u64,
+    /// The usual size of a segment.
+    pub segment: u64,
+}
+
+/// What the WAL knows about the free space of its disk.
+#[derive(Debug, Default)]
+pub(super) struct SpaceGauge {
+    free: Option<u64>,
+    is_stale: bool,
+    /// The free space of which only the smallest segments may take any.
+    reserve: u64,
+}
+
 impl Wal {
+    /// The space that is left.
+    pub fn space(&self) -> WalSpace {
+        let allocatable = self.allocatable(self.gauge.free.unwrap_or(u64::MAX));
+        let segment = self.options.segment_bytes;
+        let allocatable = if allocatable < segment / SMALLEST_SHARE { 0 } else { allocatable };
+        WalSpace { free: self.gauge.free, remainder: self.free_bytes(), allocatable, segment }
+    }
+
+    /// Makes the next [`find_room`](Self::find_room) measure the free space.
+    pub const fn expire_free_space(&mut self) {
+        self.gauge.is_stale = true;
+    }
+
+    /// Allocates only the smallest segments from the last `bytes` of the disk, which other WALs
+    /// need too.
+    pub const fn share_reserve(&mut self, bytes: u64) {
+        self.gauge.reserve = bytes;
+    }
+
+    /// The number of the segment that holds an entry, or that would hold the next one.
+    pub fn segment_of(&self, index: u64) -> u32 {
+        self.table.segment(index).map_or(self.active.name.sequence, |(sequence, _)| sequence)
+    }
+
     /// Whether the last attempt to allocate space succeeded. If not, the rest of the active segment
     /// remains available for writes that cannot be rejected.
     pub const fn has_room(&self) -> bool {
         self.has_space
     }
 
-    /// Whether the last allocation failed or the active segment is nearly full.
+    /// Whether [`find_room`](Self::find_room) has work to do.
     #[doc(hidden)]
     pub fn needs_space(&self) -> bool {
-        !self.has_space || self.free_bytes() < self.low_water_bytes()
+        self.needs_segment() || self.gauge.is_stale
     }
 
     /// Starts a new segment if the active one is nearly full, so that a full disk is detected while
@@ -43,7 +90,10 @@ impl Wal {
     /// [`WalError::Poisoned`]: a write or sync failed.
     pub fn find_room(&mut self) -> Result<bool, WalError> {
         self.check_not_poisoned()?;
-        if self.needs_space() {
+        if self.gauge.is_stale {
+            self.measure_free_space();
+        }
+        if self.needs_segment() {
             match self.rotate(0) {
                 Ok(()) | Err(WalError::NoSpace { .. }) => {}
                 Err(error) => return Err(error),
@@ -69,6 +119,20 @@ impl Wal {
         self.check_not_poisoned()?;
         self.prepared = Some(self.segment_after(point)?);
         Ok(())
+    }
+
+    fn needs_segment(&self) -> bool {
+        !self.has_space || self.free_bytes() < self.low_water_bytes()
+    }
+
+    fn measure_free_space(&mut self) {
+        self.gauge.free = self.disk.free_bytes(&self.dir).unwrap_or_default();
+        self.gauge.is_stale = false;
+    }
+
+    /// How much of `free` segments may take. It leaves a margin for the file system's metadata.
+    fn allocatable(&self, free: u64) -> u64 {
+        (free - free / 16).saturating_sub(self.free_bytes_min)
     }
 
     /// A segment with less free space than this is nearly full.
@@ -122,10 +186,10 @@ impl Wal {
         let usual = self.options.segment_bytes.max(needed);
         let smallest = (self.options.segment_bytes / SMALLEST_SHARE).max(needed);
         // If the free space is unknown, let the allocation decide.
-        let free = self.disk.free_bytes(&self.dir).unwrap_or_default().unwrap_or(u64::MAX);
-        // Leave a margin for the file system's own metadata.
-        let free = free - free / 16;
-        let bytes = usual.min(free.saturating_sub(self.free_bytes_min));
+        self.measure_free_space();
+        let free = self.gauge.free.unwrap_or(u64::MAX);
+        let unreserved = free.saturating_sub(self.gauge.reserve).max(smallest);
+        let bytes = usual.min(self.allocatable(free)).min(unreserved);
         if bytes < smallest {
             return Err(self.failed(WalError::NoSpace { bytes: smallest }));
         }
@@ -134,6 +198,7 @@ impl Wal {
         let bytes = recovery::segment_bytes(bytes)?;
         let created = Segment::create(&*self.disk, &self.dir, identity, sequence, before, bytes);
         self.has_space = created.is_ok();
+        self.gauge.free = self.gauge.free.map(|free| free.saturating_sub(bytes.into()));
         created.map_err(|error| self.failed(error))
     }
 

@@ -277,7 +277,11 @@ pub(crate) fn write_failed(error: &Error, within: Duration) -> Failure {
     let failure = failed(error, error.effect(), within);
     match error.effect() {
         Effect::None => failure.adding("nothing was written"),
-        Effect::Unknown if error.code() == ErrorCode::NotRelayed => failure.next("do not retry"),
+        Effect::Unknown
+            if matches!(error.code(), ErrorCode::AlreadyApplied | ErrorCode::NotRelayed) =>
+        {
+            failure.next("do not retry")
+        }
         Effect::Unknown => failure.next(CHECK_FIRST),
     }
 }
@@ -359,8 +363,8 @@ fn next_step(failure: kv::Failure) -> Option<String> {
     }
     if failure == kv::Failure::LeaseFull {
         return Some(format!(
-            "the limits are {LEASES_MAX} leases and {LEASE_KEYS_MAX} keys per lease: \
-             {WHEN_OUT_OF_LEASES}"
+            "the limits are {LEASE_KEYS_MAX} keys per lease and, until all members are upgraded, \
+             {LEASES_MAX} leases: {WHEN_OUT_OF_LEASES}"
         ));
     }
     if failure == kv::Failure::Outdated {

@@ -6,7 +6,6 @@ use std::time::Duration;
 use serde::Serialize;
 use zmesh::config::{Period, Size};
 use zmesh::consensus::Role;
-use zmesh::kv::LEASES_MAX;
 use zmesh::publish::Publications;
 use zmesh::replica::{CLOCK_SKEW_MAX, Divergence};
 use zmesh::site::Sites;
@@ -18,11 +17,13 @@ use zmesh_server::serve::allow_list::PROBLEM_LABEL;
 
 use super::unlinked;
 use crate::cli::commands::copies::backup;
-use crate::cli::commands::data::kv::{WHEN_FULL, WHEN_OUT_OF_LEASES};
+use crate::cli::commands::data::kv::WHEN_FULL;
 use crate::cli::connect::client::{self, Client, KnownNode, NodePlace};
 use crate::cli::output::failure::Failure;
 use crate::cli::output::{Output, TableRow};
 use crate::cli::{Connect, Context};
+
+mod resources;
 
 /// How many remote nodes are named in a remark; `zmesh peers` lists all.
 const REMOTE_NAMES_MAX: usize = 10;
@@ -54,6 +55,7 @@ pub(crate) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             publications,
             policy,
             failing_tasks,
+            resources,
             ..
         } = overview;
         status.peers.retain(|peer| peer.node != own);
@@ -69,6 +71,7 @@ pub(crate) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             publications,
             policy,
             failing_tasks,
+            resources,
         }
     });
     print(&rows.collect::<Vec<_>>(), context.out)
@@ -115,7 +118,10 @@ fn print(rows: &[Row], out: Output) -> Result<(), Failure> {
     let tasks = rows
         .iter()
         .flat_map(|row| row.failing_tasks.iter().map(|task| task_remark(&row.status.node, task)));
-    let mut remarks = store.chain(tasks).chain(clocks).chain(policy_remarks(rows)).chain(nodes);
+    let resources =
+        rows.iter().flat_map(|row| resources::remarks(&row.status.node, row.resources.as_ref()));
+    let mut remarks =
+        store.chain(resources).chain(tasks).chain(clocks).chain(policy_remarks(rows)).chain(nodes);
     remarks.try_for_each(|remark| out.text(&remark))
 }
 
@@ -155,20 +161,17 @@ fn messaging_remarks(row: &Row) -> Vec<String> {
 
 /// Returns the limits that the store has reached.
 fn capacity_remarks(store: &StoreStatus) -> Vec<String> {
-    let StoreStatus { bytes, bytes_max, leases, .. } = *store;
+    let StoreStatus { bytes, bytes_max, .. } = *store;
     let full = store
         .is_full
         .then(|| format!("the store is full ({bytes} bytes of {}): {WHEN_FULL}", Size(bytes_max)));
-    let out_of_leases = (leases >= LEASES_MAX as u64).then(|| {
-        format!("the store has its limit of {leases} leases, so locks fail: {WHEN_OUT_OF_LEASES}")
-    });
     let blocked = (store.outbox_blocked_topics > 0).then(|| {
         let (topics, records) = (store.outbox_blocked_topics, store.outbox_records);
         format!(
             "the outbox is blocked (topics: {topics}, records: {records}): see `zmesh kv outbox`"
         )
     });
-    full.into_iter().chain(out_of_leases).chain(blocked).collect()
+    full.into_iter().chain(blocked).collect()
 }
 
 fn task_remark(node: &NodeId, failing: &FailingTask) -> String {
@@ -314,6 +317,8 @@ struct Row {
     policy: Option<status::PolicyStatus>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     failing_tasks: Vec<FailingTask>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    resources: Option<status::ResourceStatus>,
 }
 
 impl TableRow for Row {
@@ -448,12 +453,10 @@ mod tests {
     }
 
     #[test]
-    fn each_limit_of_the_store_has_its_own_advice() {
+    fn full_store_comes_with_advice() {
         let mut store = StoreStatus::default();
         assert!(capacity_remarks(&store).is_empty());
-        store.leases = LEASES_MAX as u64;
-        assert!(capacity_remarks(&store).concat().ends_with(WHEN_OUT_OF_LEASES));
-        (store.leases, store.is_full) = (0, true);
+        store.is_full = true;
         assert!(capacity_remarks(&store).concat().ends_with(WHEN_FULL));
     }
 }

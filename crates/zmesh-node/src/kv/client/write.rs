@@ -11,7 +11,7 @@ use crate::kv::command::{
     Condition, InvalidCommand, KeyRange, Operation, Settled, StepResult, Transaction, is_internal,
 };
 use crate::kv::error::Error;
-use crate::kv::table::{ApplyEdit, ClearKey, SetKey, Transact};
+use crate::kv::table::{ApplyEdit, ClearKey, RestoreEdit, SetKey, Transact};
 
 /// A write of one key, created by [`Kv::set`]. Await it to run it.
 ///
@@ -342,9 +342,15 @@ pub(super) async fn transact(
         Some(number) => &kv.of_number(number),
         None => kv,
     };
-    let StoreAnswer { node, applied, found: settled, .. } = match edit.into_transaction() {
-        Ok(transaction) => kv.command(&Transact { transaction }).await?,
-        Err(edit) => kv.command(&ApplyEdit { edit }).await?,
+    let StoreAnswer { node, applied, found: settled, .. } = if kv.is_restoring
+        && crate::feature::Feature::RestoreWrites.is_enabled_at(kv.client.agreed_level())
+    {
+        kv.command(&RestoreEdit { edit }).await?
+    } else {
+        match edit.into_transaction() {
+            Ok(transaction) => kv.command(&Transact { transaction }).await?,
+            Err(edit) => kv.command(&ApplyEdit { edit }).await?,
+        }
     };
     Ok((node, Written::of(settled.revision, &applied), settled))
 }

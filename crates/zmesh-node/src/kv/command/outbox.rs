@@ -13,7 +13,7 @@ use crate::log::{ValidName, is_name};
 /// Maximum topics per branch of a transaction, and maximum deliveries.
 pub const OUTPUTS_MAX: usize = 1_024;
 /// Maximum feeds per store.
-pub const FEEDS_MAX: usize = 256;
+pub const FEEDS_MAX: usize = zmesh_base::limit::FEEDS;
 /// Maximum bytes of the reason why a lane is blocked.
 pub const REASON_BYTES_MAX: usize = 512;
 

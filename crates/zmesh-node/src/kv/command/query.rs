@@ -10,10 +10,10 @@ use super::{InvalidCommand, check_key};
 use crate::codec::{Encoding, Reader, Rest, Wire};
 
 /// Maximum entries or events per response, regardless of the requested limit.
-pub const PAGE_LIMIT_MAX: u32 = 10_000;
+pub const PAGE_LIMIT_MAX: u32 = zmesh_base::limit::PAGE_ITEMS;
 /// Maximum bytes of keys and values per response, regardless of the requested limit. A single entry
 /// may be larger.
-pub const PAGE_BYTES_MAX: u32 = 1024 * 1024;
+pub const PAGE_BYTES_MAX: u32 = zmesh_base::limit::PAGE_BYTES;
 
 const KEYS_ONLY: u8 = 1;
 const REVERSE: u8 = 2;

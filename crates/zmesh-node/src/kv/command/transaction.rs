@@ -11,7 +11,7 @@ use super::{InvalidCommand, check_key, check_value};
 use crate::codec::{Key, List, NonDefault, Reader, Value, Wire};
 
 /// Maximum conditions and operations per transaction, combined.
-pub const OPERATIONS_MAX: usize = 128;
+pub const OPERATIONS_MAX: usize = zmesh_base::limit::OPERATIONS;
 
 /// Operations that are applied atomically, in one log entry.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Wire)]

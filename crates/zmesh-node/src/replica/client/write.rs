@@ -209,6 +209,10 @@ impl Client {
                         }
                         continue;
                     }
+                    Some(Outcome::Refused(error @ SessionError::AlreadyApplied)) => {
+                        identity.settle();
+                        ClientError::unknown_by_session(error, id)
+                    }
                     Some(Outcome::Refused(error)) => {
                         if attempts.is_uncertain() {
                             ClientError::unknown_by_session(error, id)

@@ -8,6 +8,7 @@ use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -133,6 +134,13 @@ impl Leader {
     /// [`ReplicaError::Stopped`]: its last handle is gone.
     pub fn replica(&self) -> Result<Replica, ReplicaError> {
         self.replica.upgrade().ok_or(ReplicaError::Stopped)
+    }
+
+    /// Whether a member has only the reserve of its disk left.
+    pub fn is_short_of_disk(&self) -> bool {
+        let is_short =
+            |it: Replica| it.handle.shared.driver.is_short_of_disk.load(Ordering::Relaxed);
+        self.replica().is_ok_and(is_short)
     }
 
     /// How long this step may wait for work before it returns without having done any.

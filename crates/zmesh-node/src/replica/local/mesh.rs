@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_base::account::StatePlan;
 use zmesh_replica::__private::{AnnouncedReplica, NodeAccess, Resources, own_level};
 use zmesh_replica::Leadership;
 
@@ -48,6 +49,7 @@ impl NodeAccess for NodeMesh<'_> {
             frame_bytes_max: self.node.system_bytes_max(),
             replication_bytes_max: self.node.memory().replication_bytes_max(),
             responses: self.node.memory().responses().clone(),
+            account: self.node.memory().state.clone(),
         }
     }
 
@@ -81,6 +83,10 @@ impl NodeAccess for NodeMesh<'_> {
         let peer = self.node.peer(node.as_str());
         let names = peer.and_then(|peer| peer.labels.get(MEMBERS_LABEL).cloned());
         names.is_some_and(|names| names.split(' ').any(|one| one == self.shared.name))
+    }
+
+    fn plan_of(&self, node: &NodeId) -> Option<StatePlan> {
+        StatePlan::parse(self.node.peer(node.as_str())?.labels.get(StatePlan::LABEL)?)
     }
 
     /// Those in the preferred leader zone, if this node is outside it. Nodes that prefer a

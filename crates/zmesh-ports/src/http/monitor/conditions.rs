@@ -123,6 +123,22 @@ pub(super) fn disk_fills_up(facts: &Facts<'_>) -> Vec<Finding> {
     })
 }
 
+pub(super) fn topics_fill_disk(facts: &Facts<'_>) -> Vec<Finding> {
+    of_nodes(facts, |report, _| {
+        let topics =
+            &report.resources.as_ref().filter(|it| it.is_disk_filling_up())?.growing_topics;
+        let names = Vec::from_iter(topics.keys().map(String::as_str)).join(", ");
+        Some(if names.is_empty() { names } else { format!("without a retention limit: {names}") })
+    })
+}
+
+pub(super) fn state_fills_up(facts: &Facts<'_>) -> Vec<Finding> {
+    of_nodes(facts, |report, _| {
+        let resources = report.resources.as_ref().filter(|it| it.is_memory_filling_up())?;
+        Some(format!("{} of {} bytes", resources.other_bytes, resources.other_bytes_max))
+    })
+}
+
 pub(super) fn store_full(facts: &Facts<'_>) -> Vec<Finding> {
     of_store(facts, |it| it.is_full.then(|| format!("{} of {} bytes", it.bytes, it.bytes_max)))
 }

@@ -108,6 +108,26 @@ pub(in crate::http) const RULES: &[AlertRule] = &[
         check: conditions::disk_fills_up,
     },
     AlertRule {
+        alert: "ZmeshTopicsFillDisk",
+        expr: "zmesh_disk_topic_bytes > 4 * zmesh_disk_spare_bytes",
+        for_seconds: 60,
+        severity: "warning",
+        summary: "Topics have used more than 80% of their space on {{ $labels.instance \
+                  }}",
+        next: "Find the topics that grow with zmesh status, then give them a retention limit.",
+        check: conditions::topics_fill_disk,
+    },
+    AlertRule {
+        alert: "ZmeshStateFillsUp",
+        expr: "zmesh_state_other_bytes > 0.8 * zmesh_state_other_limit_bytes",
+        for_seconds: 60,
+        severity: "warning",
+        summary: "The state outside the store has used more than 80% of its memory on \
+                  {{ $labels.instance }}",
+        next: "Find the largest part with zmesh status, then shrink it or raise --memory-max.",
+        check: conditions::state_fills_up,
+    },
+    AlertRule {
         alert: "ZmeshStoreFull",
         expr: "max by (job) (zmesh_store_full) == 1",
         for_seconds: 60,
@@ -139,7 +159,7 @@ pub(in crate::http) const RULES: &[AlertRule] = &[
         expr: "max by (job) (zmesh_store_leases) > 50000",
         for_seconds: 300,
         severity: "warning",
-        summary: "The store is running out of leases, which locks need",
+        summary: "The store has more than 50,000 leases, so a client may be leaking them",
         next: "Find the client that does not revoke its leases: zmesh kv lease list.",
         check: conditions::many_leases,
     },

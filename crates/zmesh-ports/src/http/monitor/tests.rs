@@ -98,6 +98,12 @@ fn every_rule_warns_about_its_fault_and_no_other() {
         ("StoreFull", |it, _| it.status["store"]["is_full"] = json!(true)),
         ("StoreFillsUp", |it, _| it.status["store"]["bytes"] = json!(91)),
         ("Evictions", |it, step| it.status["store"]["evicted"] = json!(step.min(1))),
+        ("TopicsFillDisk", |it, _| {
+            it.status["resources"] = json!({"topic_bytes": 900, "disk_spare_bytes": 100})
+        }),
+        ("StateFillsUp", |it, _| {
+            it.status["resources"] = json!({"other_bytes": 900, "other_bytes_max": 1_000})
+        }),
         ("ManyLeases", |it, _| it.status["store"]["leases"] = json!(50_001)),
         ("ClockSkew", |it, _| it.status["clock_skew_ms"] = json!(-501)),
         ("SlowDisk", |it, step| it.status["latencies"]["sync"]["buckets"][12] = json!(2 * step)),

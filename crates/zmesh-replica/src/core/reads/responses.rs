@@ -7,6 +7,7 @@
 //! built, where the state machine would build the same bytes again.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -32,6 +33,8 @@ pub(super) struct Responses {
     /// The latest large responses, with their queries.
     remembered: VecDeque<(Bytes, Circumstances, Evaluated)>,
     built_bytes: usize,
+    /// The time spent on building them.
+    time: Duration,
 }
 
 /// Everything but the query on which a response depends.
@@ -53,7 +56,11 @@ pub(super) struct Evaluated {
 impl Responses {
     pub(super) fn begin_turn(&mut self) {
         self.remembered.clear();
-        self.built_bytes = 0;
+        (self.built_bytes, self.time) = (0, Duration::ZERO);
+    }
+
+    pub(super) fn renew_time(&mut self) {
+        self.time = Duration::ZERO;
     }
 
     pub(super) fn is_turn_full(&self) -> bool {
@@ -65,21 +72,30 @@ impl Responses {
         found.map(|(.., evaluated)| evaluated.clone())
     }
 
-    fn keep(&mut self, query: &Bytes, under: Circumstances, built: (Bytes, bool)) -> Evaluated {
-        let (response, depends_on_now) = built;
-        let free_bytes_max = if self.is_turn_full() { TINY_BYTES_MAX } else { SMALL_BYTES_MAX };
+    /// Charges a response to the budget, unless it is small.
+    pub(super) fn charge(&mut self, response: Bytes, depends_on_now: bool) -> Evaluated {
+        let budget = self.budget.as_ref().filter(|_| response.len() > self.free_bytes_max());
         self.built_bytes = self.built_bytes.saturating_add(response.len());
-        if response.len() <= free_bytes_max {
-            return Evaluated { response: Ok(response), depends_on_now };
-        }
-        let response = match &self.budget {
+        let response = match budget {
             Some(budget) => budget.share(response, Priority::Reply).map_err(ReplicaError::Memory),
             None => Ok(response),
         };
-        let evaluated = Evaluated { response, depends_on_now };
-        self.remembered.truncate(REMEMBERED_MAX - 1);
-        self.remembered.push_front((query.clone(), under, evaluated.clone()));
+        Evaluated { response, depends_on_now }
+    }
+
+    fn keep(&mut self, query: &Bytes, under: Circumstances, built: (Bytes, bool)) -> Evaluated {
+        let (response, depends_on_now) = built;
+        let is_large = response.len() > self.free_bytes_max();
+        let evaluated = self.charge(response, depends_on_now);
+        if is_large {
+            self.remembered.truncate(REMEMBERED_MAX - 1);
+            self.remembered.push_front((query.clone(), under, evaluated.clone()));
+        }
         evaluated
+    }
+
+    fn free_bytes_max(&self) -> usize {
+        if self.is_turn_full() { TINY_BYTES_MAX } else { SMALL_BYTES_MAX }
     }
 }
 
@@ -89,12 +105,18 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.reads.responses.budget = Some(budget);
     }
 
+    /// Whether the queries of this turn have used up their time.
+    pub(super) fn has_read_enough(&self) -> bool {
+        self.reads.responses.time > self.turn_time_max()
+    }
+
     /// Answers a query at the log time `now`.
     pub(super) fn evaluate(&mut self, query: &Bytes, now: Option<u64>) -> Evaluated {
         let under = Circumstances { applied: self.applier.index(), now, is_blocking: false };
         self.reads.responses.recall(query, under).unwrap_or_else(|| {
-            let past = LogReader { now, ..self.past() };
+            let (past, began) = (LogReader { now, ..self.past() }, self.stopwatch.read());
             let built = (self.machine.query(query, &past), past.depends_on_now.get());
+            self.reads.responses.time += self.stopwatch.read() - began;
             self.reads.responses.keep(query, under, built)
         })
     }
@@ -104,8 +126,10 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         let under =
             Circumstances { applied: self.applier.index(), now: self.log_now(), is_blocking: true };
         self.reads.responses.recall(query, under).or_else(|| {
-            let response = self.machine.poll_query(query, &self.past())?;
-            Some(self.reads.responses.keep(query, under, (response, false)))
+            let began = self.stopwatch.read();
+            let response = self.machine.poll_query(query, &self.past());
+            self.reads.responses.time += self.stopwatch.read() - began;
+            Some(self.reads.responses.keep(query, under, (response?, false)))
         })
     }
 }

@@ -27,6 +27,10 @@ use crate::wal::Point;
 
 /// Maximum number of snapshots kept. Beyond it, the most closely spaced ones are dropped.
 const KEPT_MAX: usize = 16;
+/// The same while they are tiny, or together take at most one of `LOG_PARTS` of the log.
+const SMALL_KEPT_MAX: usize = 64;
+const TINY_BYTES: u64 = 64 << 10;
+const LOG_PARTS: u64 = 16;
 
 /// The snapshots on disk, and the policy for keeping and offering them.
 #[derive(Debug, Default)]
@@ -36,6 +40,7 @@ pub(super) struct Retention {
     is_low_on_space: bool,
     /// The index of the snapshot up to which compaction was last requested.
     compacted: u64,
+    are_small: bool,
 }
 
 #[derive(Debug)]
@@ -43,6 +48,8 @@ struct KeptSnapshot {
     point: Point,
     /// The size and checksum of the snapshot file, once verified.
     file: Option<Snapshot>,
+    /// The WAL segment in which the entries after it start, once known.
+    segment: Option<u32>,
 }
 
 /// The snapshot to offer to followers that need compacted entries.
@@ -56,25 +63,50 @@ pub(super) enum Offered<'a> {
     Verified(&'a Snapshot),
 }
 
+impl KeptSnapshot {
+    const fn new(point: Point, file: Option<Snapshot>) -> Self {
+        Self { point, file, segment: None }
+    }
+
+    /// The distance to a later snapshot: in segments if that is known, and then in entries.
+    fn distance(&self, later: &Self) -> (u32, u64) {
+        let segments = self.segment.zip(later.segment).map(|(from, to)| to.saturating_sub(from));
+        (segments.unwrap_or(0), later.point.index - self.point.index)
+    }
+}
+
 impl Retention {
     pub(super) fn new(older: Vec<Point>, newest: Option<Snapshot>) -> Self {
         let mut kept: Vec<_> =
-            older.into_iter().map(|point| KeptSnapshot { point, file: None }).collect();
-        kept.extend(newest.map(|file| KeptSnapshot { point: file.point, file: Some(file) }));
+            older.into_iter().map(|point| KeptSnapshot::new(point, None)).collect();
+        kept.extend(newest.map(|file| KeptSnapshot::new(file.point, Some(file))));
         assert!(kept.is_sorted_by(|a, b| a.point.index < b.point.index), "snapshots in order");
-        Self { kept, is_low_on_space: false, compacted: 0 }
+        Self { kept, is_low_on_space: false, compacted: 0, are_small: false }
     }
 
     /// Adds the newest snapshot, replacing any snapshot at the same index.
     pub(super) fn put(&mut self, snapshot: Snapshot) {
         let point = snapshot.point;
         self.kept.retain(|kept| kept.point.index < point.index);
-        self.kept.push(KeptSnapshot { point, file: Some(snapshot) });
+        self.kept.push(KeptSnapshot::new(point, Some(snapshot)));
     }
 
     /// Sets whether disk space is too low for more than the newest snapshot.
     pub(super) fn set_low_on_space(&mut self, is_low_on_space: bool) {
         self.is_low_on_space = is_low_on_space;
+    }
+
+    /// Sets the size of a snapshot, and that of the records in the log.
+    pub(super) fn set_sizes(&mut self, snapshot: u64, log: u64) {
+        let share = log / LOG_PARTS / SMALL_KEPT_MAX as u64;
+        self.are_small = log > 0 && snapshot <= share.max(TINY_BYTES);
+    }
+
+    /// Finds the segments of the new snapshots.
+    pub(super) fn locate(&mut self, segment_of: impl Fn(u64) -> u32) {
+        for kept in self.kept.iter_mut().rev().take_while(|kept| kept.segment.is_none()) {
+            kept.segment = Some(segment_of(kept.point.index + 1));
+        }
     }
 
     /// Keeps only `snapshot`, because the log now starts after it.
@@ -87,10 +119,10 @@ impl Retention {
     pub(super) fn prune(&mut self, low_water: Option<u64>) -> Option<Point> {
         let base = self.base(low_water);
         self.kept.drain(..base.unwrap_or(0));
-        while self.kept.len() > KEPT_MAX {
+        while self.kept.len() > if self.are_small { SMALL_KEPT_MAX } else { KEPT_MAX } {
             // The first and the last two are always needed.
             let between = 1..self.kept.len() - 2;
-            let gap = |at: &usize| self.kept[at + 1].point.index - self.kept[at - 1].point.index;
+            let gap = |at: &usize| self.kept[at - 1].distance(&self.kept[at + 1]);
             let Some(closest) = between.min_by_key(gap) else { break };
             self.kept.remove(closest);
         }
@@ -112,7 +144,7 @@ impl Retention {
     pub(super) fn offered(&self, low_water: Option<u64>) -> Offered<'_> {
         match self.below(low_water).map(|at| &self.kept[at]) {
             Some(KeptSnapshot { file: Some(snapshot), .. }) => Offered::Verified(snapshot),
-            Some(KeptSnapshot { point, file: None }) => Offered::Unverified(*point),
+            Some(KeptSnapshot { point, file: None, .. }) => Offered::Unverified(*point),
             None => Offered::Nothing,
         }
     }

@@ -1,6 +1,7 @@
 //! Snapshot transfer tests: in order, with loss, duplication and interruption, and from two
 //! leaders.
 
+use super::window::PARTS_ASKED_MAX;
 use super::*;
 use crate::consensus::membership::{Bootstrap, Member, Membership};
 
@@ -101,9 +102,11 @@ fn lost_chunk_is_requested_again() {
     assert!(receiver.take_frames().is_empty(), "too early");
     let due = receiver.poll_timeout().unwrap();
     receiver.turn(due);
-    deliver(&mut receiver, &mut sender, due, &[]);
-    assert_eq!(serve(&mut sender), 1);
-    deliver(&mut sender, &mut receiver, due, &[]);
+    for request in ["the probe", "the chunk"] {
+        deliver(&mut receiver, &mut sender, due, &[]);
+        assert_eq!(serve(&mut sender), 1, "{request}");
+        deliver(&mut sender, &mut receiver, due, &[]);
+    }
     assert_eq!(written(&mut receiver), [100]);
     assert!(receiver.take_check().is_some());
 }

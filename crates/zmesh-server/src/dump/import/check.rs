@@ -86,7 +86,10 @@ pub(super) async fn check<R: BufRead>(
     if needs.level {
         kv.require_level().await?;
     }
-    let (free, mut bytes) = (state.limits.bytes_max.saturating_sub(state.bytes), needs.bytes);
+    let may_exceed = Feature::RestoreWrites.is_enabled_at(kv.client().agreed_level());
+    let beyond = if may_exceed { kv::restore_allowance(state.limits) } else { 0 };
+    let free = state.limits.bytes_max.saturating_add(beyond).saturating_sub(state.bytes);
+    let mut bytes = needs.bytes;
     if state.keys > 0
         && (bytes > free || !Feature::LogicalKeys.is_enabled_at(kv.client().agreed_level()))
     {

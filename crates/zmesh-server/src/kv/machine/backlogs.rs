@@ -30,6 +30,11 @@ struct LaneSize {
 }
 
 impl Backlogs {
+    /// The size of all entries.
+    pub(super) fn bytes(&self) -> u64 {
+        self.0.values().map(|size| size.bytes).sum()
+    }
+
     /// Updates the sizes when a row is written or deleted.
     pub(super) fn replaced(
         &mut self,

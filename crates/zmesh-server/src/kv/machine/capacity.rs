@@ -34,6 +34,8 @@ pub(super) enum SpacePriority {
     /// The bookkeeping of consumers that drain a queue.
     Consumer = 3,
     Lock = 4,
+    /// A restore, which must accept whatever a running cluster can hold.
+    Restore = 5,
 }
 
 /// Tells whether the store is full. It informs operators only, and is not replicated.
@@ -98,6 +100,20 @@ pub(super) fn reserve(limits: Limits) -> u64 {
     (limits.bytes_max / 16).clamp(256 << 10, 64 << 20)
 }
 
+/// How far a write may exceed the limit.
+fn allowance(store: &KeyStore, priority: SpacePriority) -> u64 {
+    if priority == SpacePriority::Restore {
+        return restore_allowance(store.limits);
+    }
+    reserve(store.limits) / 4 * priority as u64
+}
+
+/// How far a restore may exceed the limit: by the reserve, and by up to a quarter, for which the
+/// history gives way. A store can be that large after a change of its limits or of its members.
+pub(crate) fn restore_allowance(limits: Limits) -> u64 {
+    reserve(limits).saturating_add(limits.history_bytes_max.min(limits.bytes_max / 4))
+}
+
 impl Keyspace<'_> {
     /// Whether the changes since `mark` fit, after reclaiming garbage, and evicting keys if the
     /// policy allows that.
@@ -113,7 +129,7 @@ impl Keyspace<'_> {
         if freed < needed {
             freed += self.evict(needed - freed);
         }
-        freed >= needed || over - freed <= i128::from(reserve(limits) / 4 * priority as u64)
+        freed >= needed || over - freed <= i128::from(allowance(self.draft.store, priority))
     }
 
     /// Reclaims garbage and expired keys ahead of the ticks, until they add up to `needed` bytes.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::capacity::SpacePriority;
 use super::draft::DraftAccess;
 use super::leases::Timing;
 use super::moment::Moment;
@@ -38,6 +39,9 @@ impl KvMachine {
                 it.answer(|it| self.transact(revision, &it.transaction.into(), None, effects))
             }
             C::ApplyEdit(it) => it.answer(|it| self.transact(revision, &it.edit, None, effects)),
+            C::RestoreEdit(it) => it.answer(|it| {
+                self.transact_with(revision, &it.edit, None, SpacePriority::Restore, effects)
+            }),
 
             C::GrantLease(it) => it.answer(|it| self.grant(revision, it.ttl, effects)),
             C::KeepLease(it) => it.answer(|it| self.keep(revision, it.lease, effects)),

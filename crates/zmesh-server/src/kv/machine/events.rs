@@ -22,7 +22,7 @@ use crate::kv::layout::{Header, Row, header_row, header_rows};
 const SCANNED_MAX: usize = 4_096;
 
 /// What a query is about.
-#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) enum Lens {
     /// The rows in a range.
     Rows,
@@ -84,7 +84,9 @@ impl KeyStore {
     /// occurred that the client should advance its position.
     pub(super) fn is_answered(&self, query: &EventQuery, found: &Events) -> bool {
         let passed = self.events.len().saturating_sub(self.event_number(query.from));
-        !found.events.is_empty() || passed >= self.progress_interval()
+        !found.events.is_empty()
+            || self.is_compacted(query.from)
+            || passed >= self.progress_interval()
     }
 
     /// Whether an events query that had no answer at revision `since` may have one now. This runs
@@ -183,7 +185,7 @@ impl KeyStore {
         owners.1.contains(&id)
     }
 
-    fn is_compacted(&self, from: Position) -> bool {
+    pub(super) fn is_compacted(&self, from: Position) -> bool {
         self.first > 0 && from < Position::after(self.first)
     }
 
@@ -237,7 +239,7 @@ fn row_change(event: &history::HistoryEvent) -> Option<KeyTransition<'_>> {
 }
 
 /// About the size of an event in a response.
-fn size(event: &Event) -> usize {
+pub(super) fn size(event: &Event) -> usize {
     let entries = [&event.entry, &event.previous].into_iter().flatten();
     event.key.len() + entries.map(|it| it.value.len() + it.key.len() + ENTRY_BYTES).sum::<usize>()
 }

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_base::feature::Feature;
 
 use super::super::command::edit::Expiry;
 use super::super::command::{Failure, Lease};
@@ -22,13 +23,13 @@ use crate::cow::Map;
 use crate::replica::Effects;
 
 /// The minimum TTL. Shorter requests are raised to it.
-pub const LEASE_TTL_MIN: Duration = Duration::from_millis(100);
+pub const LEASE_TTL_MIN: Duration = zmesh_base::limit::LEASE_TTL_MIN;
 /// The maximum TTL. Longer requests are lowered to it.
-pub const LEASE_TTL_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
-/// The maximum number of leases.
+pub const LEASE_TTL_MAX: Duration = zmesh_base::limit::LEASE_TTL_MAX;
+/// The maximum number of leases below feature level 5. From then on, only memory limits them.
 pub const LEASES_MAX: usize = 65_536;
 /// Maximum keys per lease, bounded because they are all deleted in one entry.
-pub const LEASE_KEYS_MAX: usize = 65_536;
+pub const LEASE_KEYS_MAX: usize = zmesh_base::limit::LEASE_KEYS;
 
 /// The active leases.
 #[derive(Clone, Debug, Default)]
@@ -87,7 +88,8 @@ impl LeaseTable {
         ttl: Duration,
         mut timing: Timing<'_>,
     ) -> Result<Lease, Failure> {
-        if self.open.len() >= LEASES_MAX {
+        let is_counted = !Feature::UncountedState.is_enabled_at(timing.effects.level());
+        if is_counted && self.open.len() >= LEASES_MAX {
             return Err(Failure::LeaseFull);
         }
         let ttl = ttl.clamp(LEASE_TTL_MIN, LEASE_TTL_MAX);
@@ -177,7 +179,7 @@ impl LeaseTable {
         Lease { id, ttl: terms.ttl, keys: self.keys(id) as u64 }
     }
 
-    fn keys(&self, lease: u64) -> usize {
+    pub(super) fn keys(&self, lease: u64) -> usize {
         self.attached.get(&lease).map_or(0, BTreeSet::len)
     }
 }

@@ -60,6 +60,14 @@ impl QuotaMeter {
         }
     }
 
+    /// Whether [`track`](Self::track) has nothing to measure.
+    pub(super) fn knows(&self, quotas: &[ByteAllowance]) -> bool {
+        quotas.iter().flat_map(|quota| quota.keys.spans()).all(|span| {
+            [&span.start, &span.end].into_iter().all(|name| self.segments.contains_key(name))
+                && self.segments_in(span).all(|(_, size)| size.is_some())
+        })
+    }
+
     /// Updates the sizes when a row gets a new version.
     pub(super) fn replaced(&mut self, before: Option<&Version>, after: &Version) {
         if self.segments.is_empty() {

@@ -5,9 +5,9 @@
 use super::store::KeyStore;
 
 /// How long a pin lasts without renewal, in milliseconds.
-const TTL: u64 = 30 * 60 * 1_000;
+const TTL: u64 = zmesh_base::limit::PIN_TTL.as_secs() * 1_000;
 /// The maximum number of pins. Each can grow to the size of the store.
-const PINS_MAX: usize = 16;
+const PINS_MAX: usize = zmesh_base::limit::PINS;
 
 /// The pins, least recently renewed first.
 #[derive(Clone, Debug, Default)]
@@ -28,6 +28,10 @@ impl Pins {
             self.0.remove(0);
         }
         self.0.push(PinnedStore { id, expiry: now + TTL, store });
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
 
     pub(super) fn remove(&mut self, id: u64) -> Option<KeyStore> {

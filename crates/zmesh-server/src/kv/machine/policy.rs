@@ -32,7 +32,9 @@ impl KvMachine {
         revision
     }
 
-    pub(super) fn report_policy(&self) {
+    pub(super) fn report_policy(&mut self) {
+        // The parsed forms take about three times as much as the text.
+        self.policy_bytes = serde_json::to_vec(&*self.policy).map_or(0, |it| 3 * it.len() as u64);
         if let Some(observer) = &self.policy_observer.0 {
             observer(Arc::clone(&self.policy));
         }

@@ -33,6 +33,8 @@ impl KvMachine {
                 (KeyRange::prefix(stored_key(database.unwrap_or(0), b"")), true)
             }
         };
+        self.watched.carry(&self.store, self.time.now);
+        self.watched.pass_purge(revision, &rest);
         let moment = Moment::new(self.time, None);
         loop {
             self.store.compact(revision);

@@ -9,6 +9,7 @@
 pub mod args;
 pub mod batch;
 pub mod commands;
+pub(super) mod cost;
 mod db;
 pub mod glob;
 mod lookups;

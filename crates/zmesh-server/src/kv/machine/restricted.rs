@@ -92,6 +92,13 @@ impl KvMachine {
         lens: Lens,
         restriction: Option<&Restriction>,
     ) -> Result<Events, Failure> {
+        if self.store.is_compacted(query.from)
+            && (restriction.is_none() || lens == Lens::Keys)
+            && let Some(mut found) = self.watched.events(&self.store, query, lens)
+        {
+            found.events.retain(|it| restriction.is_none_or(|own| own.readable.contains(&it.key)));
+            return Ok(found);
+        }
         let Some(Restriction { readable, .. }) = restriction else {
             return self.store.events(query, lens, |_| true);
         };

@@ -26,6 +26,10 @@ use crate::cow::Map;
 /// a large reduction of the history limits from stalling other commands.
 const FORGET_MAX: usize = 10_000;
 
+/// The number of changes within which a watch that keeps up has its position. A waiting one is moved
+/// on after a third of these.
+const RECENT_CHANGES: usize = 12_288;
+
 /// The key count from which prefetching pays off. Smaller stores mostly fit in the CPU cache.
 const PREFETCH_FROM: usize = 4_096;
 
@@ -183,7 +187,7 @@ impl KeyStore {
     }
 
     /// Commits one command's changes, which must be in key order with at most one per key. Passes
-    /// each key's old and new version to `replaced`.
+    /// each key's old and new version to `replaced`. The caller then [trims](Self::trim) the history.
     ///
     /// The deletion of a key that does not exist is recorded only if the key `leaves_trace`. Such a
     /// tombstone tells `WATCH` of a key that one command created and deleted.
@@ -209,7 +213,6 @@ impl KeyStore {
             self.revision = revision;
             self.record(event);
         }
-        self.trim();
     }
 
     /// Stores a new version of a key, built by `make` from the current one.
@@ -295,15 +298,25 @@ impl KeyStore {
     }
 
     /// Drops the oldest changes that exceed the history limits, but never the latest revision.
-    fn trim(&mut self) {
-        let least = self.events.len().saturating_sub(FORGET_MAX);
+    pub(super) fn trim(&mut self) {
+        self.trim_guarding(None, 0);
+    }
+
+    /// Like [`trim`](Self::trim), after a command has `added` changes. If that drops a recent
+    /// revision from `guard` on, it returns the store as it was before.
+    pub(super) fn trim_guarding(&mut self, guard: Option<u64>, added: usize) -> Option<Self> {
+        let (least, mut before) = (self.events.len().saturating_sub(FORGET_MAX), None);
         while self.exceeds_history_limits() && (self.events.len() > least || self.exceeds_ceiling())
         {
-            match self.events.oldest() {
-                Some(event) if event.revision() < self.revision => self.compact(event.revision()),
-                _ => break,
+            let oldest = self.events.oldest().map(HistoryEvent::revision);
+            let Some(oldest) = oldest.filter(|oldest| *oldest < self.revision) else { break };
+            let is_guarded = guard.is_some_and(|guard| oldest >= guard);
+            if is_guarded && before.is_none() && self.events.len() <= RECENT_CHANGES + added {
+                before = Some(self.clone());
             }
+            self.compact(oldest);
         }
+        before
     }
 
     fn exceeds_ceiling(&self) -> bool {

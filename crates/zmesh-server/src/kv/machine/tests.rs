@@ -19,6 +19,7 @@ use model::Model;
 use steps::{Step, range, step};
 
 mod capacity;
+mod costs;
 mod databases;
 mod expiry;
 mod keys;
@@ -33,6 +34,7 @@ mod revision_jump;
 mod scan;
 mod steps;
 mod timed;
+mod watched;
 
 /// The store keeps its own history and never reads the Raft log.
 struct NoAppliedLog;

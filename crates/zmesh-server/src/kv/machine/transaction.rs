@@ -66,6 +66,7 @@ impl<'a> Transactor<'a> {
         mut self,
         edit: &KvEdit,
         outputs: Option<Outputs<'_>>,
+        least: SpacePriority,
         has_marks: bool,
     ) -> Result<(Drafted, Settled), Response> {
         let unmet = check(self.before, &edit.conditions)?;
@@ -79,7 +80,7 @@ impl<'a> Transactor<'a> {
         let of_outputs = outputs.map(|it| it.write(&mut self.keys.draft, stamp, unmet.is_none()));
         let priority = steps.iter().map(priority).chain(of_outputs).min().unwrap_or_default();
         let fits = if self.is_logical() {
-            self.keys.make_fit(0, priority)
+            self.keys.make_fit(0, priority.max(least))
         } else {
             self.keys.draft.fits_quota()
         };

@@ -54,6 +54,16 @@ impl Groups {
         self.groups.is_empty()
     }
 
+    /// The number of consumers, and of the records that the consumer groups keep track of.
+    pub(in crate::log) fn population(&self) -> (u64, u64) {
+        let groups = || self.groups.values();
+        let tracked = groups().map(|it| {
+            let unfinished = it.in_flight.len() + it.available.len() + it.delayed.len();
+            unfinished + it.dead.len() + it.order.as_ref().map_or(0, KeyOrder::tracked)
+        });
+        (groups().map(|it| it.members.len()).sum::<usize>() as u64, tracked.sum::<usize>() as u64)
+    }
+
     /// Applies the command at log index `index` to a topic whose offsets are `bounds`. Timer
     /// changes are appended to `alarms`.
     pub fn apply(

@@ -71,6 +71,11 @@ struct Overflow {
 }
 
 impl KeyOrder {
+    /// The number of keys and records that take memory, apart from the queues of the keys.
+    pub(super) fn tracked(&self) -> usize {
+        self.lanes.len() + self.ready.len()
+    }
+
     /// Starts at a copied position. Nothing new is read until a scan has found the dead letters.
     pub(super) fn placed(
         dead: impl Iterator<Item = u64>,

@@ -4,13 +4,15 @@
 //! [timer](super::timers) is due. Until the first stamp, the leader's [alarms](super::legacy)
 //! propose commands instead.
 //!
-//! Record age is counted in seconds, in steps that a timer measures. It is therefore unaffected by
-//! system time changes, and pauses while there is no leader.
+//! Record age is counted in seconds of log time, without the steps of that clock. It is therefore
+//! unaffected by system time changes, and pauses while there is no leader. Below feature level 5, it
+//! also loses the part of its own step that has passed whenever that step changes.
 //!
 //! Pure. Invariant: a tick moves or cancels each timer that it runs, or does a part of its work, so
 //! ticks come to an end.
 
 use bytes::Bytes;
+use zmesh_base::feature::Feature;
 
 use super::legacy::{CLOCK_TIMER, apply_timer_changes};
 use super::timers::LogTimer;
@@ -31,14 +33,20 @@ impl LogMachine {
 
     pub(super) fn advance_clock(&mut self, stamp: Stamp, effects: &mut Effects) {
         let is_first = !self.has_clock();
+        let counted = self.uncounted_age(self.step(), effects).filter(|_| stamp.step.is_some());
         self.time.time = self.time.time.max(stamp.time);
         if is_first {
             effects.clear_alarm(CLOCK_TIMER);
         }
         if is_first || stamp.step.is_some() {
             self.time.ahead = stamp.step.unwrap_or(0).min(self.time.time);
-            self.restart_age_step(effects);
+            self.resume_age(counted, effects);
             self.restart_group_timeouts(effects);
+        } else if self.timers.get(&LogTimer::Age).is_some_and(|due| due <= self.time.time)
+            && let Some(elapsed) = self.uncounted_age(self.step(), effects)
+        {
+            // This comes before the command, whose records must not look older than they are.
+            self.resume_age(Some(elapsed), effects);
         }
     }
 
@@ -70,8 +78,27 @@ impl LogMachine {
         let before = self.step();
         self.ages.set(name, options.shortest_seconds());
         if self.step() != before {
-            self.restart_age_step(effects);
+            self.resume_age(self.uncounted_age(before, effects), effects);
         }
+    }
+
+    /// The milliseconds since record age last advanced, in steps of this length.
+    fn uncounted_age(&self, step: Option<u32>, effects: &Effects) -> Option<u64> {
+        let due = self
+            .timers
+            .get(&LogTimer::Age)
+            .filter(|_| self.has(Feature::ContinuousAge, effects))?;
+        Some((self.time.time + u64::from(step?) * 1_000).saturating_sub(due))
+    }
+
+    /// Counts the time that has `elapsed`, and starts the next step.
+    fn resume_age(&mut self, elapsed: Option<u64>, effects: &mut Effects) {
+        let Some(elapsed) = elapsed else { return self.restart_age_step(effects) };
+        if elapsed >= 1_000 {
+            self.advance_age(u32::try_from(elapsed / 1_000).unwrap_or(u32::MAX), effects);
+        }
+        let start = self.time.time - elapsed % 1_000;
+        self.timers.set(LogTimer::Age, self.step().map(|step| start + u64::from(step) * 1_000));
     }
 
     /// The step of record age in seconds, or `None` if no topic has an age limit.
@@ -80,15 +107,19 @@ impl LogMachine {
     }
 
     pub(super) fn age_by(&mut self, step: u32, effects: &mut Effects) {
-        self.clock = self.clock.saturating_add(step.min(STEP_MAX));
-        let due = self.topics.iter().filter(|(_, topic)| topic.is_due(self.clock));
-        for name in due.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
-            self.expire(&name, effects);
-        }
+        self.advance_age(step.min(STEP_MAX), effects);
         self.restart_age_step(effects);
     }
 
-    fn expire(&mut self, name: &Bytes, effects: &mut Effects) {
+    fn advance_age(&mut self, seconds: u32, effects: &mut Effects) {
+        self.clock = self.clock.saturating_add(seconds);
+        let due = self.topics.iter().filter(|(_, topic)| topic.is_due(self.clock));
+        for name in due.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
+            self.drop_aged(&name, effects);
+        }
+    }
+
+    fn drop_aged(&mut self, name: &Bytes, effects: &mut Effects) {
         let (clock, mut alarms) = (self.clock, Vec::new());
         let expired = self.with(name, |topic| {
             topic.trim_to_age(clock);

@@ -100,7 +100,7 @@ impl LogMachine {
             }),
             LogCommand::ControlMirror(it) => it.answer(|it| self.control(index, &it, effects)),
             LogCommand::CopyRecords(it) => it.answer(|it| self.copy(index, &it)),
-            LogCommand::CopyScheduled(it) => it.answer(|it| self.copy_scheduled(index, &it)),
+            LogCommand::CopyScheduled(it) => it.answer(|it| self.copy_scheduled(index, &it, level)),
             LogCommand::CreateTopic(it) => {
                 it.answer(|it| self.create(index, &it.topic, it.options, effects))
             }
@@ -119,7 +119,7 @@ impl LogMachine {
                 self.carry(index, &it.parts);
                 Ok(())
             }),
-            LogCommand::ScheduleRecords(it) => it.answer(|it| self.schedule(index, &it)),
+            LogCommand::ScheduleRecords(it) => it.answer(|it| self.schedule(index, &it, level)),
             LogCommand::SetCursor(it) => {
                 it.answer(|it| self.set_cursor(&it.topic, &it.cursor, it.expected, it.offset))
             }
@@ -141,6 +141,7 @@ impl LogMachine {
             LogQuery::GetCursor(it) => {
                 it.answer(|it| Ok(self.existing(&it.topic)?.cursors.get(&*it.cursor).copied()))
             }
+            LogQuery::GetDiskReport(it) => it.answer(|_| Ok(self.disk_report())),
             LogQuery::GetIntake(it) => it.answer(|it| Ok(self.intake(&it.topic, it.source))),
             LogQuery::GetIntakeAt(it) => {
                 it.answer(|it| Ok(self.intake_at(&it.topic, it.source, it.revision)))
@@ -156,6 +157,9 @@ impl LogMachine {
             LogQuery::NextKeyScan(it) => it.answer(|it| Ok(self.scan_keys(&it, past))),
             LogQuery::NextRelease(it) => it.answer(|it| self.next_release(it.turn, past)),
             LogQuery::NextRelocation(it) => it.answer(|it| self.spare(it.slack, past)),
+            LogQuery::NextRelocationBelow(it) => {
+                it.answer(|it| self.relocation_below(it.end, past))
+            }
             LogQuery::NextSweep(it) => it.answer(|it| self.sweep(&it.topic, it.id, it.until, past)),
             LogQuery::QueryGroups(it) => it.answer(|it| self.query_groups(&it.topic, &it.query)),
             LogQuery::ReadRecords(it) => it.answer(|it| self.read(&it, past)),

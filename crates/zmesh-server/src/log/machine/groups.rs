@@ -139,7 +139,7 @@ impl LogMachine {
         self.timers.set(LogTimer::Groups(name), due);
     }
 
-    fn has_group(&self, name: &Bytes, command: &ConsumerCommand) -> bool {
+    pub(super) fn has_group(&self, name: &Bytes, command: &ConsumerCommand) -> bool {
         self.topics.get(name).is_some_and(|topic| topic.groups.contains(command.group()))
     }
 }
@@ -153,7 +153,7 @@ fn makes_local(command: &ConsumerCommand) -> bool {
 }
 
 /// Whether a command creates its consumer group, and so its topic, if that is missing.
-fn may_create(command: &ConsumerCommand) -> bool {
+pub(super) fn may_create(command: &ConsumerCommand) -> bool {
     use ConsumerCommand::{CreateGroup, CreateWithPolicy, JoinGroup};
     matches!(command, CreateGroup(_) | CreateWithPolicy(_) | JoinGroup(_))
 }

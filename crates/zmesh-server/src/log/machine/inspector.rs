@@ -49,7 +49,9 @@ impl Inspector for LogInspector {
             LogQuery::ListScheduled(it) => require_any(inspection, &it.topic),
             LogQuery::QueryGroups(it) => inspection.require(Consume, &it.topic),
             LogQuery::ReadRecords(it) => inspection.require(Consume, &it.read.topic),
-            LogQuery::ListPermitted(_)
+            LogQuery::GetDiskReport(_)
+            | LogQuery::NextRelocationBelow(_)
+            | LogQuery::ListPermitted(_)
             | LogQuery::NextDirty(_)
             | LogQuery::NextIndexPages(_)
             | LogQuery::NextKeyScan(_)

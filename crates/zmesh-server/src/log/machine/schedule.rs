@@ -63,8 +63,14 @@ impl Schedules {
         self.bytes
     }
 
-    fn check_capacity(&self, more: usize) -> Result<(), Refusal> {
-        if self.count + more as u64 <= SCHEDULED_MAX {
+    /// The number of pending records.
+    pub(super) fn count(&self) -> u64 {
+        self.count
+    }
+
+    fn check_capacity(&self, more: usize, level: u32) -> Result<(), Refusal> {
+        if Feature::UncountedState.is_enabled_at(level) || self.count + more as u64 <= SCHEDULED_MAX
+        {
             Ok(())
         } else {
             Err(Refusal::ScheduleFull { limit: SCHEDULED_MAX })
@@ -131,6 +137,7 @@ impl LogMachine {
         &mut self,
         index: u64,
         command: &ScheduleRecords,
+        agreed: u32,
     ) -> Result<FirstScheduled, Refusal> {
         let ScheduleRecords { topic: ref name, must_exist, due, count, ref records } = *command;
         let (options, next_id) = match self.topics.get(&**name) {
@@ -145,7 +152,7 @@ impl LogMachine {
         let level = Feature::ScheduledRecords.level();
         options.admit(records, count, level)?;
         record::walk(records, count, level, |record| decoded.push(record))?;
-        self.schedules.check_capacity(decoded.len())?;
+        self.schedules.check_capacity(decoded.len(), agreed)?;
         let mut added = Vec::with_capacity(decoded.len());
         for (id, record) in (first..).zip(decoded) {
             let bytes = record.encoded_bytes();
@@ -194,6 +201,7 @@ impl LogMachine {
         &mut self,
         index: u64,
         command: &CopyScheduled,
+        agreed: u32,
     ) -> Result<u64, Refusal> {
         let CopyScheduled { topic: ref name, id, mirror_end, ref items } = *command;
         let topic = self.identified(name, id)?;
@@ -209,7 +217,7 @@ impl LogMachine {
         let (passed, new) =
             items.split_at(items.partition_point(|it| it.base < topic.schedule.next_id));
         let gone = passed.iter().filter(|item| topic.schedule.get(item.base).is_none()).count();
-        self.schedules.check_capacity(new.len())?;
+        self.schedules.check_capacity(new.len(), agreed)?;
         let mut left: usize = new.iter().map(Batch::encoded_bytes).sum();
         let mut added = Vec::with_capacity(new.len());
         for item in new {

@@ -531,3 +531,23 @@ mod paged;
 mod recreated;
 mod relocated;
 mod scheduled;
+
+/// Each change of the shortest age limit changes the step in which age is counted.
+#[test]
+fn records_expire_on_time_while_topics_with_a_shorter_age_come_and_go() {
+    let mut world = World::new();
+    let aged =
+        |seconds| TopicOptions { age: Some(Duration::from_secs(seconds)), ..Default::default() };
+    world.apply(&Command::Create { topic: name("keep"), options: aged(80) });
+    world.apply(&Command::Append(append("keep", 1, &["x"])));
+    let start = world.machine.time.time;
+    for turn in 1..=240 {
+        world.machine.advance(Stamp { time: start + turn * 400, step: None }, &mut effects());
+        world.apply(&match turn % 2 {
+            0 => Command::Delete { topic: name("brief") },
+            _ => Command::Create { topic: name("brief"), options: aged(8) },
+        });
+        assert!(turn >= 200 || world.view("keep").first == 0, "expired after {turn} turns");
+    }
+    assert_eq!(world.view("keep").first, 1);
+}

@@ -101,5 +101,6 @@ impl KvMachine {
         store.commit(store.revision + 1, drafted.changes, is_traced, |before, after| {
             index.replaced(before, after);
         });
+        store.trim();
     }
 }

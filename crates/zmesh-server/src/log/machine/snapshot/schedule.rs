@@ -16,7 +16,6 @@ use std::io::{self, Write};
 use bytes::{BufMut, BytesMut};
 
 use super::{SnapshotInput, require};
-use crate::log::SCHEDULED_MAX;
 use crate::log::machine::LogMachine;
 use crate::log::machine::topic::TopicState;
 use crate::log::schedule::pending::{ScheduleEntry, ScheduleSweep};
@@ -92,7 +91,6 @@ pub(super) fn read_pending(
         return Ok(());
     }
     let count = input.u64()?;
-    require(count <= SCHEDULED_MAX, "too many scheduled records")?;
     require(count > 0 || !schedule.is_due, "an empty schedule is due")?;
     let (mut last_id, mut last_index) = (0, topic.id);
     for _ in 0..count {

@@ -1,0 +1,176 @@
+//! The limits of replicated state: each with its reason, what happens at it, and the way out.
+//!
+//! `docs/reference/limits.md` is generated from this table. A limit follows from a resource or from
+//! a format, or it has a setting. A change to one that a state machine enforces needs a
+//! [feature](crate::feature).
+//!
+//! Pure.
+
+use std::time::Duration;
+
+const KIB: usize = 1 << 10;
+const MIB: usize = 1 << 20;
+const MINUTE: Duration = Duration::from_secs(60);
+const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// One row of the table.
+#[derive(Clone, Copy, Debug)]
+pub struct LimitRow {
+    /// The heading under which it is listed.
+    pub area: &'static str,
+    /// What is limited.
+    pub what: &'static str,
+    /// The text of the value, in which each `{}` stands for one of the constants.
+    pub value: &'static str,
+    /// The constants.
+    pub constants: &'static [LimitValue],
+    /// The resource, format or setting from which it follows.
+    pub reason: &'static str,
+    /// What happens at the limit, and the way out.
+    pub outcome: &'static str,
+}
+
+/// The value of a constant, with its unit.
+#[derive(Clone, Copy, Debug)]
+pub enum LimitValue {
+    /// A size in bytes.
+    Bytes(u64),
+    /// A number of things.
+    Count(u64),
+    /// A duration.
+    Time(Duration),
+}
+
+macro_rules! limits {
+    ($($area:literal {
+        $($what:literal: $value:literal $(, $name:ident: $type:ty = $unit:ident($number:expr))*
+            => $reason:literal, $outcome:literal;)*
+    })*) => {
+        $($($(
+            #[doc = concat!("A limit on: ", $what, ".")]
+            pub const $name: $type = $number;
+        )*)*)*
+
+        /// All limits, by area.
+        pub const TABLE: &[LimitRow] = &[$($(LimitRow {
+            area: $area,
+            what: $what,
+            value: $value,
+            constants: &[$(limits!(@value $unit $name),)*],
+            reason: $reason,
+            outcome: $outcome,
+        },)*)*];
+    };
+    (@value Time $name:ident) => { LimitValue::Time($name) };
+    (@value $unit:ident $name:ident) => { LimitValue::$unit($name as u64) };
+}
+
+limits! {
+    "Memory" {
+        "keys, values and outbox": "2 GiB, or what the smallest member holds"
+            => "memory; `zmesh kv limits --bytes-max`",
+            "`QUOTA_EXCEEDED`, unless eviction frees space. Deletes work, and locks, leased keys and \
+             queue consumers have a reserve.";
+        "history": "100,000 changes and 256 MiB, or a fifth of what the smallest member holds"
+            => "memory; `zmesh kv limits`",
+            "The oldest changes are dropped. A watch ends with `COMPACTED` only if it falls behind.";
+        "leases, idempotency keys, topics, consumer groups and scheduled records together":
+            "an eighth of a small member, and what the store's limits leave; {} in a program \
+             without a memory plan",
+            UNPLANNED_STATE_BYTES: u64 = Bytes(2 << 30)
+            => "memory; `--memory-max`",
+            "New ones fail with `QUOTA_EXCEEDED`, which names the largest part. Existing ones keep \
+             working, and each part can always use a sixteenth.";
+        "lifetime of an idempotency key": "{}; the newest {} of a Raft group stay while there is memory",
+            IDEMPOTENCY_TTL: Duration = Time(MINUTE.saturating_mul(10)),
+            IDEMPOTENCY_KEYS_KEPT: usize = Count(65_536)
+            => "memory; `--idempotency-ttl`",
+            "A later repetition is applied again. No key is dropped earlier.";
+        "responses kept for retries, per Raft group": "a quarter of that memory, from {} to {}",
+            RESPONSE_BYTES_MIN: u64 = Bytes(4 << 20),
+            RESPONSE_BYTES_MAX: u64 = Bytes(64 << 20)
+            => "memory",
+            "The largest are evicted. A retry then gets `ALREADY_APPLIED`, and is not applied again.";
+        "client sessions per Raft group": "{}",
+            SESSIONS: usize = Count(4_096)
+            => "one for each peer",
+            "The longest idle one ends, and its client opens another.";
+        "snapshots for dumps and mirrors": "{}, each for {} after its last use",
+            PINS: usize = Count(16),
+            PIN_TTL: Duration = Time(MINUTE.saturating_mul(30))
+            => "memory",
+            "The oldest is dropped, and its reader depends on the history.";
+    }
+    "Disk" {
+        "records of topics": "the disk, less a reserve of about a sixteenth of them"
+            => "disk",
+            "Appends fail with `NO_SPACE`. Trim, delete or configure a topic, and the space returns.";
+        "other writes": "the disk, less a snapshot"
+            => "disk",
+            "They fail with `NO_SPACE`. Reads, restarts, deletes, trims and retention still work.";
+    }
+    "Time" {
+        "work of a Raft group between two heartbeats": "a sixteenth of the election timeout"
+            => "time per turn; `--election-timeout`",
+            "The rest waits for the next turn.";
+        "slow commands and reads": "one of each at a time, on other threads, from {} rows on",
+            SLOW_ROWS: usize = Count(8_192)
+            => "time per turn",
+            "They wait, and fail with `BUSY` at their deadline. Other operations overtake them.";
+        "proposals waiting for a quorum": "{} and {}",
+            PROPOSALS: usize = Count(16_384),
+            PROPOSAL_BYTES: usize = Bytes(32 * MIB)
+            => "memory; `replica::Options`",
+            "`PROPOSALS_FULL`, which clients retry.";
+    }
+    "Store" {
+        "key": "{}", KEY_BYTES: usize = Bytes(4 * KIB)
+            => "format", "The write is refused. Use a hash of the key.";
+        "value, or results of a transaction": "{}", VALUE_BYTES: usize = Bytes(8 * MIB)
+            => "one message", "The write is refused. Split the value.";
+        "conditions and operations of a transaction, or keys of `set_many`": "{}",
+            OPERATIONS: usize = Count(128)
+            => "format", "The transaction is refused. Use several, or a Lua script.";
+        "page of keys or events, or keys of `get_many`": "{}; a page also ends after {}",
+            PAGE_ITEMS: u32 = Count(10_000),
+            PAGE_BYTES: u32 = Bytes(1 << 20)
+            => "time per turn", "The client asks for the next page.";
+        "keys of a lease": "{}", LEASE_KEYS: usize = Count(65_536)
+            => "time per turn: they expire together", "`QUOTA_EXCEEDED`. Use another lease, or a TTL.";
+        "TTL of a lease": "{} to {}",
+            LEASE_TTL_MIN: Duration = Time(Duration::from_millis(100)),
+            LEASE_TTL_MAX: Duration = Time(DAY.saturating_mul(365))
+            => "format", "It is clamped, as the response shows.";
+        "feeds": "{}", FEEDS: usize = Count(256)
+            => "time per write", "The feed is refused. Use a shorter prefix for several.";
+    }
+    "Log" {
+        "Raft groups": "4, and at most {}", LOG_GROUPS: u16 = Count(16)
+            => "`--log-groups`, when the cluster is created", "Dump and restore into a new cluster.";
+        "topics per Raft group": "{}", TOPICS: usize = Count(100_000)
+            => "time per turn: a snapshot starts with a copy of their list",
+            "`LOG_LIMIT`. Delete topics, or use keys within one.";
+        "cursors": "{} per topic, and {} per Raft group",
+            TOPIC_CURSORS: usize = Count(1_024),
+            CURSORS: usize = Count(100_000)
+            => "format", "`LOG_LIMIT`. Delete cursors, or keep offsets in the store.";
+        "name of a topic, cursor, consumer group or consumer": "{}", NAME_BYTES: usize = Bytes(255)
+            => "format", "It is refused.";
+        "record": "1 MiB, and at most {}; its key {}",
+            RECORD_BYTES: usize = Bytes(8 * MIB - KIB),
+            RECORD_KEY_BYTES: usize = Bytes(4 * KIB)
+            => "one message; `record_bytes_max` of the topic", "`PAYLOAD_TOO_LARGE`. Raise the option.";
+        "atomic batch": "{} records, and the largest record's size", BATCH_RECORDS: usize = Count(65_536)
+            => "one message", "It is refused. Append several.";
+    }
+    "Documents" {
+        "document or patch as compact JSON": "{}, nested {} deep",
+            DOCUMENT_BYTES: usize = Bytes(MIB),
+            DOCUMENT_NESTING: usize = Count(100)
+            => "format", "The change is refused. Split the document.";
+        "operations of a patch": "{}", PATCH_OPERATIONS: usize = Count(1_000)
+            => "format", "The patch is refused. Replace the enclosing value.";
+        "open documents per handle": "{}", OPEN_DOCUMENTS: usize = Count(256)
+            => "memory of the client", "Opening fails. Close some, or use another handle.";
+    }
+}

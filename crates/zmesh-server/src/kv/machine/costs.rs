@@ -1,0 +1,118 @@
+//! What the store and its commands cost: memory, disk space and time.
+//!
+//! Pure. These are estimates for the leader and the driver. No replicated result depends on them.
+
+use bytes::Bytes;
+use zmesh_base::limit::SLOW_ROWS;
+
+use super::moment::Moment;
+use super::redis::batch::RedisBatch;
+use super::redis::commands;
+use super::{KvMachine, redis};
+use crate::codec::{Row, Wire};
+use crate::kv::command::edit::{KvEdit, Step};
+use crate::kv::command::{KeyRange, Operation};
+use crate::kv::layout::SCRIPTS;
+use crate::kv::table::{
+    ApplyEdit, GrantLease, QueryBatch, RevokeLease, RunBatch, RunPrepared, SetEviction,
+    StoreCommand,
+};
+use crate::replica::{DiskUse, Footprint, Growth, StatePart};
+use crate::restriction::Restriction;
+
+/// The size of the calls of scripts that take as long to repeat.
+const SLOW_RECORD_BYTES: usize = 512 << 10;
+/// The memory of a lease with its timer and its set of keys.
+const LEASE_BYTES: u64 = 400;
+
+impl KvMachine {
+    pub(super) fn measure(&self) -> Footprint {
+        let (state, mut footprint) = (self.store.state(), Footprint::default());
+        let outbox = self.index.backlogs.bytes().min(state.bytes);
+        footprint.add(StatePart::Keys, state.bytes - outbox);
+        footprint.add(StatePart::Outbox, outbox);
+        footprint.add(StatePart::History, state.history_bytes);
+        footprint.add(StatePart::Leases, self.leases.open.len() as u64 * LEASE_BYTES);
+        let scripts = self.store.range(&KeyRange::prefix(SCRIPTS));
+        footprint.add(StatePart::Scripts, scripts.map(|script| script.cost()).sum());
+        footprint.add(StatePart::Policy, self.policy_bytes);
+        footprint.store_limit =
+            state.limits.bytes_max.saturating_add(state.limits.history_bytes_max);
+        footprint.has_copies = !self.pins.is_empty();
+        footprint
+    }
+
+    pub(super) fn is_slow_command(&self, command: &Bytes) -> bool {
+        // A step of the clock restarts every lease.
+        if command.is_empty() {
+            return self.leases.open.len() > SLOW_ROWS;
+        }
+        let inner = Restriction::skip(command);
+        let is_large = self.store.live.len() > SLOW_ROWS;
+        if is_large && inner.len() < command.len() && self.needs_first_scan(command) {
+            return true;
+        }
+        if RunBatch::matches(inner) {
+            return redis::cost::is_slow(&self.store, &command.slice_ref(&inner[1..]));
+        }
+        if RunPrepared::matches(inner) {
+            return inner.len() > SLOW_RECORD_BYTES;
+        }
+        let may_be_slow =
+            ApplyEdit::matches(inner) || RevokeLease::matches(inner) || SetEviction::matches(inner);
+        if !(is_large && may_be_slow) {
+            return false;
+        }
+        match StoreCommand::read(&command.slice_ref(inner), |_| true) {
+            Ok(StoreCommand::ApplyEdit(it)) => it.edit.steps().any(|step| self.clears_many(step)),
+            Ok(StoreCommand::RevokeLease(it)) => self.leases.keys(it.lease) > SLOW_ROWS,
+            decoded => decoded.is_ok(),
+        }
+    }
+
+    pub(super) fn is_slow_read(&self, query: &Bytes) -> bool {
+        let inner = Restriction::skip(query);
+        QueryBatch::matches(inner)
+            && redis::cost::is_slow(&self.store, &query.slice_ref(&inner[1..]))
+    }
+
+    fn needs_first_scan(&self, command: &Bytes) -> bool {
+        Restriction::detach(command).is_some_and(|(it, _)| !self.meter.knows(&it.quotas))
+    }
+
+    fn clears_many(&self, step: &Step) -> bool {
+        let Step::ClearAll { range } = step else { return false };
+        self.view(&Moment::new(self.time, None)).keys(range).nth(SLOW_ROWS).is_some()
+    }
+}
+
+pub(super) fn growth(command: &[u8]) -> Option<Growth> {
+    GrantLease::matches(Restriction::skip(command))
+        .then(|| Growth::new(StatePart::Leases, LEASE_BYTES))
+}
+
+pub(super) fn disk_use(command: &Bytes) -> DiskUse {
+    use StoreCommand as C;
+    let command = StoreCommand::read(&command.slice_ref(Restriction::skip(command)), |_| true);
+    let frees = match command {
+        Ok(C::ClearKey(_) | C::CompactHistory(_) | C::RevokeLease(_) | C::SetLimits(_)) => true,
+        Ok(C::ApplyEdit(it)) => only_deletes(&it.edit),
+        Ok(C::Transact(it)) => only_deletes(&it.transaction.into()),
+        Ok(C::RunBatch(it)) => RedisBatch::from_bytes(it.batch).is_ok_and(|batch| {
+            let shrinks = |words: &Vec<Bytes>| commands::find(words).is_ok_and(|it| it.shrinks);
+            batch.commands.iter().all(shrinks)
+        }),
+        Ok(_) | Err(_) => false,
+    };
+    if frees { DiskUse::Frees } else { DiskUse::Transient }
+}
+
+fn only_deletes(edit: &KvEdit) -> bool {
+    edit.steps().all(|step| {
+        matches!(
+            step,
+            Step::ClearAll { .. }
+                | Step::Operation(Operation::Clear { .. } | Operation::ClearRange { .. })
+        )
+    })
+}

@@ -1,0 +1,35 @@
+//! Tests of which commands count as slow, and which free space.
+
+use super::timed::Timed;
+use super::*;
+use crate::kv::machine::redis::batch::RedisBatch;
+use zmesh_base::limit::SLOW_ROWS;
+
+#[test]
+fn only_commands_that_visit_many_rows_are_slow() {
+    let mut world = Timed::new();
+    let members = String::from_iter((0..=SLOW_ROWS).map(|number| format!(" {number}")));
+    world.redis(&format!("SADD a{members}; SADD b{members}; SADD small 1"));
+    let is_slow = |text| {
+        let batch =
+            RedisBatch { watched: Some(vec![(1, "k".into())]), ..world.batch(text) }.encode();
+        assert_eq!(world.machine.is_slow(&batch), world.machine.is_slow_query(&batch), "{text}");
+        world.machine.is_slow(&batch)
+    };
+    for text in ["SINTERCARD 2 a b", "GET k; SunionStore c a", "SORT_RO a", "FLUSHALL", "KEYS *"] {
+        assert!(is_slow(text), "{text}");
+    }
+    for text in ["SET k v", "SINTER a small", "SUNIONSTORE a small", "SISMEMBER a 1", "SUNION"] {
+        assert!(!is_slow(text), "{text}");
+    }
+}
+
+#[test]
+fn only_deletes_may_use_the_last_of_the_disk() {
+    let world = Timed::new();
+    let frees = |command: Bytes| world.machine.disk_use(&command) == DiskUse::Frees;
+    assert!(frees(world.batch("DEL a; LTRIM b 0 1").encode()));
+    assert!(frees(Command::Clear { key: "a".into() }.encode().unwrap()));
+    assert!(!frees(world.batch("DEL a; SET a 1").encode()));
+    assert!(!frees(Command::Set { key: "a".into(), value: "1".into() }.encode().unwrap()));
+}

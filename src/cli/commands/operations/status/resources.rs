@@ -1,0 +1,49 @@
+//! The remarks of `zmesh status` about the memory and the disk of a member.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use zmesh::NodeId;
+use zmesh::config::Size;
+use zmesh::status::ResourceStatus;
+
+const MIB: u64 = 1 << 20;
+
+/// The parts that take at least a MiB, and the limits that are near.
+pub(super) fn remarks(node: &NodeId, resources: Option<&ResourceStatus>) -> Vec<String> {
+    let Some(resources) = resources else { return Vec::new() };
+    let parts = largest_first(&resources.memory);
+    let parts = (!parts.is_empty()).then(|| format!("{node} memory: {parts}"));
+    let memory = resources.is_memory_filling_up().then(|| {
+        format!(
+            "{node} uses {} of {} for the state outside the store, and then refuses more: shrink \
+             the largest part, or raise --memory-max",
+            rounded(resources.other_bytes),
+            rounded(resources.other_bytes_max),
+        )
+    });
+    let disk = resources.is_disk_filling_up().then(|| {
+        let advice = match largest_first(&resources.growing_topics) {
+            topics if topics.is_empty() => "lower their retention limits".to_owned(),
+            topics => format!("these have no retention limit: {topics}"),
+        };
+        format!(
+            "{node} has {} of disk space left for topics, which take {}: {advice}",
+            rounded(resources.disk_spare_bytes.unwrap_or(0)),
+            rounded(resources.topic_bytes),
+        )
+    });
+    parts.into_iter().chain(memory).chain(disk).collect()
+}
+
+fn largest_first(sizes: &BTreeMap<String, u64>) -> String {
+    let mut sizes = Vec::from_iter(sizes.iter().filter(|(_, bytes)| **bytes >= MIB));
+    sizes.sort_by_key(|(_, bytes)| Reverse(**bytes));
+    let each =
+        sizes.iter().map(|(name, bytes)| format!("{} {}", name.escape_debug(), rounded(**bytes)));
+    Vec::from_iter(each).join(", ")
+}
+
+fn rounded(bytes: u64) -> Size {
+    Size(bytes / MIB * MIB)
+}
