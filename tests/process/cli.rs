@@ -19,6 +19,7 @@ mod directories;
 mod documents;
 #[cfg(target_os = "linux")]
 mod escapes;
+mod exhaustion;
 mod expiry;
 mod joining;
 mod keys;

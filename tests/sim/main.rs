@@ -3,6 +3,7 @@
 
 #![expect(clippy::unwrap_used, reason = "`allow-unwrap-in-tests` does not cover helper functions")]
 
+mod ageing;
 mod cluster;
 mod document;
 mod replicas;

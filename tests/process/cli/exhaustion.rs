@@ -1,0 +1,250 @@
+//! Fills a member's memory and its disk. Each time, it must refuse clearly, stay alive, restart, and
+//! recover through zmesh's own commands.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use zmesh::kv::{Kv, Operation};
+use zmesh::log::{Log, Record, TopicOptions};
+use zmesh::replica::session::IdempotencyKey;
+use zmesh::{ErrorCode, Node};
+use zmesh_testkit::small_disk::SmallDisk;
+use zmesh_testkit::waiting::until;
+
+use super::memory::peak_mib;
+use super::nodes::Served;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// A full disk is retried until the timeout.
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(3);
+const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+const MEMORY_MIB: u64 = 128;
+
+/// A member, and a client of it.
+struct Member {
+    served: Served,
+    flags: &'static [&'static str],
+    client: Node,
+    cgroup: Option<MemoryGroup>,
+}
+
+/// A kernel limit on the memory of a process, in a cgroup below that of the test.
+struct MemoryGroup(PathBuf);
+
+impl MemoryGroup {
+    /// Returns `None` if that is not permitted. The peak of the process is checked either way.
+    fn confine(pid: u32) -> Option<Self> {
+        let own = std::fs::read_to_string("/proc/self/cgroup").ok()?;
+        let version_1 = own.lines().find_map(|line| line.split_once(":memory:"));
+        let (parent, file) = match version_1 {
+            Some((_, path)) => (format!("memory{path}"), "memory.limit_in_bytes"),
+            None => (own.trim().strip_prefix("0::/")?.to_owned(), "memory.max"),
+        };
+        let group = Self(PathBuf::from(format!("/sys/fs/cgroup/{parent}/zmesh-test-{pid}")));
+        std::fs::create_dir(&group.0).ok()?;
+        std::fs::write(group.0.join(file), (MEMORY_MIB << 20).to_string()).ok()?;
+        std::fs::write(group.0.join("cgroup.procs"), pid.to_string()).ok().map(|()| group)
+    }
+}
+
+impl Drop for MemoryGroup {
+    fn drop(&mut self) {
+        drop(std::fs::remove_dir(&self.0));
+    }
+}
+
+impl Member {
+    fn start(dir: tempfile::TempDir, flags: &'static [&'static str]) -> Self {
+        let served =
+            Served::start_in(dir, &[&["--data-dir", "data", "--log-groups", "1"], flags].concat());
+        let is_limited = flags.contains(&"--memory-max");
+        let cgroup = is_limited.then(|| MemoryGroup::confine(served.pid())).flatten();
+        let socket = format!("ipc://{}", served.dir().join("socket").display());
+        let client = Node::builder("client").connect(socket).start().unwrap();
+        Self { served, flags, client, cgroup }
+    }
+
+    fn kv(&self) -> Kv {
+        Kv::new(&self.client).with_timeout(TIMEOUT)
+    }
+
+    fn log(&self) -> Log {
+        Log::new(&self.client).with_timeout(TIMEOUT)
+    }
+
+    /// Kills the member, which must still be alive and within its memory.
+    fn kill(self) -> tempfile::TempDir {
+        let peak = peak_mib(self.served.pid());
+        assert!(!self.flags.contains(&"--memory-max") || peak < MEMORY_MIB, "{peak} MiB");
+        let dir = self.served.kill();
+        drop(self.cgroup);
+        dir
+    }
+
+    fn restart(self) -> Self {
+        let flags = self.flags;
+        Self::start(self.kill(), flags)
+    }
+
+    /// Appends to these topics in turn until the disk is full. Returns the number of rounds.
+    async fn fill_disk(&self, topics: &[&str]) -> u64 {
+        let log = self.log().with_timeout(REFUSAL_TIMEOUT);
+        for round in 0..10_000 {
+            for topic in topics {
+                match log.topic((*topic).to_owned()).append(Record::new(vec![7; 200_000])).await {
+                    Err(error) if error.code() == ErrorCode::NoSpace => return round,
+                    appended => drop(appended.unwrap()),
+                }
+            }
+        }
+        panic!("the disk does not fill up");
+    }
+}
+
+/// Repeats a write until it is refused for lack of memory. Returns how many succeeded.
+async fn until_refused(write: impl AsyncFn(u64) -> Result<(), ErrorCode>) -> u64 {
+    for count in (0..2_000_000).step_by(50) {
+        let results = join_all((count..count + 50).map(|number| write(number))).await;
+        if let Some(position) = results.iter().position(Result::is_err) {
+            assert_eq!(results[position], Err(ErrorCode::QuotaExceeded));
+            return count + position as u64;
+        }
+    }
+    panic!("memory does not run out");
+}
+
+fn small_member(flags: &'static [&'static str]) -> Member {
+    Member::start(tempfile::tempdir().unwrap(), flags)
+}
+
+#[tokio::test]
+#[ignore = "full tier: fills the memory"]
+async fn each_kind_of_write_is_refused_before_memory_runs_out_and_can_be_undone() {
+    let member = small_member(&["--memory-max", "128MiB"]);
+    let (kv, log) = (member.kv(), member.log());
+    until("the ceiling", async || kv.usage().await.ok()?.ceiling).await;
+    let set =
+        async |n| kv.set(format!("k/{n}"), vec![0; 1_000]).await.map(drop).map_err(|it| it.code());
+    assert!(until_refused(set).await > 10_000);
+    let schedule = async |_| {
+        let reminders = log.topic("reminders");
+        reminders
+            .append_batch(vec![Record::new("x"); 100])
+            .deliver_after(DAY)
+            .await
+            .map(drop)
+            .map_err(|it| it.code())
+    };
+    assert!(until_refused(schedule).await > 500);
+    let create = async |n| {
+        let topic = log.topic(format!("t{n}"));
+        topic.create(TopicOptions::default()).await.map(drop).map_err(|it| it.code())
+    };
+    assert!(until_refused(create).await > 100, "a full account leaves each part a share");
+    let grant = async |_| kv.grant(DAY).await.map(drop).map_err(|it| it.code());
+    assert!(until_refused(grant).await > 1_000);
+
+    let member = member.restart();
+    let (kv, log) = (member.kv(), member.log());
+    assert!(kv.get("k/0").await.unwrap().is_some());
+    assert!(log.topic("reminders").scheduled_count().await.unwrap() > 50_000);
+    log.topic("reminders").delete().await.unwrap();
+    kv.clear("k/0").await.unwrap();
+    until("memory for a lease", async || kv.grant(DAY).await.ok()).await;
+    member.kill();
+}
+
+#[tokio::test]
+#[ignore = "full tier: fills the memory"]
+async fn idempotency_keys_are_refused_rather_than_forgotten_early() {
+    let member = small_member(&["--memory-max", "128MiB"]);
+    let pay = async |kv: &Kv, number: u64| {
+        let once = kv.once(IdempotencyKey::new(number.into(), 0));
+        once.txn().then(Operation::add("paid", 1)).await.map(drop).map_err(|it| it.code())
+    };
+    let kv = member.kv();
+    until("the ceiling", async || kv.usage().await.ok()?.ceiling).await;
+    assert!(until_refused(async |number| pay(&kv, number).await).await > 70_000);
+    let paid = kv.get("paid").await.unwrap().unwrap().value;
+
+    let member = member.restart();
+    pay(&member.kv(), 0).await.unwrap();
+    assert_eq!(member.kv().get("paid").await.unwrap().unwrap().value, paid);
+
+    let member =
+        Member::start(member.kill(), &["--memory-max", "128MiB", "--idempotency-ttl", "1s"]);
+    let kv = member.kv();
+    until("memory for a key", async || pay(&kv, u64::MAX).await.ok()).await;
+    member.kill();
+}
+
+#[tokio::test]
+async fn responses_of_idle_clients_stay_within_memory_and_evict_no_key() {
+    let member = small_member(&["--memory-max", "128MiB"]);
+    member.kv().set("catalogue", vec![b'x'; 3_000_000]).await.unwrap();
+    until("the ceiling", async || member.kv().usage().await.ok()?.ceiling).await;
+    let load = async |kv: Kv| {
+        kv.txn().then(Operation::add("loads", 1)).then(Operation::get("catalogue")).await
+    };
+    let keyed = |number| member.kv().once(IdempotencyKey::new(number, 0));
+    let mut idle = Vec::new();
+    for number in 0..40 {
+        let kv = member.kv();
+        join_all((0..9).map(|_| kv.set("up", "1").into_future())).await;
+        load(kv.clone()).await.unwrap();
+        load(keyed(number)).await.unwrap();
+        idle.push(kv);
+    }
+    let repeated = load(keyed(0)).await.unwrap_err();
+    assert_eq!(repeated.code(), ErrorCode::AlreadyApplied, "{repeated}");
+    assert_eq!(member.kv().get("loads").await.unwrap().unwrap().value, "80");
+    member.restart().kill();
+}
+
+/// Returns `None` if mounting is not permitted.
+fn member_on_small_disk() -> Option<(SmallDisk, Member)> {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = SmallDisk::mount(dir.path().join("data"), "80m")?;
+    Some((disk, Member::start(dir, &["--segment-bytes", "8MiB"])))
+}
+
+#[tokio::test]
+async fn deleted_topic_gives_its_space_back_although_another_lies_between_its_records() {
+    let Some((_disk, member)) = member_on_small_disk() else { return };
+    let rounds = member.fill_disk(&["keep", "keep", "drop"]).await;
+    assert!(rounds > 50, "{rounds}");
+    member.kv().set("lock", "the store still works").await.unwrap();
+    let resources = &member.served.json(&["status"])["resources"];
+    assert!(resources["growing_topics"]["keep"].as_u64().is_some(), "{resources}");
+
+    let member = member.restart();
+    let log = member.log();
+    log.topic("drop").delete().await.unwrap();
+    for _ in 0..rounds / 2 {
+        log.topic("new").append(Record::new(vec![7; 200_000])).await.unwrap();
+    }
+    let last = log.topic("keep").read(2 * rounds - 1, Default::default()).await.unwrap();
+    let first = log.topic("keep").read(0, Default::default()).await.unwrap();
+    assert_eq!((first.records[0].value().len(), last.records[0].value().len()), (200_000, 200_000));
+    member.kill();
+}
+
+#[tokio::test]
+async fn retention_frees_a_disk_that_another_program_has_filled() {
+    let Some((disk, member)) = member_on_small_disk() else { return };
+    for _ in 0..150 {
+        member.log().topic("events").append(Record::new(vec![7; 200_000])).await.unwrap();
+    }
+    disk.fill();
+    member.fill_disk(&["events"]).await;
+
+    let member = member.restart();
+    let events = member.log().topic("events");
+    let options = TopicOptions { age: Some(Duration::from_secs(1)), ..TopicOptions::default() };
+    events.configure(options).await.unwrap();
+    for _ in 0..50 {
+        events.append(Record::new(vec![7; 200_000])).await.unwrap();
+    }
+    member.kill();
+}
