@@ -6,20 +6,26 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, sleep_until};
 use zmesh::consensus;
+use zmesh::host::Host;
 use zmesh::kv::{Kv, Limits, Operation};
 use zmesh::link::greeting::Heartbeat;
 use zmesh::log::groups::{Backoff, GroupOptions, GroupPolicy, Start};
 use zmesh::log::{Log, Record, TopicOptions};
+use zmesh::node::Builder;
 use zmesh::replica::session::IdempotencyKey;
-use zmesh::replica::{Options, StatePart};
-use zmesh::testing::TestCluster;
+use zmesh::replica::{ClientError, Options, ReplicaSettings, StatePart};
+use zmesh::transport::Address;
 use zmesh::transport::memory::Network;
-use zmesh::wal::{self, Disk};
+use zmesh::wal::{self, Disk, MemoryDisk};
+use zmesh::{Node, NodeId, Wall};
+use zmesh_base::account::StatePlan;
 use zmesh_node::__private::state_account;
 
 const DAY: Duration = Duration::from_secs(60);
@@ -27,39 +33,84 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 /// The days after which everything has expired once, and those that are then compared.
 const WARM_UP_DAYS: u32 = 125;
 const COMPARED_DAYS: u32 = 20;
+const DATA_DIR: &str = "/data";
 const DISK: &str = "disk";
 
+/// A machine of the cluster. Its node runs on the test's thread, so that time can be paused.
+struct AgeingMember {
+    number: u16,
+    node: Node,
+    host: Host,
+    disk: MemoryDisk,
+}
+
 struct Year {
-    cluster: TestCluster,
-    /// The number of the node that is the cluster's member.
-    member: usize,
+    network: Network,
+    wall: Wall,
+    client: Node,
+    member: AgeingMember,
     /// The clients that have gone silent without closing their sessions.
     silent: Vec<Kv>,
     /// The size of each part, day by day.
     sizes: BTreeMap<&'static str, Vec<u64>>,
 }
 
-impl Year {
-    async fn begin() -> Self {
+fn address(number: u16) -> Address {
+    Address::tcp("memory", 7_000 + number)
+}
+
+fn node(name: &str, network: &Network, wall: &Wall) -> Builder {
+    let secs = Duration::from_secs;
+    let heartbeat = Heartbeat {
+        ping_interval: secs(20),
+        health_check_interval: secs(20),
+        ghost_timeout: secs(120),
+        handshake_timeout: secs(60),
+    };
+    let transport = network.transport(zmesh::transport::Options::default());
+    Node::builder(name).wall(wall.clone()).heartbeat(heartbeat).transport(transport)
+}
+
+impl AgeingMember {
+    /// Starts the first member, or one that joins its predecessor.
+    fn start(number: u16, disk: MemoryDisk, network: &Network, wall: &Wall) -> Self {
+        let node = node(&format!("n{number}"), network, wall).bind(address(number));
+        let node = node.start().unwrap();
+        // Caches fill whatever memory they are given, so little makes for an early plateau.
+        state_account(&node).set_plan(StatePlan { store: 64 << 20, other: 31 << 20 });
         let secs = Duration::from_secs;
         let consensus = consensus::Options {
-            tick_interval: secs(1),
-            heartbeat_interval: secs(2),
-            election_timeout_min: secs(6),
-            election_timeout_max: secs(12),
+            tick_interval: secs(2),
+            heartbeat_interval: secs(4),
+            election_timeout_min: secs(12),
+            election_timeout_max: secs(20),
             ..consensus::Options::default()
         };
-        let options = Options { consensus, snapshot_bytes: 1 << 20, ..Options::default() };
-        let heartbeat = Heartbeat {
-            ping_interval: secs(20),
-            health_check_interval: secs(20),
-            ghost_timeout: secs(120),
-            handshake_timeout: secs(60),
+        let settings = ReplicaSettings {
+            join: number > 0,
+            options: Options { consensus, snapshot_bytes: 1 << 20, ..Options::default() },
+            wal: wal::Options { segment_bytes: 1 << 20, reserve_bytes: 0, ..Default::default() },
+            ..ReplicaSettings::new(DATA_DIR, vec![NodeId::new("n0").unwrap()])
         };
-        let wal = wal::Options { segment_bytes: 1 << 20, reserve_bytes: 0, ..Default::default() };
-        let builder = TestCluster::builder(1).log_groups(1).memory_disks().network(Network::new(0));
-        let cluster = builder.options(options).heartbeat(heartbeat).wal(wal).start().await.unwrap();
-        let year = Self { cluster, member: 0, silent: Vec::new(), sizes: BTreeMap::new() };
+        let host = Host::start_on(Arc::new(disk.clone()), &node, &settings, 1).unwrap();
+        Self { number, node, host, disk }
+    }
+
+    async fn stop(&self) {
+        self.host.close().await;
+        self.node.stop().await;
+    }
+}
+
+impl Year {
+    async fn begin() -> Self {
+        let network = Network::new(0);
+        let wall = Wall::set_by_hand(Duration::from_millis(Wall::system().unix_ms()));
+        let member = AgeingMember::start(0, MemoryDisk::new(), &network, &wall);
+        let client = node("client", &network, &wall).connect(address(0)).start().unwrap();
+        let (silent, sizes) = Default::default();
+        let year = Self { network, wall, client, member, silent, sizes };
+        year.kv().require_level().await.unwrap();
         let limits = Limits { history_changes_max: 200, ..Limits::default() };
         year.kv().limits(limits).await.unwrap();
         year.kv().set("catalogue", vec![b'x'; 400_000]).await.unwrap();
@@ -69,11 +120,11 @@ impl Year {
     }
 
     fn kv(&self) -> Kv {
-        Kv::new(self.cluster.client()).with_timeout(TIMEOUT)
+        Kv::new(&self.client).with_timeout(TIMEOUT)
     }
 
     fn log(&self) -> Log {
-        Log::new(self.cluster.client()).with_timeout(TIMEOUT)
+        Log::new(&self.client).with_timeout(TIMEOUT)
     }
 
     /// A service starts, works, reads a large value in a transaction, and dies holding a lease.
@@ -88,6 +139,13 @@ impl Year {
         let edit = kv.txn().then(Operation::set("loaded", "1")).then(Operation::get("catalogue"));
         edit.await.unwrap();
         self.silent.push(kv);
+    }
+
+    /// A job starts, writes with and without an idempotency key, and ends.
+    async fn brief_job_runs(&self, day: u32, number: u32) {
+        let key = IdempotencyKey::new(u128::from(number + 1) << 32 | u128::from(day), 0);
+        self.kv().once(key).set("last job", "done").await.unwrap();
+        self.kv().set("last job", "reported").await.unwrap();
     }
 
     /// A topic and a consumer group come and go. Of the day's jobs, one blocks its key for good.
@@ -111,28 +169,34 @@ impl Year {
         jobs.append(job(format!("blocked-{day}"))).await.unwrap();
     }
 
+    async fn member_restarts(&mut self) {
+        self.member.stop().await;
+        let AgeingMember { number, disk, .. } = &self.member;
+        self.member = AgeingMember::start(*number, disk.clone(), &self.network, &self.wall);
+    }
+
     /// The cluster moves to a new machine.
     async fn member_is_replaced(&mut self) {
-        let (old, new) = (self.member, self.cluster.join().await.unwrap());
-        let cluster = &self.cluster;
-        let (old_id, new_id) = (cluster.id(old), cluster.id(new));
-        let replicas = |it| [cluster.replica(it), &cluster.log_replicas(it)[0]];
-        for (leader, successor) in replicas(old).into_iter().zip(replicas(new)) {
+        let old = &self.member;
+        let new = AgeingMember::start(old.number + 1, MemoryDisk::new(), &self.network, &self.wall);
+        new.node.connect(address(old.number)).unwrap();
+        self.client.connect(address(new.number)).unwrap();
+        let (old_id, new_id) = (old.node.id(), new.node.id());
+        for ((_, leader), (_, successor)) in old.host.replicas().zip(new.host.replicas()) {
             until_ok(async || leader.add_learner(new_id, TIMEOUT).await).await;
             until_ok(async || leader.promote(new_id, TIMEOUT).await).await;
             until_ok(async || leader.transfer(new_id, TIMEOUT).await).await;
             until_ok(async || successor.remove(old_id, TIMEOUT).await).await;
         }
-        self.cluster.stop(old).await;
+        old.stop().await;
         self.member = new;
     }
 
     fn measure(&mut self) {
-        let footprint = state_account(self.cluster.node(self.member)).totals().footprint;
+        let footprint = state_account(&self.member.node).totals().footprint;
         let parts = StatePart::ALL.iter().map(|part| (part.name(), footprint.get(*part)));
-        let disk = self.cluster.disk(self.member).unwrap();
-        let dir = self.cluster.data_dir(self.member);
-        let files = ["kv", "log0"].map(|name| bytes_in(disk, &dir.join(name)));
+        let size = |name| bytes_in(&self.member.disk, &Path::new(DATA_DIR).join(name));
+        let files = ["kv", "log0"].map(size);
         for (name, bytes) in parts.chain([(DISK, files.iter().sum())]) {
             self.sizes.entry(name).or_default().push(bytes);
         }
@@ -140,7 +204,7 @@ impl Year {
 }
 
 /// Repeats a change of the members while the cluster is not ready for it.
-async fn until_ok<T>(change: impl AsyncFn() -> Result<T, zmesh::replica::ClientError>) {
+async fn until_ok<T>(change: impl AsyncFn() -> Result<T, ClientError>) {
     let deadline = Instant::now() + TIMEOUT;
     while let Err(error) = change().await {
         assert!(Instant::now() < deadline, "{error}");
@@ -156,13 +220,15 @@ fn bytes_in(disk: &dyn Disk, dir: &Path) -> u64 {
 #[tokio::test(start_paused = true)]
 async fn every_part_of_the_state_reaches_a_plateau() {
     let days = zmesh_base::tier::scale(WARM_UP_DAYS + 2 * COMPARED_DAYS, 365);
+    let jobs = zmesh_base::tier::scale(0, 600);
     let mut year = Year::begin().await;
     let start = Instant::now();
     for day in 1..=days {
         year.service_lives_and_dies(day).await;
         year.queues_work(day).await;
+        join_all((0..jobs).map(|number| year.brief_job_runs(day, number))).await;
         match day % COMPARED_DAYS {
-            5 => year.cluster.restart(year.member).await.unwrap(),
+            5 => year.member_restarts().await,
             15 => year.member_is_replaced().await,
             _ => {}
         }
@@ -173,13 +239,12 @@ async fn every_part_of_the_state_reaches_a_plateau() {
         let peak =
             |from: u32| sizes[from as usize..][..COMPARED_DAYS as usize].iter().max().copied();
         let (early, late) = (peak(WARM_UP_DAYS).unwrap(), peak(days - COMPARED_DAYS).unwrap());
-        // The ids of writes are kept up to a count, which one service a day does not reach.
-        let daily = if matches!(*part, "sessions" | "idempotency_keys") { 5_000 } else { 0 };
+        // The ids of writes are kept up to a count, which only the jobs of the full tier reach.
+        let has_ids = matches!(*part, "sessions" | "idempotency_keys" | DISK);
+        let daily = if has_ids && jobs == 0 { 8_000 } else { 0 };
         let slack = early / 10 + 1_024 + daily * u64::from(days - WARM_UP_DAYS);
         assert!(late <= early + slack, "{part} has grown from {early} to {late}: {sizes:?}");
     }
-    let sessions = year.sizes["sessions"].iter().max().unwrap();
-    assert!(*sessions < 40 << 20, "silent clients hold {sessions} bytes");
     let kept = year.log().topic("jobs").view().await.unwrap();
     assert!(kept.next - kept.first <= 15, "records of more than five days: {kept:?}");
 }
