@@ -4,8 +4,10 @@
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
+use zmesh::kv::Limits;
 use zmesh::tcp::Server;
 use zmesh::testing::TestCluster;
+use zmesh::wal::Disk;
 use zmesh_testkit::waiting::{DEADLINE, until};
 
 #[cfg(feature = "lua")]
@@ -195,6 +197,20 @@ async fn mixed_pipelines_are_answered_in_order_through_a_failover() {
             assert_eq!(client.read().await, expected.to_string());
         }
     }
+}
+
+#[tokio::test]
+async fn pipeline_to_a_full_store_takes_log_space_in_proportion_to_its_length() {
+    let mesh = Mesh::start().await;
+    let (disk, dir) = (mesh.cluster.disk(0).unwrap(), mesh.cluster.data_dir(0));
+    let limits = Limits { bytes_max: 1, ..Limits::default() };
+    mesh.cluster.kv().with_timeout(DEADLINE).limits(limits).await.unwrap();
+    let (mut client, files) = (mesh.client(0).await, disk.list(dir).unwrap());
+    client.send(&vec![format!("SET key {}", "v".repeat(100)); 500].join("\r\n")).await;
+    for _ in 0..500 {
+        assert!(client.read().await.starts_with("OOM"));
+    }
+    assert_eq!(disk.list(dir).unwrap(), files, "the log has needed another segment");
 }
 
 /// The clients of a port share a session, whose cached responses are limited to 256 KiB.

@@ -282,9 +282,15 @@ impl Session<'_> {
         let mut batch =
             self.batch_of(requests.iter_mut().map(|it| std::mem::take(&mut it.words)).collect());
         (self.batch_bytes, self.batch_memory) = (0, 0);
+        // The store ends a batch at each refusal. Sending all later commands again every time would
+        // make a pipeline to a full store take log space in proportion to the square of its length.
+        let mut window = requests.len();
         while !requests.is_empty() {
             let started = self.now();
-            let outcome = self.store(&mut batch, requests.iter().any(|it| it.is_write), None).await;
+            let mut later = batch.commands.split_off(window.min(requests.len()));
+            let is_write = requests.iter().take(window).any(|it| it.is_write);
+            let outcome = self.store(&mut batch, is_write, None).await;
+            batch.commands.append(&mut later);
             let took = self.now() - started;
             let Ok(Outcome { replies, numbered, end, .. }) = outcome else {
                 // The store runs a pipeline up to its first denied command, so this is the first.
@@ -303,6 +309,7 @@ impl Session<'_> {
             };
             self.port.store.cursors.remember(&numbered);
             let done = replies.len().min(requests.len());
+            window = if done == 0 { window } else { 2 * done };
             batch.commands.drain(..done);
             for (number, (request, reply)) in (1..).zip(requests.drain(..done).zip(replies)) {
                 let mut answer = Ok(Reply::Encoded(reply));
