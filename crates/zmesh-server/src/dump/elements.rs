@@ -80,7 +80,9 @@ impl CollectionBuilder {
         let Self { key, expires_at, shape, last, max_deleted, added, .. } = self;
         let [last, max_deleted] = [last, max_deleted].map(|id| id.0.to_be_bytes());
         let ids = [&last[..], &max_deleted, &added.max(shape.length).to_be_bytes()].concat();
-        let ids = (shape.kind == Kind::Stream).then(|| Piece::Element(("i".into(), ids.into())));
+        // A stream that never had an entry has no such row, and must not grow in a restore.
+        let has_ids = shape.kind == Kind::Stream && ids.iter().any(|byte| *byte != 0);
+        let ids = has_ids.then(|| Piece::Element(("i".into(), ids.into())));
         ids.into_iter().chain([Piece::Collection { key, shape, expires_at }]).collect()
     }
 
