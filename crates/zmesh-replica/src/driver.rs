@@ -66,8 +66,7 @@ pub async fn run<M: Machine + Send + 'static>(
     let resources = mesh.resources();
     fit(&mut options, &resources);
     let scrub_limiter = RateLimiter::new(&options, shared.clock.now());
-    let blocks = store.files().blocks();
-    let waiting = DiskWaiter::new(shared.clock, blocks, options.write_aside_from);
+    let waiting = DiskWaiter::new(shared.clock, store.files().blocks(), options.write_aside_from);
     let tick_interval = options.consensus.tick_interval;
     let promise = options.consensus.election_timeout_min / 2;
     let (disk, dir) = store.place();
@@ -119,6 +118,7 @@ pub async fn run<M: Machine + Send + 'static>(
         preparation: None,
         slow_command: None,
         slow_read: None,
+        threads: slow_work::SlowThreads::default(),
         scrub_limiter,
         pass: Pass::Idle,
         membership_changes: 0,
@@ -208,6 +208,7 @@ struct ReplicaDriver<'a, M, N> {
     /// The slow work on other threads. Each result comes with the time that it took.
     slow_command: Option<tokio::task::JoinHandle<(SlowCommand<M>, Duration)>>,
     slow_read: Option<tokio::task::JoinHandle<(SlowReadDone, Duration)>>,
+    threads: slow_work::SlowThreads,
     /// The schedule and rate limit of scrubbing, and the state of the current pass.
     scrub_limiter: RateLimiter,
     pass: Pass,
@@ -466,14 +467,6 @@ impl<M: Machine + Send + 'static, N: NodeAccess> ReplicaDriver<'_, M, N> {
         let applied = self.core.applied();
         self.shared.applied.store(applied, Ordering::Relaxed);
         self.mesh.announce_applied(applied);
-    }
-
-    /// Starts preparing the commands of a new round, if there is one.
-    fn begin_preparation(&mut self) {
-        if let Some(preparation) = self.core.take_preparation() {
-            let blocks = self.store.files().blocks();
-            self.preparation = Some(spawn_background(blocks, move || preparation.run()));
-        }
     }
 
     /// Starts background work that must not block a turn.

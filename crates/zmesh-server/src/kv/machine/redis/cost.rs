@@ -14,7 +14,7 @@ use crate::codec::Wire;
 use crate::kv::layout::{Header, header_row, stored_key};
 
 /// The longest name of a command whose work is not proportional to its own size.
-const NAME_BYTES_MAX: usize = 11;
+const NAME_BYTES_MAX: usize = 16;
 /// The bytes of a batch before its watched keys: the time, the seed and the mode.
 const PREFIX_BYTES: usize = 17;
 /// The pairs of characters that `LCS` compares in the time that a row takes.
@@ -25,7 +25,9 @@ const PAIRS_PER_ROW: usize = 128;
 enum WorkMeasure {
     /// The elements of all collections that it names.
     AllElements,
-    /// The elements of the smallest of them.
+    /// The elements of its first key, if it asks for an open range without a count.
+    OpenRange,
+    /// The elements of the smallest collection that it names.
     FewestElements,
     /// The product of the lengths of two strings.
     Pairs,
@@ -36,8 +38,8 @@ enum WorkMeasure {
 /// Whether an encoded batch, without its opcode, is slow.
 pub(in crate::kv::machine) fn is_slow(store: &KeyStore, batch: &Bytes) -> bool {
     let Some((words, may_be_slow)) = skim(batch) else { return false };
-    if words > 2 * SLOW_ROWS || !may_be_slow {
-        return words > 2 * SLOW_ROWS;
+    if words > SLOW_ROWS || !may_be_slow {
+        return words > SLOW_ROWS;
     }
     RedisBatch::from_bytes(batch.clone()).is_ok_and(|batch| {
         let rows = |words: &Vec<Bytes>| rows_of(store, batch.database.unwrap_or(0), words);
@@ -82,6 +84,8 @@ fn measure_of(name: &[u8]) -> Option<WorkMeasure> {
         b"sinter" | b"sintercard" | b"sinterstore" | b"zinter" | b"zintercard" | b"zinterstore" => {
             WorkMeasure::FewestElements
         }
+        b"lrange" | b"xrange" | b"xrevrange" | b"zrange" | b"zrangebyscore" | b"zrevrange"
+        | b"zrevrangebyscore" => WorkMeasure::OpenRange,
         b"lcs" => WorkMeasure::Pairs,
         b"flushall" | b"flushdb" | b"keys" | b"swapdb" => WorkMeasure::Store,
         _ => return None,
@@ -104,6 +108,18 @@ fn rows_of(store: &KeyStore, database: u8, words: &[Bytes]) -> Option<usize> {
     };
     match measure_of(name)? {
         WorkMeasure::AllElements => Some(keys.filter_map(length).fold(0, usize::saturating_add)),
+        WorkMeasure::OpenRange => {
+            let is = |word: &Bytes, all: &[&str]| {
+                all.iter().any(|it| word.eq_ignore_ascii_case(it.as_bytes()))
+            };
+            let (bounds, options) = arguments.get(1..)?.split_at_checked(2)?;
+            let is_open =
+                bounds.iter().all(|it| is(it, &["0", "-1", "-", "+", "-inf", "+inf", "inf"]));
+            let has_count = options.iter().any(|it| is(it, &["count", "limit"]));
+            keys.take(1)
+                .filter(|_| is_open && bounds[0] != bounds[1] && !has_count)
+                .find_map(length)
+        }
         WorkMeasure::FewestElements => keys.filter_map(length).min(),
         WorkMeasure::Pairs => {
             let lengths = keys.take(2).filter_map(|key| Some(store.get(&key)?.value().len()));
