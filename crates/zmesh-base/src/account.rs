@@ -54,8 +54,6 @@ pub struct ReplicaUse {
     pub promised: u64,
     /// The disk space that it needs for snapshots and for relocating records.
     pub disk_reserve: u64,
-    /// Further space that it needs only while it relocates, which the replicas can share.
-    pub disk_scratch: u64,
     /// The disk space that it can use beyond the node's reserve, if that is known.
     pub disk_spare: Option<u64>,
 }
@@ -211,12 +209,11 @@ impl AccountBook {
         let footprint = replicas().fold(Footprint::default(), |sum, it| sum.plus(&it.footprint));
         let plans = self.members.values().flat_map(BTreeMap::values).chain(&self.own);
         let other_limit = plans.map(|plan| plan.other_beside(footprint.store_limit)).min();
-        let scratch = replicas().map(|it| it.disk_scratch).max().unwrap_or(0);
         AccountTotals {
             footprint,
             other: footprint.others().map(|(_, bytes)| bytes).sum(),
             other_limit: other_limit.unwrap_or(limit::UNPLANNED_STATE_BYTES),
-            disk_reserve: replicas().map(|it| it.disk_reserve).sum::<u64>() + scratch,
+            disk_reserve: replicas().map(|it| it.disk_reserve).sum(),
             disk_spare: replicas().filter_map(|it| it.disk_spare).min(),
         }
     }

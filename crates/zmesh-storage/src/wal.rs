@@ -576,7 +576,7 @@ impl Wal {
     fn rotate(&mut self, bytes: u64) -> Result<(), WalError> {
         self.sync()?;
         self.finish_segment()?;
-        let segment = self.create_segment(self.table.last(), bytes)?;
+        let segment = self.create_segment(self.table.last(), bytes, self.smallest_segment())?;
         if segment.name.sequence.is_multiple_of(checkpoint::INTERVAL) {
             checkpoint::write(&*self.disk, &segment, &self.table);
         }

@@ -18,7 +18,7 @@ use bytes::Bytes;
 
 use super::Core;
 use super::snapshots::DiskPressure;
-use crate::account::{AccountTotals, DiskUse, ReplicaUse};
+use crate::account::{AccountTotals, DiskUse, ReplicaUse, StatePart};
 use crate::consensus::Log;
 use crate::error::ReplicaError;
 use crate::machine::Machine;
@@ -142,11 +142,11 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     /// This replica's part of the node's reserve.
     pub(super) fn disk_needs(&self) -> ReplicaUse {
         let (log, segment) = (self.accounting.footprint().log_bytes, self.space.wal.segment);
-        let working = log.map_or(segment / 8, |log| log / RELOCATION_PARTS);
+        // Only whole segments are freed, and all Raft groups may relocate at once.
+        let working =
+            log.map_or(segment / 8, |log| log / RELOCATION_PARTS + log.min(segment * 3 / 2));
         ReplicaUse {
             disk_reserve: self.next_snapshot_bytes_max() + working,
-            // Only whole segments are freed, and the next one is allocated first.
-            disk_scratch: log.unwrap_or(0).min(segment.saturating_mul(2)),
             disk_spare: if self.space.is_full { Some(0) } else { self.space.spare() },
             ..ReplicaUse::default()
         }
@@ -157,7 +157,13 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.space.reserve = totals.disk_reserve;
         self.space.is_node_low = totals.disk_spare.is_some_and(|spare| spare < LOW_BYTES);
         self.space.holds_records = log_bytes.is_some();
-        self.snapshots.set_pressure(DiskPressure { log_bytes, spare: totals.disk_spare });
+        let state_bytes =
+            StatePart::ALL.iter().map(|it| self.accounting.footprint().get(*it)).sum();
+        self.snapshots.set_pressure(DiskPressure {
+            log_bytes,
+            state_bytes,
+            spare: totals.disk_spare,
+        });
     }
 
     /// Refuses a command for which too few disks have space.

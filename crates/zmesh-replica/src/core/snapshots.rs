@@ -41,12 +41,16 @@ const SPARE_PARTS: u64 = 64;
 const INTERVAL_BYTES_MIN: u64 = 1 << 20;
 /// While there is space, such an early snapshot must cover this many times its own size.
 const EARLY_FACTOR: u64 = 8;
+/// Without spare space, a snapshot is due once the state has lost one of this many parts.
+const SHRUNK_PARTS: u64 = 8;
 
 /// What the disk asks of the snapshots.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct DiskPressure {
     /// See [`Footprint::log_bytes`](crate::Footprint::log_bytes).
     pub(super) log_bytes: Option<u64>,
+    /// The memory that the state takes.
+    pub(super) state_bytes: u64,
     /// The space beyond the node's reserve, if it is known.
     pub(super) spare: Option<u64>,
 }
@@ -76,6 +80,8 @@ pub(super) struct SnapshotKeeper {
     /// The point of the snapshot being written, and the value of `replay` when it was taken.
     writing: Option<(Point, ReplayCost)>,
     pressure: DiskPressure,
+    /// The largest size of the state since the newest snapshot.
+    state_peak: u64,
     jobs: VecDeque<Job>,
     busy: bool,
     /// Whether a snapshot is needed because there is none to offer, or the newest is damaged.
@@ -112,6 +118,7 @@ impl SnapshotKeeper {
             offered: newest.clone(),
             inspecting: None,
             warned: false,
+            state_peak: newest.as_ref().map_or(0, |newest| newest.bytes),
             newest,
             replay: ReplayCost::default(),
             writing: None,
@@ -153,6 +160,7 @@ impl SnapshotKeeper {
 
     pub(super) fn set_pressure(&mut self, pressure: DiskPressure) {
         self.pressure = pressure;
+        self.state_peak = self.state_peak.max(pressure.state_bytes);
         let newest = self.newest.as_ref().map_or(0, |newest| newest.bytes);
         self.retention.set_sizes(newest, pressure.log_bytes.unwrap_or(0));
     }
@@ -200,12 +208,16 @@ impl SnapshotKeeper {
         let newest = self.newest.as_ref().map_or(0, |newest| newest.bytes);
         let early = match self.pressure {
             DiskPressure { spare: Some(0), .. } => newest,
-            DiskPressure { spare: Some(spare), log_bytes: Some(_) } => {
+            DiskPressure { spare: Some(spare), log_bytes: Some(_), .. } => {
                 (spare / SPARE_PARTS).max(newest.saturating_mul(EARLY_FACTOR))
             }
             DiskPressure { .. } => u64::MAX,
         };
-        let frees_space = self.replay.bytes >= early.max(INTERVAL_BYTES_MIN);
+        // What was deleted stays on the disk, in the log or in the newest snapshot.
+        let deleted = self.state_peak.saturating_sub(self.pressure.state_bytes);
+        let has_shrunk = deleted >= (self.state_peak / SHRUNK_PARTS).max(INTERVAL_BYTES_MIN);
+        let frees_space = self.replay.bytes >= early.max(INTERVAL_BYTES_MIN)
+            || (has_shrunk && self.pressure.spare == Some(0));
         entries > 0 && ((over_threshold && cost >= newest) || frees_space)
     }
 
@@ -479,6 +491,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         let membership = self.consensus.membership().clone();
         let image = self.machine.snapshot();
         self.snapshots.writing = Some((point, self.snapshots.replay));
+        self.snapshots.state_peak = self.snapshots.pressure.state_bytes;
         self.snapshots.jobs.push_back(Job::Write { point, membership, image });
     }
 }

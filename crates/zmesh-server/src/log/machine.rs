@@ -64,6 +64,9 @@ pub const TOPIC_CURSORS_MAX: usize = zmesh_base::limit::TOPIC_CURSORS;
 pub const CURSORS_MAX: usize = zmesh_base::limit::CURSORS;
 /// Maximum consumer groups per Raft group, across all topics.
 pub const CONSUMER_GROUPS_MAX: usize = 10_000;
+/// On a nearly full disk, relocation stays within the first of this many parts of the log.
+const STRIPE_PARTS: u64 = 32;
+const STRIPE_BYTES_MIN: u64 = 2 << 20;
 
 /// The maximum step of record age, in seconds.
 pub(super) const STEP_MAX: u32 = 10;
@@ -357,6 +360,16 @@ impl LogMachine {
         let wanted = self.retained_bytes().saturating_mul(2).saturating_add(slack);
         let is_due = self.log_floor().is_some_and(|floor| self.extent.since(floor) > wanted);
         self.relocation_below(if is_due { self.extent.last(wanted) } else { 0 }, past)
+    }
+
+    /// Like [`Self::relocation_below`], but only from the oldest part of the log. Space is freed from
+    /// there, so relocating one whole topic after another would need space for all of them.
+    fn oldest_relocation_below(&self, end: u64, past: &dyn AppliedLog) -> Result<Bytes, Refusal> {
+        let floor = self.log_floor().unwrap_or(end);
+        let log = self.extent.since(floor);
+        let later = log.saturating_sub((log / STRIPE_PARTS).max(STRIPE_BYTES_MIN));
+        let stripe_end = if later == 0 { end } else { self.extent.last(later).max(floor + 1) };
+        self.relocation_below(end.min(stripe_end), past)
     }
 
     /// Collects the next records of the topics that have some in entries below `end`.

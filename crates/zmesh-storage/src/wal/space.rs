@@ -21,6 +21,8 @@ use super::{Point, Wal};
 const LOW_WATER_SHARE: u64 = 8;
 /// The minimum segment size is the configured size divided by this.
 const SMALLEST_SHARE: u64 = 8;
+/// The minimum for a reset, which must fit into what a full disk has left, because it frees the rest.
+const RESET_BYTES: u64 = 64 << 10;
 
 /// The disk space of a [`Wal`], in bytes.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
@@ -50,7 +52,7 @@ impl Wal {
     pub fn space(&self) -> WalSpace {
         let allocatable = self.allocatable(self.gauge.free.unwrap_or(u64::MAX));
         let segment = self.options.segment_bytes;
-        let allocatable = if allocatable < segment / SMALLEST_SHARE { 0 } else { allocatable };
+        let allocatable = if allocatable < self.smallest_segment() { 0 } else { allocatable };
         WalSpace { free: self.gauge.free, remainder: self.free_bytes(), allocatable, segment }
     }
 
@@ -135,6 +137,10 @@ impl Wal {
         (free - free / 16).saturating_sub(self.free_bytes_min)
     }
 
+    pub(super) const fn smallest_segment(&self) -> u64 {
+        self.options.segment_bytes / SMALLEST_SHARE
+    }
+
     /// A segment with less free space than this is nearly full.
     fn low_water_bytes(&self) -> u64 {
         u64::from(self.active.allocated - START) / LOW_WATER_SHARE
@@ -169,7 +175,7 @@ impl Wal {
         }
         // A reset frees more space than it allocates.
         self.free_bytes_min = 0;
-        self.create_segment(point, 0)
+        self.create_segment(point, 0, self.smallest_segment().min(RESET_BYTES))
     }
 
     /// Creates the next segment. It is not part of the WAL until the metadata references it.
@@ -177,6 +183,7 @@ impl Wal {
         &mut self,
         before: Point,
         bytes: u64,
+        smallest: u64,
     ) -> Result<Segment, WalError> {
         if let Some(unused) = self.prepared.take() {
             let removed = self.disk.remove(&unused.path);
@@ -184,7 +191,7 @@ impl Wal {
         }
         let needed = u64::from(START) + bytes;
         let usual = self.options.segment_bytes.max(needed);
-        let smallest = (self.options.segment_bytes / SMALLEST_SHARE).max(needed);
+        let smallest = smallest.max(needed);
         // If the free space is unknown, let the allocation decide.
         self.measure_free_space();
         let free = self.gauge.free.unwrap_or(u64::MAX);

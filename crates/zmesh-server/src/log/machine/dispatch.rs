@@ -158,7 +158,7 @@ impl LogMachine {
             LogQuery::NextRelease(it) => it.answer(|it| self.next_release(it.turn, past)),
             LogQuery::NextRelocation(it) => it.answer(|it| self.spare(it.slack, past)),
             LogQuery::NextRelocationBelow(it) => {
-                it.answer(|it| self.relocation_below(it.end, past))
+                it.answer(|it| self.oldest_relocation_below(it.end, past))
             }
             LogQuery::NextSweep(it) => it.answer(|it| self.sweep(&it.topic, it.id, it.until, past)),
             LogQuery::QueryGroups(it) => it.answer(|it| self.query_groups(&it.topic, &it.query)),

@@ -24,6 +24,9 @@ pub(super) fn remarks(node: &NodeId, resources: Option<&ResourceStatus>) -> Vec<
     });
     let disk = resources.is_disk_filling_up().then(|| {
         let advice = match largest_first(&resources.growing_topics) {
+            _ if resources.topic_bytes < MIB => {
+                "enlarge the disk, or delete keys and lower --history-bytes-max of `zmesh kv limits`".to_owned()
+            }
             topics if topics.is_empty() => "lower their retention limits".to_owned(),
             topics => format!("these have no retention limit: {topics}"),
         };
