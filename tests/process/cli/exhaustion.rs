@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use zmesh::kv::{Kv, Operation};
+use zmesh::kv::{Kv, Limits, Operation};
 use zmesh::log::{Log, Record, TopicOptions};
 use zmesh::replica::session::IdempotencyKey;
 use zmesh::{ErrorCode, Node};
@@ -227,6 +227,26 @@ async fn deleted_topic_gives_its_space_back_although_another_lies_between_its_re
     let last = log.topic("keep").read(2 * rounds - 1, Default::default()).await.unwrap();
     let first = log.topic("keep").read(0, Default::default()).await.unwrap();
     assert_eq!((first.records[0].value().len(), last.records[0].value().len()), (200_000, 200_000));
+    member.kill();
+}
+
+#[tokio::test]
+async fn deleted_keys_give_their_space_to_topics() {
+    let Some((_disk, member)) = member_on_small_disk() else { return };
+    let (kv, log) = (member.kv(), member.log());
+    kv.limits(Limits { history_bytes_max: 1 << 20, ..Limits::default() }).await.unwrap();
+    let filler = member.kv().with_timeout(REFUSAL_TIMEOUT);
+    let mut count = 0;
+    while filler.set(format!("k/{count}"), vec![7; 200_000]).await.is_ok() {
+        count += 1;
+    }
+    member.fill_disk(&["events"]).await;
+    for number in 0..count {
+        kv.clear(format!("k/{number}")).await.unwrap();
+    }
+    for _ in 0..50 {
+        log.topic("events").append(Record::new(vec![7; 200_000])).await.unwrap();
+    }
     member.kill();
 }
 

@@ -21,6 +21,9 @@ use super::{Point, Wal};
 const LOW_WATER_SHARE: u64 = 8;
 /// The minimum segment size is the configured size divided by this.
 const SMALLEST_SHARE: u64 = 8;
+/// A segment takes at most one of this many parts of the space beyond a shared reserve. Only whole
+/// segments are freed, so the last ones before a full disk must be small.
+const UNRESERVED_PARTS: u64 = 8;
 /// The minimum for a reset, which must fit into what a full disk has left, because it frees the rest.
 const RESET_BYTES: u64 = 64 << 10;
 
@@ -195,7 +198,8 @@ impl Wal {
         // If the free space is unknown, let the allocation decide.
         self.measure_free_space();
         let free = self.gauge.free.unwrap_or(u64::MAX);
-        let unreserved = free.saturating_sub(self.gauge.reserve).max(smallest);
+        let parts = if self.gauge.reserve > 0 { UNRESERVED_PARTS } else { 1 };
+        let unreserved = (free.saturating_sub(self.gauge.reserve) / parts).max(smallest);
         let bytes = usual.min(self.allocatable(free)).min(unreserved);
         if bytes < smallest {
             return Err(self.failed(WalError::NoSpace { bytes: smallest }));
