@@ -192,7 +192,12 @@ async fn dialing_before_binding_becomes_ready_once(fixture: &impl Fixture) -> bo
     let mut listener = fixture.transport(Options::default());
     // libzmq closes a listener in the background, so it cannot be the one to find a free address.
     let mut address = fixture.address();
-    if let Address::Tcp { port: port @ 0, .. } = &mut address {
+    if matches!(address, Address::Tcp { .. }) {
+        // This adds the listener's key, if it has one.
+        address = listener.bind(&address).unwrap();
+        listener.unbind();
+    }
+    if let Address::Tcp { port, .. } = &mut address {
         *port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
     }
     let mut dialer = fixture.transport(Options::default());
