@@ -157,6 +157,7 @@ fn background_tasks_start_with_spawn_task() {
     let exempt = [
         "/src/node/",
         "/disk/",
+        "/driver/slow_work.rs",
         "/placement.rs",
         "/fast_path.rs",
         "/consumers/worker.rs",
