@@ -73,7 +73,7 @@ limits! {
              queue consumers have a reserve.";
         "history": "100,000 changes and 256 MiB, or a fifth of what the smallest member holds"
             => "memory; `zmesh kv limits`",
-            "The oldest changes are dropped. A watch ends with `COMPACTED` only if it falls behind.";
+            "The oldest changes are dropped. A watch ends with `COMPACTED` if it falls behind, or if hundreds of watched ranges change together with a dropped part.";
         "leases, idempotency keys, topics, consumer groups and scheduled records together":
             "an eighth of a small member, and what the store's limits leave; {} in a program \
              without a memory plan",
@@ -102,7 +102,7 @@ limits! {
             "The oldest is dropped, and its reader depends on the history.";
     }
     "Disk" {
-        "records of topics": "the disk, less a reserve of about a sixteenth of them"
+        "records of topics": "the disk, less a sixteenth of them and up to 24 MiB per Raft group"
             => "disk",
             "Appends fail with `NO_SPACE`. Trim, delete or configure a topic, and the space returns.";
         "other writes": "the disk, less a snapshot"

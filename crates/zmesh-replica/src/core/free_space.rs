@@ -142,7 +142,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     /// This replica's part of the node's reserve.
     pub(super) fn disk_needs(&self) -> ReplicaUse {
         let (log, segment) = (self.accounting.footprint().log_bytes, self.space.wal.segment);
-        // Only whole segments are freed, and all Raft groups may relocate at once.
+        // Only whole segments are freed, and all Raft groups may relocate concurrently.
         let working =
             log.map_or(segment / 8, |log| log / RELOCATION_PARTS + log.min(segment * 3 / 2));
         ReplicaUse {

@@ -1,7 +1,7 @@
 //! Shell: Gives disk space back while a member is short of it.
 //!
 //! The Raft log is usually allowed twice the size of its records, which saves rewriting. On a nearly
-//! full disk, the space of dropped records is needed at once. So all older records are then
+//! full disk, the space of dropped records is needed immediately. So all older records are then
 //! relocated, and the log before them is deleted as that proceeds.
 
 use std::time::Duration;
