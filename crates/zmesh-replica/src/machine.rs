@@ -58,6 +58,12 @@ pub trait Machine {
         None
     }
 
+    /// About how many bytes the log has from this index, or from the [low-water
+    /// mark](Self::log_floor) if that is later. A replica spaces the snapshots that it keeps by it.
+    fn log_bytes_since(&self, _index: u64) -> u64 {
+        0
+    }
+
     /// Whether a [blocking query](Self::poll_query) that had no result at index `since` may have
     /// one now. If true, the query is polled. This is called for every blocking query whenever
     /// commands are applied, so it must be cheap.

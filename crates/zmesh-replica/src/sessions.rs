@@ -494,6 +494,10 @@ impl<M: Machine> Machine for Sessions<M> {
         self.inner.log_floor()
     }
 
+    fn log_bytes_since(&self, index: u64) -> u64 {
+        self.inner.log_bytes_since(index)
+    }
+
     fn may_answer(&self, query: &Bytes, since: u64) -> bool {
         self.inner.may_answer(query, since)
     }

@@ -246,7 +246,6 @@ fn exchange_space<M: Machine, T>(core: &mut Core<M, T>, wal: &mut Wal, is_blocke
     if is_stale {
         wal.expire_free_space();
     }
-    core.locate_snapshots(|index| wal.segment_of(index));
 }
 
 fn file(writer: &Writer, work: FileWork) -> FileResult {

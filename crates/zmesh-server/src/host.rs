@@ -24,7 +24,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use zmesh_base::watch;
+use zmesh_node::__private::state_account;
 use zmesh_node::access::{Membership, POLICY_FILE};
+use zmesh_storage::__private::ReservingDisk;
 
 use crate::id::NodeId;
 use crate::kv::{Kv, KvMachine};
@@ -178,8 +180,8 @@ impl Host {
     /// Starts a replica of the store and `log_groups` replicas of the log on `node`, in
     /// subdirectories of [`ReplicaSettings::data_dir`].
     ///
-    /// The log's Raft groups get WAL segments and windows a quarter the size of the store's. Only
-    /// the store reserves disk space.
+    /// The log's Raft groups get WAL segments and windows a quarter the size of the store's. All
+    /// share one [reserve](wal::Options::reserve_bytes), in the directory of the store.
     ///
     /// # Errors
     ///
@@ -223,11 +225,13 @@ impl Host {
         log_groups: u16,
     ) -> Result<Self, HostError> {
         prepare(disk.as_ref(), &settings.data_dir, log_groups)?;
+        let disk = with_reserve(disk, node, settings);
+        let wal = wal::Options { reserve_bytes: 0, ..settings.wal };
         let (policy, policies) = watch::channel(Arc::default());
         let start = |service: Service| {
             let (disk, name) = (Arc::clone(&disk), service.name());
             let data_dir = settings.data_dir.join(name);
-            let settings = ReplicaSettings { data_dir, ..settings.clone() };
+            let settings = ReplicaSettings { data_dir, wal, ..settings.clone() };
             match service {
                 Service::Store => {
                     let policy = policy.clone();
@@ -408,11 +412,21 @@ fn read_groups(disk: &dyn Disk, file: &Path) -> Result<u16, HostError> {
         .ok_or_else(|| HostError::Malformed { file: file.to_path_buf() })
 }
 
+/// Keeps the space allocated that the replicas need in order to shrink.
+fn with_reserve(disk: Arc<dyn Disk>, node: &Node, settings: &ReplicaSettings) -> Arc<dyn Disk> {
+    let (least, account) = (settings.wal.reserve_bytes, state_account(node).clone());
+    if least == 0 {
+        return disk;
+    }
+    let needed = move || account.totals().disk_reserve.max(least);
+    Arc::new(ReservingDisk::new(disk, &settings.data_dir.join(Service::Store.name()), needed))
+}
+
 fn group_wal(store: wal::Options) -> wal::Options {
     wal::Options {
         segment_bytes: store.segment_bytes / GROUP_SHARE,
-        reserve_bytes: 0,
         window_bytes_max: store.window_bytes_max / WINDOW_SHARE,
+        ..store
     }
 }
 

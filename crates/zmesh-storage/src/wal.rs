@@ -33,6 +33,7 @@ mod record;
 mod recovery;
 mod replay;
 mod rescan;
+pub(crate) mod reserve;
 mod scrub;
 mod sealed;
 pub(crate) mod segment;
@@ -124,8 +125,8 @@ pub struct Options {
     /// Smaller ones mean more rotations, each costing four syncs. A batch that exceeds this size
     /// gets a segment sized to fit it.
     pub segment_bytes: u64,
-    /// Size of the file `reserve`, which an operator can delete to free space when the disk is
-    /// full. Default 16 MiB; zero disables it.
+    /// Size of the file `reserve`, which can be deleted to free space when the disk is full. A
+    /// `Host` enlarges it with its data, and uses it as needed. Default 16 MiB; zero disables it.
     pub reserve_bytes: u64,
     /// Bytes of recent entries cached in memory, so that up-to-date followers cause no disk reads.
     /// Default 4 MiB, or about twice that including the overhead of small entries. A larger cache

@@ -231,6 +231,31 @@ async fn deleted_topic_gives_its_space_back_although_another_lies_between_its_re
 }
 
 #[tokio::test]
+async fn tenth_of_the_topics_makes_room_on_a_disk_that_another_program_has_filled() {
+    let dir = tempfile::tempdir().unwrap();
+    let Some(disk) = SmallDisk::mount(dir.path().join("data"), "200m") else { return };
+    let member = Member::start(dir, &["--segment-bytes", "8MiB"]);
+    let topics = ["0", "1", "2", "3", "4", "5", "6", "7", "8", "9"];
+    let append = async |member: &Member, topic: &str| {
+        member.log().topic(topic.to_owned()).append(Record::new(vec![7; 200_000])).await.unwrap();
+    };
+    for topic in topics.iter().cycle().take(700) {
+        append(&member, topic).await;
+    }
+    disk.fill();
+    member.fill_disk(&topics).await;
+
+    let member = member.restart();
+    member.log().topic("4").delete().await.unwrap();
+    for _ in 0..20 {
+        append(&member, "new").await;
+    }
+    let first = member.log().topic("0").read(0, Default::default()).await.unwrap();
+    assert_eq!(first.records[0].value().len(), 200_000);
+    member.kill();
+}
+
+#[tokio::test]
 async fn deleted_keys_give_their_space_to_topics() {
     let Some((_disk, member)) = member_on_small_disk() else { return };
     let (kv, log) = (member.kv(), member.log());

@@ -25,9 +25,6 @@ use crate::machine::Machine;
 use crate::time::Time;
 use crate::wal::WalSpace;
 
-/// The log is freed in steps from one snapshot to the next. Relocating the records of one step takes
-/// at most one of this many parts of the log.
-const RELOCATION_PARTS: u64 = 16;
 /// With less than this beyond the reserve, the largest command may be refused.
 const LOW_BYTES: u64 = crate::limit::VALUE_BYTES as u64 + (1 << 20);
 /// The part of the remainder that is kept for elections, and the part that ticks leave for commands.
@@ -140,11 +137,11 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     }
 
     /// This replica's part of the node's reserve.
-    pub(super) fn disk_needs(&self) -> ReplicaUse {
+    pub(super) fn disk_needs(&mut self) -> ReplicaUse {
+        let step = self.measure_relocation();
         let (log, segment) = (self.accounting.footprint().log_bytes, self.space.wal.segment);
         // Only whole segments are freed, and all Raft groups may relocate concurrently.
-        let working =
-            log.map_or(segment / 8, |log| log / RELOCATION_PARTS + log.min(segment * 3 / 2));
+        let working = log.map_or(segment / 8, |log| step + log.min(segment * 3 / 2));
         ReplicaUse {
             disk_reserve: self.next_snapshot_bytes_max() + working,
             disk_spare: if self.space.is_full { Some(0) } else { self.space.spare() },

@@ -161,8 +161,6 @@ impl SnapshotKeeper {
     pub(super) fn set_pressure(&mut self, pressure: DiskPressure) {
         self.pressure = pressure;
         self.state_peak = self.state_peak.max(pressure.state_bytes);
-        let newest = self.newest.as_ref().map_or(0, |newest| newest.bytes);
-        self.retention.set_sizes(newest, pressure.log_bytes.unwrap_or(0));
     }
 
     /// Handles a frame of a snapshot transfer.
@@ -370,12 +368,10 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         newest + if low_water.or(pressure.log_bytes).is_some() { newest } else { replay.bytes }
     }
 
-    /// Passes in which WAL segment holds a log index, so that the snapshots that are kept divide
-    /// the log evenly.
-    pub(crate) fn locate_snapshots(&mut self, segment_of: impl Fn(u64) -> u32) {
-        if self.accounting.is_enabled() {
-            self.snapshots.retention.locate(segment_of);
-        }
+    /// The most that must be relocated before the space of older records returns.
+    pub(super) fn measure_relocation(&mut self) -> u64 {
+        self.snapshots.retention.measure(|index| self.machine.log_bytes_since(index));
+        self.snapshots.retention.step_bytes()
     }
 
     /// Updates the snapshot that the consensus layer offers.

@@ -476,6 +476,10 @@ impl Machine for LogMachine {
         self.low_water_marks.first_key_value().map(|((floor, _), _)| *floor)
     }
 
+    fn log_bytes_since(&self, index: u64) -> u64 {
+        self.log_floor().map_or(0, |floor| self.extent.since(index.max(floor)))
+    }
+
     fn alarms(&self) -> Vec<Alarm> {
         self.all_alarms()
     }

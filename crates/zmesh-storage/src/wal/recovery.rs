@@ -401,7 +401,7 @@ fn reserve(disk: &dyn Disk, dir: &Path, bytes: u64) -> Result<(), WalError> {
     if bytes == 0 {
         return Ok(());
     }
-    let path = dir.join("reserve");
+    let path = dir.join(super::reserve::FILE);
     let file = match disk.open(&path, OpenMode::Existing) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
             disk.open(&path, OpenMode::CreateNew)

@@ -70,11 +70,6 @@ impl Wal {
         self.gauge.reserve = bytes;
     }
 
-    /// The number of the segment that holds an entry, or that would hold the next one.
-    pub fn segment_of(&self, index: u64) -> u32 {
-        self.table.segment(index).map_or(self.active.name.sequence, |(sequence, _)| sequence)
-    }
-
     /// Whether the last attempt to allocate space succeeded. If not, the rest of the active segment
     /// remains available for writes that cannot be rejected.
     pub const fn has_room(&self) -> bool {

@@ -17,19 +17,19 @@
 //! is harmless: the low-water mark has since moved past S0 and never decreases, so these references
 //! are gone once the replica has caught up.
 //!
-//! The snapshots between S0 and the newest only determine how early disk space is freed, so some of
-//! them are dropped.
+//! The snapshots between S0 and the newest only determine the steps in which disk space is freed, so
+//! some of them are dropped. On a full disk, the records of one step are relocated before its space
+//! returns, so the steps must stay small.
 //!
 //! Pure. Invariant: the snapshots are sorted by index, and their indexes are distinct.
 
 use crate::consensus::Snapshot;
 use crate::wal::Point;
 
-/// Maximum number of snapshots kept. Beyond it, the most closely spaced ones are dropped.
+/// The number of snapshots beyond which the most closely spaced ones are dropped.
 const KEPT_MAX: usize = 16;
-/// The same while they are tiny, or together take at most one of `LOG_PARTS` of the log.
-const SMALL_KEPT_MAX: usize = 64;
-const TINY_BYTES: u64 = 64 << 10;
+/// That leaves no more than one of this many parts of the log between two of them, so up to twice
+/// as many snapshots stay.
 const LOG_PARTS: u64 = 16;
 
 /// The snapshots on disk, and the policy for keeping and offering them.
@@ -40,7 +40,8 @@ pub(super) struct Retention {
     is_low_on_space: bool,
     /// The index of the snapshot up to which compaction was last requested.
     compacted: u64,
-    are_small: bool,
+    /// The size of the log from the low-water mark on.
+    log_bytes: u64,
 }
 
 #[derive(Debug)]
@@ -48,8 +49,8 @@ struct KeptSnapshot {
     point: Point,
     /// The size and checksum of the snapshot file, once verified.
     file: Option<Snapshot>,
-    /// The WAL segment in which the entries after it start, once known.
-    segment: Option<u32>,
+    /// The size of the log after it, when that was last measured.
+    later_bytes: u64,
 }
 
 /// The snapshot to offer to followers that need compacted entries.
@@ -65,13 +66,12 @@ pub(super) enum Offered<'a> {
 
 impl KeptSnapshot {
     const fn new(point: Point, file: Option<Snapshot>) -> Self {
-        Self { point, file, segment: None }
+        Self { point, file, later_bytes: 0 }
     }
 
-    /// The distance to a later snapshot: in segments if that is known, and then in entries.
-    fn distance(&self, later: &Self) -> (u32, u64) {
-        let segments = self.segment.zip(later.segment).map(|(from, to)| to.saturating_sub(from));
-        (segments.unwrap_or(0), later.point.index - self.point.index)
+    /// The distance to a later snapshot: in bytes, and then in entries.
+    fn distance(&self, later: &Self) -> (u64, u64) {
+        (self.later_bytes.saturating_sub(later.later_bytes), later.point.index - self.point.index)
     }
 }
 
@@ -81,7 +81,7 @@ impl Retention {
             older.into_iter().map(|point| KeptSnapshot::new(point, None)).collect();
         kept.extend(newest.map(|file| KeptSnapshot::new(file.point, Some(file))));
         assert!(kept.is_sorted_by(|a, b| a.point.index < b.point.index), "snapshots in order");
-        Self { kept, is_low_on_space: false, compacted: 0, are_small: false }
+        Self { kept, is_low_on_space: false, compacted: 0, log_bytes: 0 }
     }
 
     /// Adds the newest snapshot, replacing any snapshot at the same index.
@@ -96,17 +96,18 @@ impl Retention {
         self.is_low_on_space = is_low_on_space;
     }
 
-    /// Sets the size of a snapshot, and that of the records in the log.
-    pub(super) fn set_sizes(&mut self, snapshot: u64, log: u64) {
-        let share = log / LOG_PARTS / SMALL_KEPT_MAX as u64;
-        self.are_small = log > 0 && snapshot <= share.max(TINY_BYTES);
+    /// Measures the log, given its size from an index on.
+    pub(super) fn measure(&mut self, bytes_since: impl Fn(u64) -> u64) {
+        self.log_bytes = bytes_since(0);
+        self.kept.iter_mut().for_each(|kept| kept.later_bytes = bytes_since(kept.point.index + 1));
     }
 
-    /// Finds the segments of the new snapshots.
-    pub(super) fn locate(&mut self, segment_of: impl Fn(u64) -> u32) {
-        for kept in self.kept.iter_mut().rev().take_while(|kept| kept.segment.is_none()) {
-            kept.segment = Some(segment_of(kept.point.index + 1));
-        }
+    /// An upper bound on the steps in which the log is freed, now and after further snapshots are
+    /// dropped.
+    pub(super) fn step_bytes(&self) -> u64 {
+        let marks = || self.kept.iter().map(|kept| kept.later_bytes);
+        let steps = [self.log_bytes].into_iter().chain(marks()).zip(marks().chain([0]));
+        steps.map(|(from, to)| from.saturating_sub(to)).fold(self.log_bytes / LOG_PARTS, u64::max)
     }
 
     /// Keeps only `snapshot`, because the log now starts after it.
@@ -119,11 +120,12 @@ impl Retention {
     pub(super) fn prune(&mut self, low_water: Option<u64>) -> Option<Point> {
         let base = self.base(low_water);
         self.kept.drain(..base.unwrap_or(0));
-        while self.kept.len() > if self.are_small { SMALL_KEPT_MAX } else { KEPT_MAX } {
-            // The first and the last two are always needed.
-            let between = 1..self.kept.len() - 2;
+        while self.kept.len() > KEPT_MAX {
+            // The first two end the step that is being freed, and the last two are always needed.
+            let between = 2..self.kept.len() - 2;
             let gap = |at: &usize| self.kept[at - 1].distance(&self.kept[at + 1]);
-            let Some(closest) = between.min_by_key(gap) else { break };
+            let is_small = |at: &usize| gap(at).0 <= self.log_bytes / LOG_PARTS;
+            let Some(closest) = between.min_by_key(gap).filter(is_small) else { break };
             self.kept.remove(closest);
         }
         let compacted = base.map(|_| self.kept[0].point);
@@ -333,6 +335,20 @@ mod tests {
                         prop_assert_eq!(compacted, 1, "the log must then be complete");
                     }
                 }
+            }
+        }
+
+        /// However unevenly the entries are sized, no step is larger than its share of the log.
+        #[test]
+        fn dropped_snapshots_leave_small_steps(sizes in prop::collection::vec(0u64..1_000, 99..300)) {
+            let mut retention = Retention::default();
+            for count in 1..=sizes.len() {
+                let since = |index: u64| sizes[..count].iter().skip(index as usize).sum();
+                retention.put(snapshot(count as u64 - 1));
+                retention.measure(since);
+                retention.prune(Some(1));
+                prop_assert!(retention.step_bytes() <= (since(0) / LOG_PARTS).max(1_000));
+                prop_assert!(retention.kept.len() <= 2 * LOG_PARTS as usize + 5);
             }
         }
 
