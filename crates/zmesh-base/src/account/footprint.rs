@@ -52,7 +52,7 @@ state_parts! {
     /// Topics, with their indexes and cursors.
     Topics: "topics", "topics and cursors", "delete unused ones";
     /// Consumer groups, with their pending records and dead letters.
-    ConsumerGroups: "consumer_groups", "consumer groups", "delete unused ones";
+    ConsumerGroups: "consumer_groups", "consumer groups", "delete unused ones, or drop dead letters";
     /// Records that are not due yet.
     ScheduledRecords: "scheduled_records", "scheduled records",
         "cancel some, wait until they are due, lower the store's limits";

@@ -11,7 +11,7 @@ use super::group::{GroupMap, GroupState};
 use super::keys::ScannedKeys;
 use super::legacy::{AlarmChange, GroupAlarm, alarms_of, compare};
 use super::order::KeyOrder;
-use super::table::{ConsumerCommand, RetryRecords, SettleRecords, SkipRecords};
+use super::table::{ConsumerCommand, FetchRecords, RetryRecords, SettleRecords, SkipRecords};
 use super::{
     BATCH_MAX, Bounds, DeadLetter, GROUPS_MAX, GroupCommand, GroupOptions, GroupPolicy, GroupQuery,
     GroupResponse, GroupStatus, MemberStatus, Outcome, PolicyStatus, Refusal, Start, Verdict,
@@ -62,6 +62,16 @@ impl Groups {
             unfinished + it.dead.len() + it.order.as_ref().map_or(0, KeyOrder::tracked)
         });
         (groups().map(|it| it.members.len()).sum::<usize>() as u64, tracked.sum::<usize>() as u64)
+    }
+
+    /// The most records that a fetch adds to those of its consumer group. It counts for nothing if
+    /// it redelivers records, or if none is unfinished, so that every consumer group can go on.
+    pub(in crate::log) fn growth(&self, fetch: &FetchRecords, bounds: Bounds) -> Option<u64> {
+        let group = self.groups.get(&fetch.group)?;
+        let is_growing =
+            group.available.is_empty() && group.pending() + group.dead.len() as u64 > 0;
+        let new = bounds.next.saturating_sub(group.next).min(fetch.max.into());
+        (is_growing && new > 0).then_some(new)
     }
 
     /// Applies the command at log index `index` to a topic whose offsets are `bounds`. Timer

@@ -39,7 +39,7 @@ impl LogMachine {
         footprint.add(StatePart::Topics, self.cursors as u64 * CURSOR_BYTES);
         footprint.add(StatePart::ConsumerGroups, self.consumer_groups as u64 * GROUP_BYTES);
         footprint.add(StatePart::ScheduledRecords, self.schedules.count() * SCHEDULED_BYTES);
-        footprint.log_bytes = Some(self.log_bytes());
+        footprint.log_bytes = Some(self.log_bytes_since(0));
         footprint
     }
 
@@ -62,6 +62,11 @@ impl LogMachine {
             }
             Ok(LogCommand::ChangeGroups(it)) => {
                 let command = ConsumerCommand::parse(&it.command, |_| true).ok()?;
+                if let ConsumerCommand::FetchRecords(fetch) = &command {
+                    let topic = self.topics.get(&*it.topic)?;
+                    let bytes = topic.groups.growth(fetch, topic.bounds())? * TRACKED_BYTES;
+                    return Some(Growth::new(StatePart::ConsumerGroups, bytes));
+                }
                 let is_new =
                     super::groups::may_create(&command) && !self.has_group(&it.topic, &command);
                 is_new.then(|| Growth::new(StatePart::ConsumerGroups, GROUP_BYTES))
@@ -81,17 +86,12 @@ impl LogMachine {
         let mut growing = Vec::from_iter(growing.map(|(name, topic)| (topic.bytes, name.clone())));
         growing.sort_unstable_by_key(|(bytes, _)| Reverse(*bytes));
         growing.truncate(REPORTED_MAX);
-        DiskReport { retained: self.retained_bytes(), log: self.log_bytes(), growing }
+        DiskReport { retained: self.retained_bytes(), log: self.log_bytes_since(0), growing }
     }
 
     /// The size of the records that are retained or scheduled.
     pub(super) fn retained_bytes(&self) -> u64 {
         self.bytes.saturating_add(self.schedules.bytes())
-    }
-
-    /// The size of the Raft log from the oldest of them on.
-    fn log_bytes(&self) -> u64 {
-        self.log_floor().map_or(0, |floor| self.extent.since(floor))
     }
 }
 

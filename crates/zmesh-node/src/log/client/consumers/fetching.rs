@@ -18,6 +18,7 @@ use super::delivery::{Delivery, DeliveryTicket, Settler, send_settlements};
 use super::error::GroupError;
 use super::group::{Group, decode};
 use super::recent::{DecodedPage, LIFETIME, RecentPages};
+use crate::error::ErrorCode;
 use crate::id::NodeId;
 use crate::log::bookmark::TopicOrigin;
 use crate::log::consumers::table::{FetchRecords, KeepMember, LeaveGroup};
@@ -337,6 +338,11 @@ impl FetchTask {
             },
             Err(error) => error,
         };
+        // Memory returns as the unfinished records are settled.
+        if error.code() == ErrorCode::QuotaExceeded {
+            tracing::warn!(group = self.group.name(), %error, "waiting for memory to fetch records");
+            return Ok(FetchResult::Nothing);
+        }
         if !error.is_retryable() {
             return Err(error);
         }

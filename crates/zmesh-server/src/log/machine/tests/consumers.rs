@@ -46,6 +46,20 @@ fn member_waits_for_records_and_gets_them() {
     }
 }
 
+#[test]
+fn fetch_needs_memory_only_beside_unfinished_records() {
+    let mut world = World::new();
+    let GroupResponse::Joined { member, .. } = response(&world.apply(&group("a", &join(1)))) else {
+        panic!("not joined")
+    };
+    world.apply(&Command::Append(append("a", 1, &["x", "y"])));
+    let fetch = group("a", &GroupCommand::Fetch { group: "g1".to_owned(), member, max: 1 });
+    for grows in [false, true, false] {
+        assert_eq!(world.machine.growth(&fetch.encode().unwrap()).is_some(), grows);
+        world.apply(&fetch);
+    }
+}
+
 /// Deleting a topic also cancels the timers of its consumer groups.
 #[test]
 fn deleting_a_topic_deletes_its_consumer_groups() {
