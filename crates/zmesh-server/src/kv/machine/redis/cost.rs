@@ -10,6 +10,8 @@ use zmesh_base::limit::SLOW_ROWS;
 
 use super::super::store::KeyStore;
 use super::batch::RedisBatch;
+use super::commands::RECORD;
+use super::scripts::ScriptRecord;
 use crate::codec::Wire;
 use crate::kv::layout::{Header, header_row, stored_key};
 
@@ -37,38 +39,78 @@ enum WorkMeasure {
 
 /// Whether an encoded batch, without its opcode, is slow.
 pub(in crate::kv::machine) fn is_slow(store: &KeyStore, batch: &Bytes) -> bool {
-    let Some((words, may_be_slow)) = skim(batch) else { return false };
-    if words > SLOW_ROWS || !may_be_slow {
+    let Some(SkimmedBatch { words, has_measure }) = SkimmedBatch::of(batch) else { return false };
+    if words > SLOW_ROWS || !has_measure {
         return words > SLOW_ROWS;
     }
     RedisBatch::from_bytes(batch.clone()).is_ok_and(|batch| {
-        let rows = |words: &Vec<Bytes>| rows_of(store, batch.database.unwrap_or(0), words);
-        batch.commands.iter().filter_map(rows).fold(0, usize::saturating_add) > SLOW_ROWS
+        let commands = batch.commands.into_iter().flat_map(calls_of);
+        let rows = commands.filter_map(|words| rows_of(store, batch.database.unwrap_or(0), &words));
+        rows.fold(0, usize::saturating_add) > SLOW_ROWS
     })
 }
 
-/// Counts the words of a batch, and finds whether any command has a [`WorkMeasure`].
-fn skim(batch: &[u8]) -> Option<(usize, bool)> {
-    fn value<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
-        let length = input.try_get_u32_le().ok()?;
-        input.split_off(..length as usize)
+/// The calls of a script's record, or else the command itself.
+fn calls_of(words: Vec<Bytes>) -> Vec<Vec<Bytes>> {
+    let [name, record] = &words[..] else { return vec![words] };
+    match (name == RECORD).then(|| ScriptRecord::decode(record.clone())) {
+        Some(Ok(record)) => record.calls.into_iter().map(|(words, _)| words).collect(),
+        Some(Err(_)) | None => vec![words],
     }
-    let mut input = batch.get(PREFIX_BYTES..)?;
-    if input.try_get_u8().ok()? != 0 {
+}
+
+/// What a batch and the records of its scripts consist of.
+#[derive(Default)]
+struct SkimmedBatch {
+    words: usize,
+    /// Whether any command has a [`WorkMeasure`].
+    has_measure: bool,
+}
+
+impl SkimmedBatch {
+    fn of(batch: &[u8]) -> Option<Self> {
+        let (mut input, mut skimmed) = (batch.get(PREFIX_BYTES..)?, Self::default());
+        if input.try_get_u8().ok()? != 0 {
+            for _ in 0..input.try_get_u32_le().ok()? {
+                input.try_get_u64_le().ok()?;
+                value(&mut input)?;
+            }
+        }
         for _ in 0..input.try_get_u32_le().ok()? {
-            input.try_get_u64_le().ok()?;
+            let (name, last) = skimmed.add_command(&mut input)?;
+            if name == RECORD.as_bytes() {
+                skimmed.add_record(last)?;
+            }
+        }
+        Some(skimmed)
+    }
+
+    /// Returns the first and the last word.
+    fn add_command<'a>(&mut self, input: &mut &'a [u8]) -> Option<(&'a [u8], &'a [u8])> {
+        let count = input.try_get_u32_le().ok().filter(|count| *count > 0)?;
+        let name = value(input)?;
+        self.words += count as usize;
+        self.has_measure |= measure_of(name).is_some();
+        Some((name, (1..count).try_fold(name, |_, _| value(input))?))
+    }
+
+    fn add_record(&mut self, mut input: &[u8]) -> Option<()> {
+        value(&mut input)?;
+        if input.try_get_u8().ok()? != 0 {
+            input.try_get_u8().ok()?;
             value(&mut input)?;
         }
-    }
-    let (mut words, mut has_measure) = (0, false);
-    for _ in 0..input.try_get_u32_le().ok()? {
-        for position in 0..input.try_get_u32_le().ok()? {
-            let word = value(&mut input)?;
-            has_measure |= position == 0 && measure_of(word).is_some();
-            words += 1;
+        for _ in 0..input.try_get_u32_le().ok()? {
+            self.add_command(&mut input)?;
+            value(&mut input)?;
         }
+        Some(())
     }
-    Some((words, has_measure))
+}
+
+fn value<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let length = input.try_get_u32_le().ok()?;
+    input.split_off(..length as usize)
 }
 
 fn measure_of(name: &[u8]) -> Option<WorkMeasure> {

@@ -86,6 +86,22 @@ fn stale_script_changes_nothing_and_its_retry_applies_once() {
 }
 
 #[test]
+fn script_is_slow_if_its_calls_are() {
+    let mut world = World::new();
+    let is_slow = |world: &World, script| {
+        let submission = Submission::Once { command: scripted(&["eval", script, "0"]) }.encode();
+        let entry = Stamp { time: world.now, step: None }.attach(&world.prepare(&submission));
+        world.machine.is_slow(&entry)
+    };
+    let fill = "for n = 1, 9000 do redis.call('sadd', 'large', n) end";
+    assert!(is_slow(&world, fill));
+    world.eval(fill);
+    assert!(is_slow(&world, "return redis.call('sunionstore', 'copy', 'large')"));
+    assert!(!is_slow(&world, "return redis.call('sunionstore', 'copy', 'small')"));
+    assert!(!is_slow(&world, COUNT));
+}
+
+#[test]
 fn script_is_not_stale_because_time_has_passed_unless_its_key_has_expired() {
     let mut world = World::new();
     world.run(&["set", "k", "v", "px", "100"]);

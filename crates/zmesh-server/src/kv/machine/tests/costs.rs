@@ -10,6 +10,7 @@ fn only_commands_that_visit_many_rows_are_slow() {
     let mut world = Timed::new();
     let members = String::from_iter((0..=SLOW_ROWS).map(|number| format!(" {number}")));
     world.redis(&format!("SADD a{members}; SADD b{members}; SADD small 1"));
+    world.redis(&format!("RPUSH list{members}"));
     let is_slow = |text| {
         let batch =
             RedisBatch { watched: Some(vec![(1, "k".into())]), ..world.batch(text) }.encode();
@@ -19,6 +20,7 @@ fn only_commands_that_visit_many_rows_are_slow() {
     for text in ["SINTERCARD 2 a b", "GET k; SunionStore c a", "SORT_RO a", "FLUSHALL", "KEYS *"] {
         assert!(is_slow(text), "{text}");
     }
+    assert!(is_slow("LRANGE list 0 -1") && !is_slow("LRANGE list 0 9"));
     for text in ["SET k v", "SINTER a small", "SUNIONSTORE a small", "SISMEMBER a 1", "SUNION"] {
         assert!(!is_slow(text), "{text}");
     }
