@@ -73,14 +73,21 @@ limits! {
              queue consumers have a reserve.";
         "history": "100,000 changes and 256 MiB, or a fifth of what the smallest member holds"
             => "memory; `zmesh kv limits`",
-            "The oldest changes are dropped. A watch ends with `COMPACTED` if it falls behind, or if hundreds of watched ranges change together with a dropped part.";
+            "The oldest changes are dropped. A watch that has fallen behind ends with `COMPACTED`.";
+        "watched changes that other traffic has displaced from the history":
+            "{}, shared equally by the watched ranges that change; {} for the ranges, about 70,000",
+            WATCHED_CHANGE_BYTES: usize = Bytes(8 * MIB),
+            WATCHED_RANGE_BYTES: usize = Bytes(16 * MIB)
+            => "memory",
+            "A watch ends with `COMPACTED` if it is further behind its own keys than its share and \
+             their latest revision. It reads the keys again.";
         "leases, idempotency keys, topics, consumer groups and scheduled records together":
             "an eighth of a small member, and what the store's limits leave; {} in a program \
              without a memory plan",
             UNPLANNED_STATE_BYTES: u64 = Bytes(2 << 30)
             => "memory; `--memory-max`",
-            "New ones fail with `QUOTA_EXCEEDED`, which names the largest part. Existing ones keep \
-             working, and each part can always use a sixteenth.";
+            "New ones fail with `QUOTA_EXCEEDED`, which names the largest part. A consumer group with \
+             unfinished records gets no new ones. Each part can always use a sixteenth.";
         "lifetime of an idempotency key": "{}; the newest {} of a Raft group stay while there is memory",
             IDEMPOTENCY_TTL: Duration = Time(MINUTE.saturating_mul(10)),
             IDEMPOTENCY_KEYS_KEPT: usize = Count(65_536)
@@ -102,7 +109,7 @@ limits! {
             "The oldest is dropped, and its reader depends on the history.";
     }
     "Disk" {
-        "records of topics": "the disk, less a sixteenth of them and up to 24 MiB per Raft group"
+        "records of topics": "the disk, less a [reserve](../operating/size.md#disk) of about a sixteenth"
             => "disk",
             "Appends fail with `NO_SPACE`. Trim, delete or configure a topic, and the space returns.";
         "other writes": "the disk, less a snapshot"

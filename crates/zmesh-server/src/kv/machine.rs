@@ -390,7 +390,7 @@ impl Machine for KvMachine {
         if let StoreQuery::GetEvents(events) = &query {
             if self.features().has(Feature::LogTime) {
                 let now = past.now().unwrap_or(0).max(self.time.now);
-                self.watched.polled(&events.query.range, lens, now);
+                self.watched.polled(&events.query, lens, now);
             }
             return match self.events(&events.query, lens, restriction.as_ref()) {
                 Ok(found) if !self.store.is_answered(&events.query, &found) => None,

@@ -20,8 +20,6 @@ use crate::kv::table::{
 use crate::replica::{DiskUse, Footprint, Growth, StatePart};
 use crate::restriction::Restriction;
 
-/// The size of the calls of scripts that take as long to repeat.
-const SLOW_RECORD_BYTES: usize = 512 << 10;
 /// The memory of a lease with its timer and its set of keys.
 const LEASE_BYTES: u64 = 400;
 
@@ -31,7 +29,7 @@ impl KvMachine {
         let outbox = self.index.backlogs.bytes().min(state.bytes);
         footprint.add(StatePart::Keys, state.bytes - outbox);
         footprint.add(StatePart::Outbox, outbox);
-        footprint.add(StatePart::History, state.history_bytes);
+        footprint.add(StatePart::History, state.history_bytes + self.watched.bytes());
         footprint.add(StatePart::Leases, self.leases.open.len() as u64 * LEASE_BYTES);
         let scripts = self.store.range(&KeyRange::prefix(SCRIPTS));
         footprint.add(StatePart::Scripts, scripts.map(|script| script.cost()).sum());
@@ -52,11 +50,9 @@ impl KvMachine {
         if is_large && inner.len() < command.len() && self.needs_first_scan(command) {
             return true;
         }
-        if RunBatch::matches(inner) {
-            return redis::cost::is_slow(&self.store, &command.slice_ref(&inner[1..]));
-        }
-        if RunPrepared::matches(inner) {
-            return inner.len() > SLOW_RECORD_BYTES;
+        let batch = inner.strip_prefix(RunPrepared::OPCODE).unwrap_or(inner);
+        if RunBatch::matches(batch) {
+            return redis::cost::is_slow(&self.store, &command.slice_ref(&batch[1..]));
         }
         let may_be_slow =
             ApplyEdit::matches(inner) || RevokeLease::matches(inner) || SetEviction::matches(inner);

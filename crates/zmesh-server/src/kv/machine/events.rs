@@ -32,6 +32,9 @@ pub(super) enum Lens {
     RowsOfKeys,
 }
 
+/// A revision, and the ids of the collections of a range whose headers it has changed.
+pub(super) type RowOwners = (u64, BTreeSet<u64>);
+
 /// A key after and before a change.
 type KeyTransition<'a> = (&'a [u8], Option<FoundKey<'a>>, Option<FoundKey<'a>>);
 
@@ -49,22 +52,16 @@ impl KeyStore {
         let start = self.event_number(query.from);
         let (limit, bytes_max) = limits(query.limit, query.bytes_max);
         let mut found = Events { revision: self.revision, ..Events::default() };
-        let (mut bytes, mut owners) = (0, (0, BTreeSet::new()));
+        let (mut bytes, mut owners) = (0, RowOwners::default());
         let end = start.saturating_add(SCANNED_MAX).min(self.events.len());
         let mut stopped = end;
         for (number, event) in self.events.range(start.min(end), end).enumerate() {
-            let change = match lens {
-                _ if !(lens.may_match(&query.range, event.key()) && is_shown(event.key())) => None,
-                Lens::Keys => self.key_change(event),
-                Lens::RowsOfKeys if !self.is_owned(event, &query.range, &mut owners) => None,
-                Lens::Rows | Lens::RowsOfKeys => row_change(event),
+            if !(lens.may_match(&query.range, event.key()) && is_shown(event.key())) {
+                continue;
+            }
+            let Some((expiry, event)) = self.event_of(event, query, lens, &mut owners) else {
+                continue;
             };
-            let Some((key, now, before)) = change else { continue };
-            let is_recreated =
-                lens == Lens::Keys && event.now.version == 1 && event.replaced().is_some();
-            let mut before = before.filter(|_| query.wants_previous);
-            let expiry = is_recreated.then(|| to_event(event.revision(), key, None, before.take()));
-            let event = to_event(event.revision(), key, now, before);
             bytes += size(&event) + expiry.as_ref().map_or(0, size);
             if !found.events.is_empty() && bytes > bytes_max {
                 stopped = start + number;
@@ -78,6 +75,27 @@ impl KeyStore {
         }
         found.next = self.position(stopped).max(query.from);
         Ok(found)
+    }
+
+    /// What a query shows of a change that [may match](Lens::may_match) it: an event, and before
+    /// that the expiry of a key that the change has created again.
+    pub(super) fn event_of(
+        &self,
+        event: &history::HistoryEvent,
+        query: &EventQuery,
+        lens: Lens,
+        owners: &mut RowOwners,
+    ) -> Option<(Option<Event>, Event)> {
+        let (key, now, before) = match lens {
+            Lens::Keys => self.key_change(event),
+            Lens::RowsOfKeys if !self.is_owned(event, &query.range, owners) => None,
+            Lens::Rows | Lens::RowsOfKeys => row_change(event),
+        }?;
+        let is_recreated =
+            lens == Lens::Keys && event.now.version == 1 && event.replaced().is_some();
+        let mut before = before.filter(|_| query.wants_previous);
+        let expiry = is_recreated.then(|| to_event(event.revision(), key, None, before.take()));
+        Some((expiry, to_event(event.revision(), key, now, before)))
     }
 
     /// Whether an events response is worth sending: something matched, or so many other changes
@@ -162,12 +180,12 @@ impl KeyStore {
     }
 
     /// Whether a changed row may belong to a key in the range. An element does if the header of its
-    /// collection changed in the same revision. `owners` caches the ids of those for one revision.
+    /// collection changed in the same revision.
     fn is_owned(
         &self,
         event: &history::HistoryEvent,
         range: &KeyRange,
-        owners: &mut (u64, BTreeSet<u64>),
+        owners: &mut RowOwners,
     ) -> bool {
         let id = match Row::of(event.key()) {
             // Consumer groups change without the header of their stream.
@@ -222,7 +240,7 @@ impl KeyStore {
 
 impl Lens {
     /// Whether a change of this row can concern a query for the range.
-    fn may_match(self, range: &KeyRange, name: &[u8]) -> bool {
+    pub(super) fn may_match(self, range: &KeyRange, name: &[u8]) -> bool {
         match (self, Row::of(name)) {
             (Self::Rows, _) => range.contains(name),
             (Self::RowsOfKeys, Row::Element { .. } | Row::Trim { .. }) => true,

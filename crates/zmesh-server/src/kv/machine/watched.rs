@@ -8,29 +8,30 @@
 //! every change of its range after its own revision, up to the revision that was carried.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 
-use super::events::{Lens, size};
+use super::events::{Lens, RowOwners, size};
 use super::store::KeyStore;
-use crate::kv::command::{
-    Event, EventQuery, Events, KeyRange, PAGE_BYTES_MAX, PAGE_LIMIT_MAX, Position,
-};
+use crate::kv::command::{Event, EventQuery, Events, KeyRange, PAGE_BYTES_MAX, Position};
 use crate::kv::layout::Row;
 
-/// How long a range stays watched after a poll, in milliseconds. If its buffer overflows, the second
-/// applies, so that a watch that has ended causes no more copies.
+/// How long a range stays watched after a poll, in milliseconds: usually, while there are many, and
+/// if its buffer has lost what was asked for, so that a watch that has ended causes no more copies.
 const WATCHED_FOR: u64 = 10 * 60 * 1_000;
+const CROWDED_FOR: u64 = 60_000;
 const OVERFLOWING_FOR: u64 = 10_000;
-/// Maximum number of ranges. Further watches depend on the history alone.
-const RANGES_MAX: usize = 16_384;
-/// The size of the changes that one buffer keeps besides its latest revision, and of all buffers.
+/// The memory for the ranges themselves, and what each takes besides its bounds. Further watches
+/// depend on the history alone.
+const RANGE_BYTES_MAX: usize = zmesh_base::limit::WATCHED_RANGE_BYTES;
+const RANGE_BYTES: usize = 200;
+/// The buffers that have changes share this memory equally, up to a page each.
+const SHARED_BYTES: usize = zmesh_base::limit::WATCHED_CHANGE_BYTES;
 const BUFFER_BYTES_MAX: usize = PAGE_BYTES_MAX as usize;
-const TOTAL_BYTES_MAX: usize = 20 << 20;
-/// Maximum number of pages that are read for all ranges together, each time.
-const PAGES_MAX: usize = 256;
+/// The memory for latest revisions that exceed their share: enough to replace the largest value.
+const EXCESS_BYTES: usize = 2 * zmesh_base::limit::VALUE_BYTES;
 
 /// The watched ranges. A clone has none, because it may go on with other commands.
 #[derive(Debug, Default)]
@@ -42,14 +43,23 @@ struct SharedRanges {
     guard: AtomicU64,
     /// The log time at which the ranges that are no longer watched are next removed.
     sweep_due: AtomicU64,
+    /// The memory of the ranges, as of the last sweep and with those added since.
+    range_bytes: AtomicUsize,
     ranges: Mutex<BTreeMap<WatchedRange, CarriedChanges>>,
 }
 
 type WatchedRange = (Lens, Bytes, Bytes);
 
+/// The log time of a poll, and the first revision that it asked for.
+#[derive(Clone, Copy, Debug, Default)]
+struct LastPoll {
+    at: u64,
+    from: u64,
+}
+
 #[derive(Debug, Default)]
 struct CarriedChanges {
-    polled_at: u64,
+    poll: LastPoll,
     /// The revision after which the buffer is complete.
     after: u64,
     events: VecDeque<Event>,
@@ -68,21 +78,28 @@ impl WatchedRanges {
     }
 
     /// Records that a watch has polled at the log time `now`.
-    pub(super) fn polled(&self, range: &KeyRange, lens: Lens, now: u64) {
+    pub(super) fn polled(&self, query: &EventQuery, lens: Lens, now: u64) {
+        let (range, poll) = (&query.range, LastPoll { at: now, from: query.from.revision });
         let mut ranges = self.lock();
         if let Some(buffer) = ranges.get_mut(&(lens, range.start.clone(), range.end.clone())) {
-            buffer.polled_at = now;
+            buffer.poll = poll;
             return;
         }
         if self.0.sweep_due.load(Ordering::Relaxed) <= now {
             self.0.sweep_due.store(now + OVERFLOWING_FOR, Ordering::Relaxed);
-            ranges.retain(|_, buffer| buffer.polled_at + WATCHED_FOR > now);
+            let is_crowded = self.0.range_bytes.load(Ordering::Relaxed) > RANGE_BYTES_MAX / 2;
+            let age = if is_crowded { CROWDED_FOR } else { WATCHED_FOR };
+            ranges.retain(|_, buffer| buffer.poll.at + age > now);
+            let bytes = ranges.keys().map(|(_, start, end)| RANGE_BYTES + start.len() + end.len());
+            self.0.range_bytes.store(bytes.sum(), Ordering::Relaxed);
         }
-        if ranges.len() < RANGES_MAX {
+        if self.0.range_bytes.load(Ordering::Relaxed) < RANGE_BYTES_MAX {
+            let bytes = RANGE_BYTES + range.start.len() + range.end.len();
+            self.0.range_bytes.fetch_add(bytes, Ordering::Relaxed);
             let after = self.0.guard.fetch_max(1, Ordering::Relaxed).saturating_sub(1);
             // The query is a slice of a frame, which must not stay in memory.
             let [start, end] = [&range.start, &range.end].map(|it| Bytes::copy_from_slice(it));
-            let buffer = CarriedChanges { polled_at: now, after, ..CarriedChanges::default() };
+            let buffer = CarriedChanges { poll, after, ..CarriedChanges::default() };
             ranges.insert((lens, start, end), buffer);
         }
     }
@@ -92,27 +109,50 @@ impl WatchedRanges {
         let Some(carried) = self.guard().map(|guard| guard - 1) else { return };
         let mut ranges = self.lock();
         let after = carried.max(store.first);
-        let changed = store.events.range(store.events.position_of(after + 1), store.events.len());
-        let mut changed = Vec::from_iter(changed.map(|event| event.key()).flat_map(names_of));
+        let (first, last) = (store.events.position_of(after + 1), store.events.len());
+        let changed = (first..).zip(store.events.range(first, last));
+        let changed = changed.flat_map(|(at, it)| names_of(it.key()).map(move |name| (name, at)));
+        let mut changed = Vec::from_iter(changed);
         changed.sort_unstable();
-        let (mut pages, mut total) = (0, 0);
-        ranges.retain(|(lens, start, end), buffer| {
-            let range = KeyRange::between(start.clone(), end.clone());
+        let changes_of = |(lens, start, end): &WatchedRange| {
+            let below = |bound: &[u8]| changed.partition_point(|(name, _)| *name < bound);
+            let from = below(start);
+            match lens {
+                // The rows of elements are not named after their keys.
+                Lens::RowsOfKeys => &changed[..],
+                Lens::Keys | Lens::Rows if end.is_empty() => &changed[from..],
+                Lens::Keys | Lens::Rows => &changed[from..below(end).max(from)],
+            }
+        };
+        let busy =
+            ranges.iter().filter(|(range, it)| it.bytes > 0 || !changes_of(range).is_empty());
+        let share = (SHARED_BYTES / busy.count().max(1)).min(BUFFER_BYTES_MAX);
+        let mut excess = EXCESS_BYTES;
+        ranges.retain(|range, buffer| {
             if after > carried {
                 buffer.reset(after);
             }
-            let first = changed.get(changed.partition_point(|name| *name < &start[..]));
-            let is_hit = *lens == Lens::RowsOfKeys || first.is_some_and(|it| range.contains(it));
-            let is_whole = !is_hit || buffer.read(store, range, *lens, after, &mut pages);
-            let has_overflowed = buffer.trim() || !is_whole;
-            if !is_whole || total + buffer.bytes > TOTAL_BYTES_MAX {
-                buffer.reset(store.revision);
+            buffer.read(store, range, changes_of(range), share, excess);
+            buffer.trim(share);
+            match excess.checked_sub(buffer.bytes.saturating_sub(share)) {
+                Some(left) => excess = left,
+                None => {
+                    // Otherwise every further range could be read up to the same size.
+                    excess /= 2;
+                    buffer.reset(store.revision);
+                }
             }
-            total += buffer.bytes;
-            buffer.polled_at + if has_overflowed { OVERFLOWING_FOR } else { WATCHED_FOR } > now
+            let has_overflowed = buffer.after >= buffer.poll.from;
+            buffer.poll.at + if has_overflowed { OVERFLOWING_FOR } else { WATCHED_FOR } > now
         });
         let guard = if ranges.is_empty() { 0 } else { store.revision + 1 };
         self.0.guard.store(guard, Ordering::Relaxed);
+    }
+
+    /// The memory of the ranges and their buffers.
+    pub(super) fn bytes(&self) -> u64 {
+        let buffers = self.lock().values().map(|buffer| buffer.bytes).sum::<usize>();
+        (buffers + self.0.range_bytes.load(Ordering::Relaxed)) as u64
     }
 
     /// Passes over a revision that deletes keys of a range, and leaves no history of that.
@@ -176,43 +216,56 @@ impl Clone for WatchedRanges {
 
 impl CarriedChanges {
     fn reset(&mut self, after: u64) {
-        *self = Self { polled_at: self.polled_at, after, ..Self::default() };
+        *self = Self { poll: self.poll, after, ..Self::default() };
     }
 
-    /// Appends the changes after a revision. Returns false if that takes too many `pages`.
+    /// Appends the newest of these `changes` of the history. It stops between two revisions once it
+    /// has read its share, and anywhere beyond the excess.
     fn read(
         &mut self,
         store: &KeyStore,
-        range: KeyRange,
-        lens: Lens,
-        after: u64,
-        pages: &mut usize,
-    ) -> bool {
-        let (from, limit, bytes_max) = (Position::after(after), PAGE_LIMIT_MAX, PAGE_BYTES_MAX);
-        let mut query = EventQuery { range, from, limit, bytes_max, wants_previous: true };
-        while query.from < Position::after(store.revision) {
-            *pages += 1;
-            let page = (*pages <= PAGES_MAX && self.bytes <= TOTAL_BYTES_MAX)
-                .then(|| store.events(&query, lens, |_| true));
-            let Some(Ok(page)) = page else { return false };
-            self.bytes += page.events.iter().map(size).sum::<usize>();
-            self.events.extend(page.events);
-            query.from = page.next;
+        range: &WatchedRange,
+        changes: &[(&[u8], usize)],
+        share: usize,
+        excess: usize,
+    ) {
+        let (lens, start, end) = range;
+        if changes.is_empty() {
+            return;
         }
-        true
-    }
-
-    /// Drops the oldest revisions beyond the limit. Returns whether there were any.
-    fn trim(&mut self) -> bool {
-        let (before, last) = (self.after, self.events.back().map(|event| event.revision));
-        while let Some(oldest) = self.events.front().filter(|it| Some(it.revision) != last) {
-            if self.bytes <= BUFFER_BYTES_MAX && oldest.revision > self.after {
+        let mut positions = Vec::from_iter(changes.iter().map(|(_, position)| *position));
+        positions.sort_unstable();
+        positions.dedup();
+        let (range, from) = (KeyRange::between(start.clone(), end.clone()), Position::after(0));
+        let query = EventQuery { range, from, limit: 0, bytes_max: 0, wants_previous: true };
+        let (mut newest, mut bytes, mut owners) = (Vec::<Event>::new(), 0, RowOwners::default());
+        let changes = positions.iter().rev().filter_map(|position| store.events.get(*position));
+        for change in changes.filter(|change| lens.may_match(&query.range, change.key())) {
+            let is_earlier = newest.last().is_some_and(|it| it.revision > change.revision());
+            if bytes > share + excess || (bytes > share && is_earlier) {
+                self.reset(change.revision());
                 break;
             }
-            (self.after, self.bytes) = (oldest.revision, self.bytes - size(oldest));
+            if let Some((expiry, event)) = store.event_of(change, &query, *lens, &mut owners) {
+                bytes += size(&event) + expiry.as_ref().map_or(0, size);
+                newest.extend([event].into_iter().chain(expiry));
+            }
+        }
+        self.bytes += bytes;
+        self.events.extend(newest.into_iter().rev());
+    }
+
+    /// Drops the oldest revisions beyond its share, except the latest.
+    fn trim(&mut self, share: usize) {
+        let last = self.events.back().map(|event| event.revision);
+        while let Some(oldest) = self.events.front().filter(|it| Some(it.revision) != last) {
+            if self.bytes <= share && oldest.revision > self.after {
+                break;
+            }
+            self.after = self.after.max(oldest.revision);
+            self.bytes -= size(oldest);
             self.events.pop_front();
         }
-        self.after != before
     }
 }
 

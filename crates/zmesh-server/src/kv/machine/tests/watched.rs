@@ -9,8 +9,9 @@ use crate::kv::table::{GetEvents, Logical};
 struct Poller(EventQuery);
 
 impl Poller {
-    fn of(prefix: &'static str, world: &Timed) -> Self {
-        let (range, from) = (KeyRange::prefix(prefix), Position::after(world.machine.revision()));
+    fn of(prefix: impl Into<Bytes>, world: &Timed) -> Self {
+        let (range, from) =
+            (KeyRange::prefix(prefix.into()), Position::after(world.machine.revision()));
         let query =
             EventQuery { range, from, limit: 999, bytes_max: 1 << 20, wants_previous: false };
         let mut poller = Self(query);
@@ -57,6 +58,27 @@ fn large_values_of_other_keys_displace_no_change_of_a_watch() {
         (0..4).for_each(|_| put(&mut world, "large", 100_000));
         assert_eq!(quiet.poll(&world), Ok(Vec::new()));
         assert_eq!(busy.poll(&world).unwrap(), ["busy/a", "busy/a"]);
+    }
+}
+
+#[test]
+fn thousands_of_watches_keep_their_changes_beside_others_that_overflow() {
+    let mut world = small_history();
+    let key = |number: u32| Bytes::from(format!("small/{number}/"));
+    let _behind = Vec::from_iter((0..30).map(|it| Poller::of(format!("large/{it}/"), &world)));
+    let mut watches = Vec::from_iter((0..20_000).map(|number| Poller::of(key(number), &world)));
+    for number in 0..300 {
+        let key = format!("large/{}/", number % 30).into();
+        world.command(&Command::Set { key, value: vec![0; 60_000].into() });
+    }
+    let changed = 19_000..20_000;
+    for number in changed.clone() {
+        world.command(&Command::Set { key: key(number), value: Bytes::new() });
+    }
+    (0..2).for_each(|_| put(&mut world, "other", 100_000));
+    for (number, watch) in (0..).zip(&mut watches) {
+        let expected = Vec::from_iter(changed.contains(&number).then(|| key(number)));
+        assert_eq!(watch.poll(&world), Ok(expected), "{number}");
     }
 }
 
