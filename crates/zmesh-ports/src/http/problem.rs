@@ -244,10 +244,13 @@ fn next(code: ErrorCode, effect: Effect) -> Option<&'static str> {
         Code::SerialMismatch => {
             "the Idempotency-Key belongs to another request: use a new one for each write"
         }
-        Code::QuotaExceeded => "delete keys or revoke leases, or raise the limit: zmesh kv limits",
+        Code::QuotaExceeded => {
+            "zmesh status shows what uses the memory: delete some, or raise --memory-max or zmesh kv limits"
+        }
+        Code::GroupLimit => "delete consumer groups, or remove consumers",
         Code::Outdated => "upgrade or start every member, then retry",
         Code::WrongType => "read it through the Redis port; /v1/ttl/KEY shows its type and length",
-        Code::NoSpace => "free disk space on the members",
+        Code::NoSpace => "trim or delete topics, or free disk space on the members",
         _ if code.is_retryable() => TRY_AGAIN,
         _ => return None,
     };

@@ -47,6 +47,26 @@ fn largest_first(sizes: &BTreeMap<String, u64>) -> String {
     Vec::from_iter(each).join(", ")
 }
 
-fn rounded(bytes: u64) -> Size {
-    Size(bytes / MIB * MIB)
+fn rounded(bytes: u64) -> String {
+    if bytes < MIB { "under 1MiB".to_owned() } else { Size(bytes / MIB * MIB).to_string() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn advice_for_a_full_disk_names_what_fills_it() {
+        let (node, mut resources) = (NodeId::new("n1").unwrap(), ResourceStatus::default());
+        (resources.disk_spare_bytes, resources.topic_bytes) = (Some(0), 100);
+        let store = remarks(&node, Some(&resources)).concat();
+        assert!(
+            store.contains("has under 1MiB of disk") && store.contains("delete keys"),
+            "{store}"
+        );
+        resources.topic_bytes = 9 * MIB;
+        resources.growing_topics.insert("events".to_owned(), 8 * MIB);
+        let topics = remarks(&node, Some(&resources)).concat();
+        assert!(topics.ends_with("no retention limit: events 8MiB"), "{topics}");
+    }
 }
