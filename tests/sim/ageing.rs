@@ -7,13 +7,15 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, sleep_until};
+use zmesh::access::{AUDIT_TOPIC, Account, Change};
 use zmesh::consensus;
 use zmesh::host::Host;
+use zmesh::keys::Role;
 use zmesh::kv::{Kv, Limits, Operation};
 use zmesh::link::greeting::Heartbeat;
 use zmesh::log::groups::{Backoff, GroupOptions, GroupPolicy, Start};
@@ -47,6 +49,7 @@ struct AgeingMember {
 struct Year {
     network: Network,
     wall: Wall,
+    began: SystemTime,
     client: Node,
     member: AgeingMember,
     /// The clients that have gone silent without closing their sessions.
@@ -105,17 +108,20 @@ impl AgeingMember {
 impl Year {
     async fn begin() -> Self {
         let network = Network::new(0);
-        let wall = Wall::set_by_hand(Duration::from_millis(Wall::system().unix_ms()));
+        let began = SystemTime::now();
+        let wall = Wall::set_by_hand(began.duration_since(SystemTime::UNIX_EPOCH).unwrap());
         let member = AgeingMember::start(0, MemoryDisk::new(), &network, &wall);
         let client = node("client", &network, &wall).connect(address(0)).start().unwrap();
         let (silent, sizes) = Default::default();
-        let year = Self { network, wall, client, member, silent, sizes };
+        let year = Self { network, wall, began, client, member, silent, sizes };
         year.kv().require_level().await.unwrap();
         let limits = Limits { history_changes_max: 200, ..Limits::default() };
         year.kv().limits(limits).await.unwrap();
         year.kv().set("catalogue", vec![b'x'; 400_000]).await.unwrap();
         let options = TopicOptions { age: Some(DAY * 3), ..TopicOptions::default() };
-        year.log().topic("jobs").create(options).await.unwrap();
+        for topic in ["jobs", AUDIT_TOPIC] {
+            year.log().topic(topic).create(options).await.unwrap();
+        }
         year
     }
 
@@ -167,6 +173,19 @@ impl Year {
         jobs.append(job(format!("blocked-{day}"))).await.unwrap();
         worker.next().await.unwrap().bury().await.unwrap();
         jobs.append(job(format!("blocked-{day}"))).await.unwrap();
+    }
+
+    /// A service gets tokens that expire on the next day.
+    async fn tokens_are_issued(&self, day: u32) {
+        let (access, name) =
+            (self.client.access().with_timeout(TIMEOUT), NodeId::new("app").unwrap());
+        if day == 1 {
+            let add = Change::AddIdentity(name.clone(), Account::new(Role::Client));
+            access.change([add]).await.unwrap();
+        }
+        for _ in 0..3 {
+            access.issue_token(name.clone(), Some(self.began + DAY * (day + 1))).await.unwrap();
+        }
     }
 
     async fn member_restarts(&mut self) {
@@ -226,6 +245,7 @@ async fn every_part_of_the_state_reaches_a_plateau() {
     for day in 1..=days {
         year.service_lives_and_dies(day).await;
         year.queues_work(day).await;
+        year.tokens_are_issued(day).await;
         join_all((0..jobs).map(|number| year.brief_job_runs(day, number))).await;
         match day % COMPARED_DAYS {
             5 => year.member_restarts().await,

@@ -49,6 +49,18 @@ async fn prefix_dump_restores_every_type_with_its_expiry() {
     assert_eq!(to.kv.state().await.unwrap().keys, 9);
 }
 
+/// Otherwise the backup of a full store would not fit into an identical cluster.
+#[tokio::test]
+async fn restored_keys_take_no_more_memory_than_before() {
+    let (from, to) = (Store::start().await, Store::start().await);
+    from.redis(EVERY_TYPE).await;
+    from.redis("XGROUP CREATE empty g $ MKSTREAM").await;
+    merge(&to, &dumped(from.export()).await).await.unwrap();
+    let bytes = async |store: &Store| store.kv.state().await.unwrap().bytes;
+    let before = bytes(&from).await;
+    until("the former size", async || (bytes(&to).await <= before).then_some(())).await;
+}
+
 #[tokio::test]
 async fn merge_replaces_whole_keys_from_a_dump_of_any_version() {
     let store = Store::start().await;
