@@ -108,8 +108,8 @@ impl AgeingMember {
 impl Year {
     async fn begin() -> Self {
         let network = Network::new(0);
-        let began = SystemTime::now();
-        let wall = Wall::set_by_hand(began.duration_since(SystemTime::UNIX_EPOCH).unwrap());
+        let since_epoch = Duration::from_millis(Wall::system().unix_ms());
+        let (began, wall) = (SystemTime::UNIX_EPOCH + since_epoch, Wall::set_by_hand(since_epoch));
         let member = AgeingMember::start(0, MemoryDisk::new(), &network, &wall);
         let client = node("client", &network, &wall).connect(address(0)).start().unwrap();
         let (silent, sizes) = Default::default();

@@ -5,7 +5,7 @@
 //! The file has no content, so it is never synced, and it can be deleted at any time.
 
 use std::fmt;
-use std::io::{self, ErrorKind};
+use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -77,11 +77,10 @@ impl ReserveFile {
     fn replenish(&self, dir: &Path) -> io::Result<Option<u64>> {
         let (needed, path) = ((self.needed)(), self.path.lock());
         let Some(free) = self.disk.free_bytes(dir)? else { return Ok(None) };
-        let opened =
-            self.disk.open(&path, OpenMode::Existing).or_else(|error| match error.kind() {
-                ErrorKind::NotFound => self.disk.open(&path, OpenMode::CreateNew),
-                _ => Err(error),
-            });
+        let opened = self
+            .disk
+            .open(&path, OpenMode::Existing)
+            .or_else(|_| self.disk.open(&path, OpenMode::CreateNew));
         let Ok(file) = opened else { return Ok(Some(free)) };
         let held = file.len()?;
         let available = held + free.saturating_sub(2 * RELEASE_BYTES).min(GROWTH_BYTES_MAX);

@@ -343,12 +343,12 @@ mod tests {
         fn dropped_snapshots_leave_small_steps(sizes in prop::collection::vec(0u64..1_000, 99..300)) {
             let mut retention = Retention::default();
             for count in 1..=sizes.len() {
-                let since = |index: u64| sizes[..count].iter().skip(index as usize).sum();
+                let since = |index: u64| sizes[..count].iter().skip(index.try_into().unwrap()).sum();
                 retention.put(snapshot(count as u64 - 1));
                 retention.measure(since);
                 retention.prune(Some(1));
                 prop_assert!(retention.step_bytes() <= (since(0) / LOG_PARTS).max(1_000));
-                prop_assert!(retention.kept.len() <= 2 * LOG_PARTS as usize + 5);
+                prop_assert!(retention.kept.len() as u64 <= 2 * LOG_PARTS + 5);
             }
         }
 
