@@ -10,15 +10,15 @@
 //!
 //! | the id is held by | and | the handshake is |
 //! |---|---|---|
-//! | any peer, or none | the handshake is from a replaced incarnation | refused, `Stale` |
 //! | no peer | | accepted |
 //! | the same incarnation, same route | | accepted again; no join or leave |
 //! | the same incarnation, other route | | `Left(ConnectionLost)`, `Joined` |
-//! | another incarnation | active within 1.5 ping intervals | refused, `DuplicateId` |
-//! | another incarnation | silent for 1.5 ping intervals | `Left(Superseded)`, `Joined` |
+//! | another incarnation | the handshake is from one that it has replaced | refused, `Stale` |
+//! | another incarnation | silent for 1.5 ping intervals, and after a probe | `Left(Superseded)`, `Joined` |
+//! | another incarnation | otherwise | refused, `DuplicateId`; the holder is probed |
 //!
-//! A bounded number of replaced incarnations is remembered and not admitted again: they would take
-//! the name back from their successor.
+//! The probe is a `HelloAgain`. Silence alone proves nothing, because the holder may ping more
+//! slowly than this node expects.
 //!
 //! Pure: time enters as `now`, effects leave through [`Listener::poll_output`]. One timer serves
 //! all peers, and recording activity costs one lookup. Invariant: the `Joined` and `Left` outputs
@@ -172,7 +172,7 @@ impl Listener {
     }
 
     /// Records `incarnation` as the current holder of the name `node`, even if we only dialed that
-    /// node. The previous holder cannot reclaim the name.
+    /// node. The previous holder cannot take the name from it.
     pub fn began(&mut self, node: &NodeId, incarnation: Incarnation) {
         self.incarnations.record(node, incarnation);
     }
@@ -232,13 +232,35 @@ impl Listener {
 
     fn hello(&mut self, now: Time, route: RoutingId, greeting: Greeting) {
         match self.admit(now, route, &greeting) {
-            Err(reason) => self.refuse(route, greeting.node, reason),
+            Err(reason) => {
+                self.refuse(route, greeting.node.clone(), reason);
+                if reason == RefuseReason::DuplicateId {
+                    self.probe(now, &greeting.node);
+                }
+            }
             Ok(()) => {
                 let revision = greeting.revision;
                 self.join(now, route, PeerInfo::from(greeting), revision);
                 self.send(route, System::Welcome(self.identity.greeting()));
             }
         }
+    }
+
+    /// Asks the holder of a name for a sign of life. Sending also reveals a closed connection.
+    fn probe(&mut self, now: Time, node: &NodeId) {
+        let Some(&route) = self.routes.get(node) else { return };
+        let Some(peer) = self.peers.get_mut(&route) else { return };
+        // A dialer that has just repeated its handshake does not answer.
+        if now.saturating_since(peer.last_seen) >= self.heartbeat.ping_interval {
+            peer.probed = peer.probed.filter(|at| *at > peer.last_seen).or(Some(now));
+        }
+        self.send(route, System::HelloAgain);
+    }
+
+    fn has_ignored_probe(&self, now: Time, route: RoutingId) -> bool {
+        let probed =
+            self.peers.get(&route).and_then(|it| it.probed.filter(|at| *at > it.last_seen));
+        probed.is_some_and(|at| now.saturating_since(at) >= self.heartbeat.ping_interval / 4)
     }
 
     fn refuse(&mut self, route: RoutingId, node: NodeId, reason: RefuseReason) {
@@ -258,13 +280,13 @@ impl Listener {
         if self.options.denied.contains(&greeting.node) {
             return Err(RefuseReason::Application);
         }
-        if self.has_replaced(&greeting.node, greeting.incarnation) {
-            return Err(RefuseReason::Stale);
-        }
         match self.peer(&greeting.node) {
             Some((_, holder)) if holder.incarnation == greeting.incarnation => Ok(()),
+            Some(_) if self.has_replaced(&greeting.node, greeting.incarnation) => {
+                Err(RefuseReason::Stale)
+            }
             Some((holder, _)) => {
-                if self.is_silent(now, holder) {
+                if self.is_silent(now, holder) && self.has_ignored_probe(now, holder) {
                     Ok(())
                 } else {
                     Err(RefuseReason::DuplicateId)
@@ -300,7 +322,13 @@ impl Listener {
         let expiry = self.heartbeat.ghost_at(now);
         self.expiries.insert((expiry, route));
         self.routes.insert(info.node.clone(), route);
-        let peer = JoinedDialer { info: info.clone(), revision, last_seen: now, entry: expiry };
+        let peer = JoinedDialer {
+            info: info.clone(),
+            revision,
+            last_seen: now,
+            probed: None,
+            entry: expiry,
+        };
         self.peers.insert(route, peer);
         let node = info.node.clone();
         self.outputs.push_back(Output::Joined { route, peer: info });
@@ -580,6 +608,8 @@ struct JoinedDialer {
     /// Revision of the labels last received from this incarnation of the peer.
     revision: u64,
     last_seen: Time,
+    /// When it was first probed during its latest silence.
+    probed: Option<Time>,
     /// The time in the peer's entry in `expiries`.
     entry: Time,
 }
@@ -607,6 +637,7 @@ impl Incarnations {
         if let Some(history) = self.nodes.get_mut(node) {
             let before = std::mem::replace(&mut history.current, incarnation);
             if before != incarnation {
+                history.past.retain(|past| *past != incarnation);
                 history.past.truncate(PAST_INCARNATIONS_MAX - 1);
                 history.past.push_front(before);
             }

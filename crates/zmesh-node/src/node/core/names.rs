@@ -2,7 +2,7 @@
 //!
 //! Both ends of a link run this check before they join, so that a node is linked to only one
 //! process per name. The node keeps the process that it already knows, as long as that process is
-//! active. A replaced process cannot rejoin. Nodes that are linked to different processes detect
+//! active. A replaced process can rejoin once the name is free. Nodes that are linked to different processes detect
 //! this by gossip, and the process with the greater incarnation then owns the name everywhere. The
 //! rule is arbitrary, but each node can apply it without coordination.
 
@@ -36,8 +36,10 @@ impl<T> Core<T> {
             (Route::Downstream(_), Route::Downstream(_)) => false,
             (_, other) => route != *other,
         };
+        let is_taken = !others.is_empty();
         let others: Vec<Route> = others.into_iter().filter(is_elsewhere).collect();
-        let reason = if self.listener.has_replaced(&greeting.node, greeting.incarnation) {
+        let reason = if is_taken && self.listener.has_replaced(&greeting.node, greeting.incarnation)
+        {
             RefuseReason::Stale
         } else if others.iter().any(|other| self.is_held(now, *other, greeting)) {
             RefuseReason::DuplicateId

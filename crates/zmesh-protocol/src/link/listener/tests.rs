@@ -172,6 +172,9 @@ fn handshake_for_a_held_id_follows_the_table() {
     ] {
         let mut listener = listener();
         hello(&mut listener, 0.0, "beta", (2, 1));
+        if incarnation == 3 {
+            hello(&mut listener, 2.0, "beta", (3, 1));
+        }
         let outputs = hello(&mut listener, at, "beta", (incarnation, number));
         assert_eq!(changes(&outputs), expected, "{case}");
         assert_eq!(refusal(&outputs), reason, "{case}");
@@ -182,12 +185,26 @@ fn handshake_for_a_held_id_follows_the_table() {
     }
 }
 
-/// If a replaced incarnation could rejoin, two processes with the same id would take it from each
-/// other forever.
 #[test]
-fn replaced_incarnation_is_not_readmitted() {
+fn holder_that_pings_slowly_keeps_its_name_by_answering_the_probe() {
     let mut listener = listener();
     hello(&mut listener, 0.0, "beta", (2, 1));
+    for at in [4.0, 8.0, 12.0] {
+        let outputs = hello(&mut listener, at, "beta", (3, 1));
+        assert_eq!(refusal(&outputs), Some(RefuseReason::DuplicateId));
+        assert!(
+            outputs.contains(&Output::Send { route: route(2, 1), message: System::HelloAgain })
+        );
+        hello(&mut listener, at + 0.1, "beta", (2, 1));
+    }
+}
+
+/// Otherwise two processes with the same id would take it from each other forever.
+#[test]
+fn replaced_incarnation_is_readmitted_only_once_the_name_is_free() {
+    let mut listener = listener();
+    hello(&mut listener, 0.0, "beta", (2, 1));
+    hello(&mut listener, 2.0, "beta", (3, 1));
     hello(&mut listener, 3.0, "beta", (3, 1));
     let outputs = ping(&mut listener, 4.0, route(2, 1));
     assert_eq!(outputs, [Output::Send { route: route(2, 1), message: System::HelloAgain }]);
@@ -195,21 +212,15 @@ fn replaced_incarnation_is_not_readmitted() {
     assert_eq!((refusal(&outputs), changes(&outputs)), (Some(RefuseReason::Stale), vec![]));
     receive(&mut listener, 5.0, route(3, 1), System::Goodbye);
     let outputs = hello(&mut listener, 6.0, "beta", (2, 2));
-    assert_eq!(
-        refusal(&outputs),
-        Some(RefuseReason::Stale),
-        "still stale after the successor left"
-    );
-    // An incarnation that left without being replaced may rejoin.
-    let outputs = hello(&mut listener, 7.0, "beta", (3, 2));
     assert_eq!(changes(&outputs), ["+beta"]);
+    assert!(!listener.has_replaced(&id("beta"), Incarnation(2)));
 }
 
 /// Runs a dialer against the listener. A node is killed just after a ping and restarts immediately.
-/// It regains its name on the first retry after its previous incarnation has been silent for 1.5
-/// ping intervals.
+/// It regains its name once its previous incarnation has been silent for 1.5 ping intervals, and
+/// after a probe.
 #[test]
-fn restarted_node_has_its_name_back_within_five_seconds() {
+fn restarted_node_has_its_name_back_within_six_seconds() {
     use crate::link::dialer;
     for seed in 0..50 {
         let mut listener = listener();
@@ -232,7 +243,7 @@ fn restarted_node_has_its_name_back_within_five_seconds() {
             now = dialer.poll_timeout().unwrap();
             input = dialer::Input::Timeout;
             assert!(
-                dialer.listener().is_some() || now <= secs(5.0),
+                dialer.listener().is_some() || now <= secs(6.0),
                 "seed {seed}: not before {now}"
             );
         }

@@ -122,7 +122,9 @@ fn conflicting_handshakes_are_refused() {
     ] {
         let from = hello.incarnation;
         let hello = system_frame(from, &System::Hello(hello));
-        let answers = answers(&mut world, 1, unjoined_route(2), hello);
+        let mut answers = answers(&mut world, 1, unjoined_route(2), hello);
+        // The holder of the name is probed.
+        answers.retain(|answer| answer.to != Incarnation(a));
         let [answer] = &answers[..] else { panic!("{answers:?}") };
         let System::Refuse(refusal) = System::decode(answer.kind, &answer.payload).unwrap() else {
             panic!("{answer:?}");
@@ -167,11 +169,8 @@ fn replaced_incarnation_is_refused() {
     world.nodes[0].alive = true;
     world.restart(0, false);
     world.connect(0, 1);
-    world.run_for(1.0);
+    world.run_for(3.0);
     assert_eq!(world.peers(1), ["a"]);
-    world.nodes[0].core.stop(world.now);
-    world.run_for(1.0);
-    assert!(world.peers(1).is_empty());
     let hello = System::Hello(greeting("a", old, "test"));
     let answers = answers(&mut world, 1, unjoined_route(4), system_frame(Incarnation(old), &hello));
     let refusal = System::decode(answers[0].kind, &answers[0].payload).unwrap();
