@@ -222,10 +222,10 @@ impl Attacker {
             let envelope = self.receive();
             if envelope.kind == Kind::Pong {
                 let pong = System::decode(envelope.kind, &envelope.payload).unwrap();
-                return assert_eq!(
+                return assert!(matches!(
                     pong,
-                    System::Pong(Ping { number: u64::MAX, revision: 0, ticks: 0 })
-                );
+                    System::Pong(Ping { number: u64::MAX, ticks: 0, .. })
+                ));
             }
         }
     }

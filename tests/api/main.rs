@@ -43,6 +43,7 @@ mod queues;
 mod raft_groups;
 mod rebuilt;
 mod redis;
+mod relays;
 mod replica;
 mod scheduled;
 mod serve;

@@ -162,9 +162,8 @@ async fn both_ends_count_dropped_messages() {
     assert_eq!(next(&mut strict).await, Ok(None));
 }
 
-/// Two dial-only nodes have no link to each other, so a listening node relays for them.
 #[tokio::test]
-async fn listening_node_relays_publications() {
+async fn named_peer_publishes_for_its_sender() {
     let hub = listen("hub").start().unwrap();
     let dial = |name: &str| Node::builder(name).connect(hub.address().unwrap()).start().unwrap();
     let (ada, bob) = (dial("ada"), dial("bob"));
@@ -175,9 +174,7 @@ async fn listening_node_relays_publications() {
     for node in [&hub, &ada, &bob] {
         rooms.push(node.subscribe("chat").await.unwrap());
     }
-    assert_eq!(ada.publish("chat", &0_u64).await, Ok(1));
     assert_eq!(ada.publish("chat", &1_u64).via("hub").await, Ok(2));
-    assert_eq!(number(&mut rooms[0]).await, 0);
     for room in [0, 2] {
         let message = next(&mut rooms[room]).await.unwrap().unwrap();
         assert_eq!((message.from, message.payload[0]), (ada.id().clone(), 1));

@@ -1,5 +1,6 @@
 //! Internals that other crates of the workspace need. They are no API, and may change at any time.
 
+use crate::publish::{PatternId, Subscribe, SubscribeError, Subscription};
 #[cfg(feature = "replica")]
 pub use crate::replica::leader_task::{Leader, LeaderTask, TaskError, spawn_leader_task};
 
@@ -11,4 +12,45 @@ pub fn state_account(node: &crate::node::Node) -> &zmesh_base::account::StateAcc
 /// A handle whose edits may fill the store as far as a running cluster can.
 pub fn restoring(kv: &crate::kv::Kv) -> crate::kv::Kv {
     kv.restoring()
+}
+
+/// Waits until a node that has just started has the links that it can expect.
+pub async fn linked(node: &crate::node::Node) {
+    node.linked().await;
+}
+
+/// Asks the publishers to leave out the subjects that lack a prefix.
+pub fn with_prefix(subscribe: Subscribe, prefix: &str) -> Subscribe {
+    subscribe.with_prefix(prefix)
+}
+
+/// Adds a pattern without waiting for the publishers, which may leave out the subjects that lack the
+/// prefix.
+///
+/// # Errors
+///
+/// As [`Subscription::add`].
+pub fn add_unconfirmed(
+    subscription: &mut Subscription,
+    pattern: &str,
+    prefix: &str,
+) -> Result<PatternId, SubscribeError> {
+    subscription.add_unconfirmed(pattern, prefix)
+}
+
+/// Waits for the publishers to confirm patterns that were [added](add_unconfirmed).
+///
+/// # Errors
+///
+/// As [`Subscription::add`].
+pub async fn confirm(
+    subscription: &mut Subscription,
+    patterns: &[PatternId],
+) -> Result<(), SubscribeError> {
+    subscription.confirm(patterns).await
+}
+
+/// The options of a server that may only listen, and never reply. Its equals are preferred.
+pub fn listening(options: crate::call::OfferOptions) -> crate::call::OfferOptions {
+    options.listening()
 }

@@ -54,8 +54,8 @@ pub(crate) use self::hooks::{distance, stalls};
 pub(crate) use self::lifecycle::pending_count::Counted;
 pub use self::peers::{FarView, PeerView};
 pub(crate) use self::peers::{
-    HUB_POLICY_LABEL, POLICY_WORD, PUBLISH_LABEL, Remote, RequiredLabel, SUBSCRIBES_LABEL,
-    UPLINK_LABEL, VISITOR_LABEL,
+    HUB_POLICY_LABEL, IDENTITY_LABEL, POLICY_WORD, PUBLISH_LABEL, RELAYS_LABEL, Remote,
+    RequiredLabel, SUBSCRIBES_LABEL, UPLINK_LABEL, VISITOR_LABEL, follows_relays,
 };
 pub(crate) use self::permissions::{Behalf, OwnRights, Principal};
 pub use self::send::any_peer::Any;
@@ -478,7 +478,6 @@ impl Node {
     }
 
     /// The maximum payload size of a system message, in bytes.
-    #[cfg_attr(not(feature = "replica"), allow(dead_code, reason = "only replicas use it"))]
     pub(crate) fn system_bytes_max(&self) -> usize {
         self.handle.shared.read(|core| core.payload_bytes_max(true))
     }

@@ -17,6 +17,9 @@
 //! - **Locality first.** A message for any one of several nodes goes to a node in the sender's zone
 //!   (label `zone`) if one accepts it, and otherwise preferably to a node in the sender's site.
 //!
+//! Within a site, two nodes that only dial have no link. They are routed in the same way, through a
+//! node that both have dialed.
+//!
 //! Each site keeps its own store and log; replicas are not reached through hubs.
 //!
 //! ```
@@ -42,6 +45,7 @@
 //! # Ok(()) }
 //! ```
 
+mod relays;
 mod scope;
 mod service;
 mod table;

@@ -23,6 +23,8 @@ use crate::cli::{ClientAccess, Connect};
 const COMMAND_PREFIX: &str = "cli-";
 /// Label of a short-lived node that is not announced to other sites.
 pub(crate) const VISITOR_LABEL: &str = "_site.visitor";
+/// How long it may take to learn the route to a node that only dials. Earlier releases have none.
+const RELAYED_WITHIN: Duration = Duration::from_secs(1);
 /// Maximum time to wait for the nodes that the first node knows, some of which may be unreachable.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Discovery stops when no node has joined for `SETTLE_PAUSE_MIN`, or for `SETTLE_PAUSE_FACTOR`
@@ -97,6 +99,7 @@ impl Client {
     /// Waits until a node has joined; it may have to be discovered through other nodes.
     pub(crate) async fn joined(&self, id: &NodeId) -> Result<(), Failure> {
         let only_dials = async {
+            tokio::time::sleep(RELAYED_WITHIN.min(self.time_left() / 2)).await;
             self.known()
                 .await
                 .iter()

@@ -290,7 +290,7 @@ impl PolicyFollower {
                 version,
             });
         }
-        node.for_each_linked(|linked| {
+        node.for_each_linked(|linked, _| {
             let (kind, label) = if let Some(hub) = linked.uplink {
                 survey.is_hub_a_client |=
                     hub.key().is_some_and(|it| allowed.role(&it) == Role::Client);

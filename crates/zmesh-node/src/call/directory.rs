@@ -106,6 +106,7 @@ struct Rank {
     /// The number of more specific patterns that match.
     generality: usize,
     is_tried: bool,
+    may_only_listen: bool,
     is_doubtful: bool,
     distance: Distance,
     in_flight: usize,
@@ -299,6 +300,7 @@ impl Directory {
             is_fallback: entry.terms.is_fallback,
             generality,
             is_tried: tried.is_some(),
+            may_only_listen: entry.terms.may_only_listen,
             is_doubtful: known.is_suspect || known.reach.is_draining,
             distance: known.reach.distance,
             in_flight: Arc::strong_count(load),

@@ -239,6 +239,11 @@ impl OfferOptions {
         self
     }
 
+    pub(crate) fn listening(mut self) -> Self {
+        self.terms.may_only_listen = true;
+        self
+    }
+
     /// Sets a name of at most 255 bytes by which callers can [exclude](super::Calling::except) the
     /// offer.
     pub fn tag(mut self, tag: &str) -> Self {

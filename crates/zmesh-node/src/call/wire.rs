@@ -21,6 +21,7 @@ pub(super) const REPLIES: &str = "_call.replies";
 
 const ADDRESSED: u8 = 1;
 const FALLBACK: u8 = 2;
+const MAY_ONLY_LISTEN: u8 = 4;
 
 /// A request for a node's servers.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -52,7 +53,11 @@ pub(super) fn encode_update(update: &ServerUpdate) -> Bytes {
     out.put_list(&update.added, |out, (id, entry)| {
         let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
         out.put_u64_le(*id);
-        out.put_u8(flag(entry.is_addressed, ADDRESSED) | flag(entry.terms.is_fallback, FALLBACK));
+        out.put_u8(
+            flag(entry.is_addressed, ADDRESSED)
+                | flag(entry.terms.is_fallback, FALLBACK)
+                | flag(entry.terms.may_only_listen, MAY_ONLY_LISTEN),
+        );
         out.put_name(entry.pattern.as_bytes());
         out.put_name(entry.terms.tag.as_bytes());
     });
@@ -70,8 +75,11 @@ pub(super) fn decode_update(mut input: Bytes) -> Result<ServerUpdate, Malformed>
             if pattern.starts_with('_') || Pattern::new(&pattern).is_err() {
                 return Err(Malformed);
             }
-            let terms =
-                ServerTerms { tag: input.text()?.into(), is_fallback: flags & FALLBACK != 0 };
+            let terms = ServerTerms {
+                tag: input.text()?.into(),
+                is_fallback: flags & FALLBACK != 0,
+                may_only_listen: flags & MAY_ONLY_LISTEN != 0,
+            };
             Ok((id, Entry { pattern: pattern.into(), terms, is_addressed: flags & ADDRESSED != 0 }))
         })?,
         removed: input.list(Reader::u64)?,
@@ -152,7 +160,7 @@ mod tests {
     use super::*;
 
     fn update() -> ServerUpdate {
-        let terms = ServerTerms { tag: "t".into(), is_fallback: true };
+        let terms = ServerTerms { tag: "t".into(), is_fallback: true, may_only_listen: false };
         let added = vec![(2, Entry { pattern: "a.*".into(), terms, is_addressed: true })];
         ServerUpdate { origin: Incarnation(0x1122), base: 1, revision: 3, added, removed: vec![1] }
     }

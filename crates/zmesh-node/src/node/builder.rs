@@ -185,9 +185,8 @@ impl Builder {
     ///
     /// All nodes can be given the same list: each skips its own address, even under an alias.
     ///
-    /// A node that only dials, without [`bind`](Self::bind), is reachable only from the nodes that
-    /// it has dialed. Two such nodes cannot reach each other, not even through a third node, so at
-    /// least one of them must listen. On a single machine, `bind("tcp://127.0.0.1:0")` is enough.
+    /// A node that only dials, without [`bind`](Self::bind), is linked to the nodes that listen. It
+    /// reaches others like itself through one of those, which costs a further hop.
     /// [`Node::unlinked`] reports which addresses have no link, and why.
     pub fn connect(mut self, address: impl IntoAddress) -> Self {
         self.seeds.push(address.into_address());

@@ -9,6 +9,7 @@
 
 mod admission;
 mod authorization;
+mod digests;
 mod forward_wire;
 mod forwarding;
 mod incoming;
@@ -18,6 +19,7 @@ mod names;
 mod outgoing;
 mod outside;
 mod recipients;
+mod relaying;
 mod senders;
 mod state;
 mod unlinked;
@@ -40,6 +42,7 @@ use self::state::authority::Authority;
 use self::state::barred::BarredNodes;
 use self::state::dialers::Dialers;
 use self::state::drop_log::DropLog;
+use self::state::gossip::Gossip;
 use self::state::isolation::Isolation;
 use self::state::links::Links;
 use self::state::missing_links::MissingLinks;
@@ -123,6 +126,7 @@ pub(crate) struct Core<T> {
     listener: Listener,
     dialers: Dialers,
     discovery: Discovery,
+    gossip: Gossip,
     name_conflicts: NameConflicts,
     // Who is linked, and what is under way.
     links: Links,
@@ -159,6 +163,7 @@ impl<T> Core<T> {
             listener,
             dialers: Dialers::default(),
             discovery,
+            gossip: Gossip::default(),
             name_conflicts: NameConflicts::new(settings.heartbeat.ghost_timeout),
             links: Links::new(identity.incarnation, settings.queue),
             peers: Peers::default(),
@@ -290,6 +295,7 @@ impl<T> Core<T> {
             self.discovery.handle(now, discovery::Input::Timeout);
             self.drain_discovery(now);
         }
+        self.compare_lists(now);
     }
 
     /// When [`handle_timeout`](Self::handle_timeout) is next due.
@@ -298,7 +304,8 @@ impl<T> Core<T> {
             return None;
         }
         let presence = earliest(self.listener.poll_timeout(), self.dialers.poll_timeout());
-        earliest(earliest(presence, self.discovery.poll_timeout()), self.requests.next_deadline())
+        let gossip = earliest(self.discovery.poll_timeout(), self.gossip.poll_timeout());
+        earliest(earliest(presence, gossip), self.requests.next_deadline())
     }
 
     /// Takes all effects by swapping in an empty queue, which avoids copying the large values.
@@ -360,6 +367,10 @@ impl<T> Core<T> {
         } else {
             self.settings.payload_bytes_max
         }
+    }
+
+    pub(crate) fn ghost_timeout(&self) -> std::time::Duration {
+        self.settings.heartbeat.ghost_timeout
     }
 
     pub(crate) fn is_stopped(&self) -> bool {

@@ -16,10 +16,6 @@ use crate::protocol::payload::PayloadError;
 use crate::protocol::system::{LABEL_BYTES_MAX, LABELS_MAX};
 use crate::transport::{Address, BindError, InvalidAddress};
 
-/// A hint for the most common reason why new users cannot reach a node.
-const ONLY_DIAL: &str =
-    "two nodes that only dial cannot reach each other: one must listen, with bind";
-
 /// Why a request failed.
 ///
 /// [`effect`](Self::effect) reports whether the handler may have run.
@@ -63,10 +59,10 @@ pub enum RequestError {
         peer: NodeId,
     },
     /// No joined peer matches the filter. Nothing was sent.
-    #[error("no joined peer matches the filter ({ONLY_DIAL})")]
+    #[error("no joined peer matches the filter")]
     NoNodesMatchFilter,
     /// No joined peer has this id. Nothing was sent, so sending again is safe.
-    #[error("{peer} has not joined ({ONLY_DIAL})")]
+    #[error("{peer} has not joined")]
     NoPeer {
         /// The requested id.
         peer: String,
@@ -95,7 +91,7 @@ pub enum RequestError {
         after: Duration,
     },
     /// No reachable node serves the subject of a [call](super::Node::call). No handler has run.
-    #[error("no reachable node serves {subject} ({ONLY_DIAL})")]
+    #[error("no reachable node serves {subject}")]
     NotServed {
         /// The subject.
         subject: String,

@@ -19,6 +19,12 @@ pub(crate) const PUBLISH_LABEL: &str = "_publish";
 pub(super) const CALLS_WORD: &str = "calls";
 /// The word in the value of [`PUBLISH_LABEL`] that says that the node follows the access policy.
 pub(crate) const POLICY_WORD: &str = "policy";
+/// The word in the value of [`PUBLISH_LABEL`] that says that the node follows relays if it only dials.
+const RELAYS_WORD: &str = "relays";
+/// The label of a node that offers routes between those that only dial.
+pub(crate) const RELAYS_LABEL: &str = "_site.relays";
+/// The label that a relay adds to such a route: the identity that it has verified, if any.
+pub(crate) const IDENTITY_LABEL: &str = "_site.identity";
 /// The label that a node announces when it dials another site. Keys of any role may announce it.
 pub(crate) const UPLINK_LABEL: &str = "_site.uplink";
 /// The label in which a hub announces its access policy. Only nodes that have dialed it read it.
@@ -32,7 +38,12 @@ pub(crate) const SUBSCRIBES_LABEL: &str = "_publish.subscribes";
 
 /// The value of [`PUBLISH_LABEL`].
 pub(super) fn publish_label(incarnation: Incarnation) -> String {
-    format!("{incarnation} {CALLS_WORD} {POLICY_WORD}")
+    format!("{incarnation} {CALLS_WORD} {POLICY_WORD} {RELAYS_WORD}")
+}
+
+/// Whether the node with these labels follows relays if it only dials.
+pub(crate) fn follows_relays(labels: &Labels) -> bool {
+    labels.get(PUBLISH_LABEL).is_some_and(|value| value.split(' ').any(|it| it == RELAYS_WORD))
 }
 
 #[derive(Debug)]
@@ -104,6 +115,8 @@ pub(crate) struct Peers {
     peers: BTreeMap<NodeId, PeerEntry>,
     /// The number of nodes with an indirect route, including those that also have a link.
     remote: usize,
+    /// Whether a relay has sent its routes.
+    has_relayed_routes: bool,
     revision: u64,
 }
 
@@ -237,7 +250,11 @@ impl Peers {
 
     /// The labels of a node.
     pub(crate) fn labels(&self, node: &NodeId) -> Labels {
-        self.peers.get(node).map(|peer| peer.labels.clone()).unwrap_or_default()
+        self.labels_ref(node).cloned().unwrap_or_default()
+    }
+
+    pub(crate) fn labels_ref(&self, node: &NodeId) -> Option<&Labels> {
+        self.peers.get(node).map(|peer| &peer.labels)
     }
 
     /// The incarnation that announced a node's labels.
@@ -248,6 +265,22 @@ impl Peers {
     /// The linked node through which a remote node is reached.
     pub(crate) fn via(&self, node: &NodeId) -> Option<&NodeId> {
         Some(&self.peers.get(node)?.remote.as_ref()?.via)
+    }
+
+    /// The identity of a node of this site that is reached through a relay, as its label has it.
+    pub(crate) fn relayed_identity(&self, node: &NodeId) -> Option<&str> {
+        let peer = self.peers.get(node).filter(|peer| !peer.is_linked())?;
+        let remote = peer.remote.as_ref().filter(|remote| remote.hops == 1)?;
+        remote.labels.get(IDENTITY_LABEL).map(String::as_str)
+    }
+
+    pub(crate) fn has_relayed_routes(&self) -> bool {
+        self.has_relayed_routes
+    }
+
+    pub(crate) fn set_relayed_routes(&mut self, are_known: bool) {
+        self.revision += u64::from(self.has_relayed_routes != are_known);
+        self.has_relayed_routes = are_known;
     }
 
     /// Whether any node has an indirect route.

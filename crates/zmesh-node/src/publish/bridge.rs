@@ -15,7 +15,6 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -36,10 +35,8 @@ use crate::node::{InvalidMessage, Node};
 use crate::protocol::envelope::{Format, Subject};
 use crate::protocol::headers::Headers;
 
-/// How long a publisher waits for a bridge that does not read its queue.
-const BLOCK_TIMEOUT: Duration = Duration::from_secs(1);
 /// The flow control window of each publisher and pattern.
-const WINDOW_MESSAGES: usize = 8_192;
+const WINDOW_MESSAGES: usize = 32_768;
 const WINDOW_BYTES: usize = 16 << 20;
 
 /// A port's subscriptions and publications. Dropping it ends the subscriptions.
@@ -66,9 +63,11 @@ impl Bridge {
     pub fn open(node: &Node, protocol: &'static str) -> Result<Self, SubscribeError> {
         let options = Options {
             pattern: mailbox(protocol, None).into(),
+            prefix: "".into(),
             group: "".into(),
             echo: true,
-            on_slow: OnSlow::Block(BLOCK_TIMEOUT),
+            // A port empties its queue regardless of its clients, so only a pause fills it.
+            on_slow: OnSlow::Block(node.ghost_timeout()),
             messages_max: WINDOW_MESSAGES,
             bytes_max: WINDOW_BYTES,
         };
@@ -114,8 +113,33 @@ impl Bridge {
 
     /// Forgets a pattern whose withdrawal is confirmed.
     pub fn remove(&self, pattern: PatternId) {
-        self.patterns.lock().remove(&(self.id + pattern.number()));
-        self.service.remove(self.id, self.id + pattern.number());
+        self.remove_all([pattern]);
+    }
+
+    /// Like [`remove`](Self::remove), in one pass over the remaining patterns.
+    pub fn remove_all(&self, removed: impl IntoIterator<Item = PatternId>) {
+        let mut ids = Vec::from_iter(removed.into_iter().map(|it| self.id + it.number()));
+        ids.sort_unstable();
+        let mut patterns = self.patterns.lock();
+        ids.iter().for_each(|id| _ = patterns.remove(id));
+        drop(patterns);
+        self.service.remove(self.id, &ids);
+    }
+
+    /// Takes the patterns that the [losses](Loss) since the last call concern.
+    pub fn take_missed(&self) -> Vec<PatternId> {
+        let ids = self.service.take_missed(self.id);
+        ids.into_iter().map(|id| PatternId::new(id - self.id)).collect()
+    }
+
+    /// Returns whether another node has a member of a queue group with this pattern.
+    pub fn has_member_elsewhere(&self, pattern: &str, group: &str) -> bool {
+        self.service.inspect(&self.node, |it| it.has_member(self.node.id(), pattern, group))
+    }
+
+    /// Returns whether nobody but this queue group is subscribed to a subject.
+    pub fn is_alone(&self, subject: &str, group: &str) -> bool {
+        self.service.inspect(&self.node, |it| it.is_alone(subject, group))
     }
 
     /// Waits until the responsive publishers have applied a revision, and until what they sent for

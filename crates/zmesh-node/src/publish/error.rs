@@ -130,7 +130,7 @@ pub enum SubscribeError {
     },
     /// The node is at its subscription limit. Dropping a subscription frees a slot.
     #[error(
-        "a node may have {SUBSCRIPTIONS_MAX} subscriptions; a pattern with '*' or '>' covers many subjects"
+        "a node may have {SUBSCRIPTIONS_MAX} subscriptions, if their list fits into one message; a pattern with '*' or '>' covers many subjects"
     )]
     TooMany,
     /// The latest messages of all subjects do not fit into the subscription's queue.

@@ -116,6 +116,8 @@ struct FeedState {
     /// The number of this publisher's messages in the inbox.
     waiting: u64,
     lost: u64,
+    /// Whether messages have not arrived since that was last [taken](Inbox::take_missed).
+    has_missed: bool,
     reported: ReadProgress,
 }
 
@@ -331,6 +333,14 @@ impl Inbox {
         self.sources.retain(|feed, _| !is_over(*feed));
     }
 
+    /// Takes the patterns of which messages have not arrived since the last call.
+    pub(super) fn take_missed(&mut self) -> Vec<u64> {
+        let feeds = self.sources.iter_mut();
+        feeds
+            .filter_map(|(feed, it)| std::mem::take(&mut it.has_missed).then_some(feed.id))
+            .collect()
+    }
+
     /// The feeds of which messages are missing, but may still arrive.
     pub(super) fn incomplete(&self) -> impl Iterator<Item = PublisherFeed> {
         self.sources.iter().filter(|(_, it)| it.incomplete.is_some()).map(|(feed, _)| *feed)
@@ -343,6 +353,7 @@ impl Inbox {
 
     fn source(&mut self, feed: PublisherFeed, node: &NodeId) -> &mut FeedState {
         self.sources.entry(feed).or_insert_with(|| FeedState {
+            has_missed: false,
             node: node.clone(),
             counts: SentCounts::default(),
             announced: SentCounts::default(),
@@ -389,6 +400,7 @@ impl Inbox {
         let lost = next.saturating_sub(source.counts.sent);
         source.counts.sent = next;
         source.lost += lost;
+        source.has_missed |= lost > 0;
         source.incomplete = None;
         let node = source.node.clone();
         self.changed.insert(feed, node.clone());
@@ -400,6 +412,7 @@ impl Inbox {
         let Some(source) = self.sources.get_mut(&feed) else { return };
         let missing = dropped.saturating_sub(source.counts.dropped);
         source.counts.dropped += missing;
+        source.has_missed |= missing > 0;
         let node = source.node.clone();
         self.push_missing(node, missing);
     }

@@ -33,10 +33,10 @@ mod rights;
 
 pub(super) use bursts::BurstAudience;
 
-/// The maximum number of subscriptions of one node.
-pub const SUBSCRIPTIONS_MAX: usize = 10_000;
+/// The maximum number of subscriptions of one node. Their list must also fit into one message.
+pub const SUBSCRIPTIONS_MAX: usize = 200_000;
 /// The maximum total number of subscriptions that one publisher serves.
-pub const SUBSCRIPTIONS_SERVED_MAX: usize = 250_000;
+pub const SUBSCRIPTIONS_SERVED_MAX: usize = 500_000;
 /// How long a publisher remembers a subscriber that has lost its link.
 const DISCONNECTED_TTL: Duration = Duration::from_secs(300);
 /// How long messages wait for the subscriptions of a newly linked node.
@@ -93,6 +93,7 @@ struct SubscribedNode {
 #[derive(Debug)]
 struct RemoteSubscription {
     pattern: Box<str>,
+    prefix: Box<str>,
     group: Box<str>,
     echo: bool,
     is_allowed: bool,
@@ -356,8 +357,14 @@ impl Publisher {
         subject: &str,
         is_skipped: impl Fn(u64) -> bool,
     ) -> bool {
-        self.index.matching(subject).any(|(node, id)| node != from || !is_skipped(*id))
+        let mut others =
+            self.index.matching(subject).filter(|it| it.0 != *from || !is_skipped(it.1));
+        others.any(|key| self.subscription(key).is_some_and(|it| it.wants(subject)))
             || !self.expected.is_empty() && self.expects_until(now()).is_some()
+    }
+
+    fn subscription(&self, key: &Key) -> Option<&RemoteSubscription> {
+        self.peers.get(&key.0)?.subscriptions.get(&key.1)
     }
 
     #[cfg(test)]
@@ -388,7 +395,8 @@ impl Publisher {
         for key in self.index.matching(subject) {
             let Some(peer) = self.peers.get_mut(&key.0) else { continue };
             let Some(subscription) = peer.subscriptions.get_mut(&key.1) else { continue };
-            if key.0 == *from && (!subscription.echo || is_skipped(key.1)) {
+            let is_echo = key.0 == *from && (!subscription.echo || is_skipped(key.1));
+            if is_echo || !subscription.wants(subject) {
                 continue;
             }
             match (&*subscription.group, peer.disconnected) {
@@ -554,8 +562,24 @@ impl RemoteSubscription {
             stalled: false,
         });
         let progress = ReadProgress { id: wanted.id, taken: wanted.counts.sent, lost: 0 };
-        let Wanted { pattern, group, echo, counts, .. } = wanted;
-        Self { pattern, group, echo, is_allowed, counts, progress, credit, turn: 0, unclaimed: 0 }
+        let Wanted { pattern, prefix, group, echo, counts, .. } = wanted;
+        Self {
+            pattern,
+            prefix,
+            group,
+            echo,
+            is_allowed,
+            counts,
+            progress,
+            credit,
+            turn: 0,
+            unclaimed: 0,
+        }
+    }
+
+    /// Whether a subject that matches the pattern also has the prefix.
+    fn wants(&self, subject: &str) -> bool {
+        subject.starts_with(&*self.prefix)
     }
 
     fn sent(&mut self, counts: SentCounts, bytes: usize) {

@@ -45,9 +45,8 @@ impl Publish {
         self
     }
 
-    /// Relays the message through a peer, which publishes it to its own peers. This connects two
-    /// nodes that only dial: they cannot link to each other, but both can link to a node that
-    /// listens.
+    /// Relays the message through a peer, which publishes it to its own peers. A node that only
+    /// dials needs this to reach another such node only if that, or the peer, runs an earlier release.
     ///
     /// This node remains the publisher: the message is not echoed back to it, and subscribers see
     /// it as the sender.

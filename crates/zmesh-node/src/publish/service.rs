@@ -45,6 +45,8 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 /// check for it.
 const POLICY_WAIT: Duration = Duration::from_secs(1);
 const POLICY_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// How often messages and subscriptions check for the first routes of a relay.
+const ROUTES_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The pub/sub service of one node.
 pub(super) struct Service {
@@ -82,6 +84,8 @@ struct LinkedNodes {
     nodes: BTreeMap<NodeId, LinkedNode>,
     announced: BTreeMap<NodeId, RequiredLabel>,
     own: OwnRights,
+    /// Until when further nodes may become reachable through a relay.
+    awaits_relay: Option<Time>,
 }
 
 impl Service {
@@ -98,7 +102,7 @@ impl Service {
             }),
             changed: Notify::new(),
             pending: AtomicUsize::new(0),
-            subscribing: Mutex::default(),
+            subscribing: Mutex::new(Subscribing::within(node.system_bytes_max())),
             work: Notify::new(),
             progressed: Notify::new(),
             has_task: AtomicBool::new(false),
@@ -121,7 +125,11 @@ impl Service {
         let mut publishing = self.publishing.lock();
         let now = self.clock.now();
         self.refresh(node, now, &mut publishing);
-        match publishing.table.expects_until(now).or_else(|| publishing.awaits_policy(now)) {
+        let routes = publishing.links.awaits_relay.filter(|until| now < *until);
+        let until = routes
+            .map(|_| now + ROUTES_POLL_INTERVAL)
+            .or_else(|| publishing.table.expects_until(now));
+        match until.or_else(|| publishing.awaits_policy(now)) {
             Some(until) => Err(until),
             None => {
                 let (subject, bytes) = (content.subject.as_str(), content.payload.len());
@@ -407,7 +415,10 @@ impl LinkedNodes {
             let label = PUBLISH_LABEL.into();
             announced.insert(peer.clone(), RequiredLabel { label, value: value.as_str().into() });
         });
-        let own = node.own_rights();
-        (Self { revision: Some(revision), refreshed: now, nodes, announced, own }, restricted)
+        let (own, awaits_relay) = (node.own_rights(), node.awaits_relay());
+        (
+            Self { revision: Some(revision), refreshed: now, nodes, announced, own, awaits_relay },
+            restricted,
+        )
     }
 }

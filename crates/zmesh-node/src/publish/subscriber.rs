@@ -34,6 +34,9 @@ use publishers::{Departed, RemotePublisher};
 
 /// How long a progress report may be delayed for batching, unless a publisher is waiting for it.
 const REPORT_DELAY: Duration = Duration::from_millis(50);
+/// The size of a pattern in an update, besides its texts, and what an update needs besides them all.
+const PATTERN_BYTES: usize = 43;
+const UPDATE_BYTES: usize = 256 << 10;
 
 /// The state machine of a node's subscribing side.
 #[derive(Debug, Default)]
@@ -41,6 +44,9 @@ pub(super) struct Subscriber {
     subscriptions: BTreeMap<u64, LocalSubscription>,
     /// The patterns of all subscriptions. A pattern's id is the revision at which it was added.
     patterns: BTreeMap<u64, RegisteredPattern>,
+    /// The size of their list, and the most that fits into a message.
+    list_bytes: usize,
+    list_bytes_max: Option<usize>,
     journal: Journal,
     /// The highest id of a pattern that was [established](Self::establish).
     established: u64,
@@ -62,6 +68,8 @@ pub(super) struct Subscriber {
 #[derive(Clone, Debug)]
 pub(super) struct Options {
     pub(super) pattern: Box<str>,
+    /// See [`Wanted::prefix`].
+    pub(super) prefix: Box<str>,
     pub(super) group: Box<str>,
     pub(super) echo: bool,
     pub(super) on_slow: OnSlow,
@@ -99,6 +107,9 @@ struct RegisteredPattern {
     pattern: Box<str>,
     /// The same, parsed.
     matcher: Option<Pattern>,
+    prefix: Box<str>,
+    /// Its size in the list.
+    bytes: usize,
     /// From when the application relies on the pattern.
     established: Option<Time>,
     /// The queue group, if it differs from the subscription's.
@@ -118,9 +129,15 @@ pub(super) struct InterestUpdate {
 impl Subscriber {
     // ---- subscriptions ---------------------------------------------------------------------
 
+    /// A subscriber whose updates have at most this size.
+    pub(super) fn within(message_bytes: usize) -> Self {
+        Self { list_bytes_max: Some(message_bytes.saturating_sub(UPDATE_BYTES)), ..Self::default() }
+    }
+
     /// Adds a subscription, and returns its id; `None` if there are too many patterns.
     pub(super) fn subscribe(&mut self, options: Options) -> Option<u64> {
-        let id = self.register(self.journal.revision() + 1, &options.pattern)?;
+        let Options { pattern, prefix, group, .. } = &options;
+        let id = self.register(self.journal.revision() + 1, pattern, prefix, group.len())?;
         let inbox = Inbox::new(options.on_slow, options.messages_max, options.bytes_max);
         let subscription = LocalSubscription {
             options,
@@ -133,22 +150,44 @@ impl Subscriber {
         Some(id)
     }
 
-    /// Adds a pattern to a subscription, and returns its id; `None` if there are too many.
-    pub(super) fn add(&mut self, subscription: u64, pattern: &str) -> Option<u64> {
-        let id = self.register(subscription, pattern)?;
+    /// Adds a pattern to a subscription, and returns its id; `None` if there are too many. A queue
+    /// `group` replaces that of the subscription.
+    pub(super) fn add(
+        &mut self,
+        subscription: u64,
+        pattern: &str,
+        prefix: &str,
+        group: Option<&str>,
+    ) -> Option<u64> {
+        let group_bytes =
+            group.unwrap_or(&self.subscriptions.get(&subscription)?.options.group).len();
+        let id = self.register(subscription, pattern, prefix, group_bytes)?;
         self.subscriptions.get_mut(&subscription)?.ids.push(id);
+        self.patterns.get_mut(&id)?.group = group.map(Into::into);
         Some(id)
     }
 
-    fn register(&mut self, subscription: u64, pattern: &str) -> Option<u64> {
-        if self.patterns.len() >= SUBSCRIPTIONS_MAX {
+    fn register(
+        &mut self,
+        subscription: u64,
+        pattern: &str,
+        prefix: &str,
+        group_bytes: usize,
+    ) -> Option<u64> {
+        let prefix_bytes = if prefix.is_empty() { 0 } else { size_of::<u64>() + 1 + prefix.len() };
+        let bytes = PATTERN_BYTES + pattern.len() + prefix_bytes + group_bytes;
+        let is_full = self.list_bytes_max.is_some_and(|max| self.list_bytes + bytes > max);
+        if is_full || self.patterns.len() >= SUBSCRIPTIONS_MAX {
             return None;
         }
+        self.list_bytes += bytes;
         let id = self.journal.add();
         let registered = RegisteredPattern {
             subscription,
             pattern: pattern.into(),
             matcher: Pattern::new(pattern).ok(),
+            prefix: prefix.into(),
+            bytes,
             established: None,
             group: None,
             is_retired: false,
@@ -172,18 +211,23 @@ impl Subscriber {
         }
     }
 
-    /// Removes one pattern of a subscription. Its queued messages stay.
-    pub(super) fn remove(&mut self, subscription: u64, id: u64) {
+    /// Removes patterns of a subscription, given in ascending order. Their queued messages stay.
+    pub(super) fn remove(&mut self, subscription: u64, removed: &[u64]) {
         let Some(LocalSubscription { inbox, ids, .. }) = self.subscriptions.get_mut(&subscription)
         else {
             return;
         };
-        let Ok(position) = ids.binary_search(&id) else { return };
-        ids.remove(position);
-        inbox.forget(|feed| feed.id == id);
-        if self.patterns.remove(&id).is_some_and(|it| !it.is_retired) {
-            self.withdraw(id);
+        let is_removed = |id: u64| removed.binary_search(&id).is_ok();
+        inbox.forget(|feed| is_removed(feed.id));
+        for id in Vec::from_iter(ids.extract_if(.., |id| is_removed(*id))) {
+            if self.unregister(id).is_some_and(|it| !it.is_retired) {
+                self.withdraw(id);
+            }
         }
+    }
+
+    fn unregister(&mut self, id: u64) -> Option<RegisteredPattern> {
+        self.patterns.remove(&id).inspect(|it| self.list_bytes -= it.bytes)
     }
 
     pub(super) fn unsubscribe(&mut self, subscription: u64) {
@@ -193,7 +237,7 @@ impl Subscriber {
             self.abandoned = self.abandoned.saturating_add(removed.inbox.unread());
         }
         for id in removed.ids {
-            self.patterns.remove(&id);
+            self.unregister(id);
             self.withdraw(id);
         }
     }
@@ -389,6 +433,7 @@ impl Subscriber {
         (*stage == Stage::Open && !registered.is_retired).then(|| Wanted {
             id: feed.id,
             pattern: registered.pattern.clone(),
+            prefix: registered.prefix.clone(),
             group: registered.group.as_ref().unwrap_or(&options.group).clone(),
             echo: options.echo,
             wait_ms: u32::try_from(wait.as_millis()).unwrap_or(u32::MAX),

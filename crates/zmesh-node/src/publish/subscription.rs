@@ -36,6 +36,7 @@ impl Subscribe {
     pub(super) fn new(node: Node, pattern: &str) -> Self {
         let options = check(pattern).map(|()| Options {
             pattern: pattern.into(),
+            prefix: "".into(),
             group: "".into(),
             echo: false,
             on_slow: OnSlow::DropOldest,
@@ -43,6 +44,11 @@ impl Subscribe {
             bytes_max: 64 << 20,
         });
         Self { node, options, history: None, timeout: CONFIRM_TIMEOUT }
+    }
+
+    /// Asks the publishers to leave out the subjects that lack this prefix.
+    pub(crate) fn with_prefix(self, prefix: &str) -> Self {
+        self.with(|options| options.prefix = prefix.into())
     }
 
     fn with(mut self, change: impl FnOnce(&mut Options)) -> Self {
@@ -226,7 +232,7 @@ impl Subscription {
         check(pattern)?;
         let MessageSource::Live(live) = &self.0 else { return Err(SubscribeError::HasHistory) };
         live.node.check_own(Verb::Subscribe, pattern)?;
-        let id = live.service.add(live.id, pattern)?;
+        let id = live.service.add(live.id, pattern, "")?;
         let mut adding = Adding { live, id: Some(id) };
         live.establish(id, pattern).await?;
         adding.id = None;
@@ -238,7 +244,7 @@ impl Subscription {
     /// effect on a subscription with a [history](Subscribe::history).
     pub fn remove(&mut self, pattern: PatternId) {
         if let MessageSource::Live(live) = &self.0 {
-            live.service.remove(live.id, live.id + pattern.number());
+            live.service.remove(live.id, &[live.id + pattern.number()]);
         }
     }
 
@@ -256,6 +262,29 @@ impl Subscription {
         }
     }
 
+    /// Like [`add`](Self::add), but does not wait for the publishers. They may leave out the
+    /// subjects that lack the prefix.
+    pub(crate) fn add_unconfirmed(
+        &mut self,
+        pattern: &str,
+        prefix: &str,
+    ) -> Result<PatternId, SubscribeError> {
+        check(pattern)?;
+        let MessageSource::Live(live) = &self.0 else { return Err(SubscribeError::HasHistory) };
+        let id = live.service.add(live.id, pattern, prefix)?;
+        let mut adding = Adding { live, id: Some(id) };
+        live.node.check_own(Verb::Subscribe, pattern)?;
+        adding.id = None;
+        Ok(PatternId::new(id - live.id))
+    }
+
+    /// Waits once for all these patterns, as [`add`](Self::add) does for one.
+    pub(crate) async fn confirm(&mut self, patterns: &[PatternId]) -> Result<(), SubscribeError> {
+        let MessageSource::Live(live) = &self.0 else { return Ok(()) };
+        let ids = Vec::from_iter(patterns.iter().map(|pattern| live.id + pattern.number()));
+        live.service.establish(&live.node, &ids, live.timeout).await
+    }
+
     fn poll_message(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Message, Loss>>> {
         match &mut self.0 {
             MessageSource::Kept(reader) => reader.poll(cx),
@@ -269,7 +298,7 @@ impl Live {
     /// publishers.
     async fn establish(&self, id: u64, pattern: &str) -> Result<(), SubscribeError> {
         self.node.check_own(Verb::Subscribe, pattern)?;
-        self.service.establish(&self.node, id, self.timeout).await
+        self.service.establish(&self.node, &[id], self.timeout).await
     }
 }
 
@@ -282,7 +311,7 @@ struct Adding<'a> {
 impl Drop for Adding<'_> {
     fn drop(&mut self) {
         if let Some(id) = self.id {
-            self.live.service.remove(self.live.id, id);
+            self.live.service.remove(self.live.id, &[id]);
         }
     }
 }

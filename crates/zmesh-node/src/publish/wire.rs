@@ -48,6 +48,8 @@ pub(super) struct Wanted {
     /// Unique and increasing within one incarnation.
     pub(super) id: u64,
     pub(super) pattern: Box<str>,
+    /// What the subjects must also start with. A publisher may ignore it.
+    pub(super) prefix: Box<str>,
     /// The queue group; empty if there is none.
     pub(super) group: Box<str>,
     /// Whether the node also receives its own messages.
@@ -155,19 +157,27 @@ impl Interest {
         });
         if self.supports_bursts {
             out.put_u8(1);
+            let narrowed = Vec::from_iter(self.added.iter().filter(|it| !it.prefix.is_empty()));
+            if !narrowed.is_empty() {
+                out.put_list(&narrowed, |out, wanted| {
+                    out.put_u64_le(wanted.id);
+                    out.put_name(wanted.prefix.as_bytes());
+                });
+            }
         }
         out.freeze()
     }
 
     pub(super) fn decode(mut input: Bytes) -> Result<Self, Malformed> {
         let input = &mut input;
-        Ok(Self {
+        let mut interest = Self {
             base: input.u64()?,
             revision: input.u64()?,
             added: input.list(|input| {
                 Ok(Wanted {
                     id: input.u64()?,
                     pattern: input.text()?.into(),
+                    prefix: Box::default(),
                     group: input.text()?.into(),
                     echo: input.flag()?,
                     wait_ms: input.u32()?,
@@ -180,8 +190,15 @@ impl Interest {
             progress: input.list(|input| {
                 Ok(ReadProgress { id: input.u64()?, taken: input.u64()?, lost: input.u64()? })
             })?,
-            supports_bursts: input.first() == Some(&1),
-        })
+            supports_bursts: input.u8().is_ok_and(|byte| byte == 1),
+        };
+        let prefixes = input.list(|input| Ok((input.u64()?, input.text()?)));
+        for (id, prefix) in prefixes.unwrap_or_default() {
+            if let Ok(at) = interest.added.binary_search_by_key(&id, |wanted| wanted.id) {
+                interest.added[at].prefix = prefix.into();
+            }
+        }
+        Ok(interest)
     }
 }
 
@@ -413,6 +430,7 @@ mod tests {
             base: 1,
             revision: 3,
             added: vec![Wanted {
+                prefix: Box::default(),
                 id: 3,
                 pattern: "a.*".into(),
                 group: "g".into(),

@@ -14,7 +14,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use zmesh_protocol::replica::labels::MEMBERS_LABEL;
 
+use super::relays::{self, RelayCandidate};
 use super::scope::is_shared;
 use super::table::{Neighbour, RoutePage, RouteTable, Seen, SiteSide};
 use super::uplink::{Uplink, UplinkAction, UplinkView, Uplinks};
@@ -25,8 +27,8 @@ use crate::id::{Incarnation, NodeId};
 use crate::keys::Role;
 use crate::node::route::Candidate;
 use crate::node::{
-    Call, Events, HandlerError, Node, RegisterError, RequestError, SiteSettings, UPLINK_LABEL,
-    VISITOR_LABEL, for_other_sites,
+    Call, Events, HandlerError, IDENTITY_LABEL, Node, RELAYS_LABEL, RegisterError, RequestError,
+    SiteSettings, UPLINK_LABEL, VISITOR_LABEL, follows_relays, for_other_sites,
 };
 use crate::protocol::system::{LABELS_MAX, Labels};
 use crate::time::{Clock, Time};
@@ -72,6 +74,8 @@ struct State {
     joined: BTreeMap<NodeId, Behind>,
     /// Neighbours that are being polled.
     polled: BTreeSet<(NodeId, Incarnation)>,
+    /// The relays that this node follows, if it only dials.
+    relays: BTreeSet<NodeId>,
     linked: Vec<SiteLink>,
     /// The revision of the node's peer table from which `linked` was read.
     seen: Option<u64>,
@@ -94,6 +98,10 @@ struct SiteLink {
     wants_hub: bool,
     /// Whether the peer links this site to other sites.
     leads: bool,
+    /// Whether the peer relays for another node than this one.
+    relays_others: bool,
+    may_relay: bool,
+    is_member: bool,
     is_visitor: bool,
     /// Whether the peer declines to act as a hub.
     is_no_hub: bool,
@@ -114,6 +122,7 @@ impl Service {
                 uplinks,
                 joined: BTreeMap::new(),
                 polled: BTreeSet::new(),
+                relays: BTreeSet::new(),
                 linked: Vec::new(),
                 seen: None,
             }),
@@ -205,6 +214,22 @@ impl Service {
         if !leads || node.labels().len() < LABELS_MAX {
             node.set_system_label(LEADS_LABEL, leads.then(|| "1".to_owned()));
         }
+        if self.address.is_some() {
+            let labels = node.labels();
+            let own =
+                RelayCandidate { node: &self.own, is_member: labels.contains_key(MEMBERS_LABEL) };
+            let others = state.linked.iter().filter(|link| link.may_relay);
+            let others =
+                others.map(|it| RelayCandidate { node: &it.node, is_member: it.is_member });
+            let relayed = state.linked.iter().filter(|link| link.is_relayed());
+            let label = relays::label(relayed.map(|link| &link.node));
+            let label = label.filter(|_| relays::is_relay(own, others));
+            if label.is_none() || labels.len() < LABELS_MAX || labels.contains_key(RELAYS_LABEL) {
+                node.set_system_label(RELAYS_LABEL, label);
+            }
+        } else {
+            state.choose_relays(node);
+        }
         for (neighbour, incarnation) in state.take_unpolled() {
             let service = Arc::clone(self);
             node.spawn_task(service.follow(node.bare(), neighbour, incarnation));
@@ -283,6 +308,7 @@ impl Service {
                     let mut state = self.state.lock();
                     let too_many = state.table.offered(&neighbour, incarnation, seen, page);
                     self.propagate(&node, &mut state);
+                    let is_relay = state.relays.contains(&neighbour);
                     // An alternative route to the hub may have appeared or disappeared.
                     if state.uplinks.is_some() {
                         self.work.notify_one();
@@ -291,7 +317,7 @@ impl Service {
                     if too_many > 0 {
                         tracing::warn!(%neighbour, too_many, "neighbour advertises more nodes than this node can store");
                     }
-                    if forbidden > 0 {
+                    if forbidden > 0 && (!is_relay || seen.revision == 0) {
                         tracing::warn!(
                             %neighbour, forbidden,
                             "neighbour advertises nodes that it may not speak for: allow it with a line \
@@ -371,6 +397,15 @@ impl Service {
         Ok(JoinReply { refusal, hubs })
     }
 
+    /// The response to a poll. A neighbour that has just joined may be ahead of the task.
+    fn page(self: &Arc<Self>, call: &Call, seen: Seen) -> Option<RoutePage> {
+        let page = || self.state.lock().table.page(call.peer.id(), seen);
+        page().or_else(|| {
+            self.step(&call.peer.node());
+            page()
+        })
+    }
+
     /// Answers a neighbour's poll with this node's routes, as soon as there are changes.
     async fn answer_poll(self: Arc<Self>, call: Call) -> Result<Bytes, HandlerError> {
         let mut seen = Seen::decode(call.payload.clone()).map_err(malformed)?;
@@ -379,7 +414,7 @@ impl Service {
             let mut changed = std::pin::pin!(self.changed.notified());
             // Register before checking, so that no notification is missed.
             changed.as_mut().enable();
-            let page = self.state.lock().table.page(call.peer.id(), seen);
+            let page = self.page(&call, seen);
             let page = page.ok_or_else(|| {
                 HandlerError::new(
                     ErrorCode::Busy,
@@ -402,18 +437,34 @@ impl Service {
     }
 }
 
+impl SiteLink {
+    /// Whether the peer is offered to the others that only dial.
+    fn is_relayed(&self) -> bool {
+        !self.is_visitor && self.labels.contains_key(IDENTITY_LABEL)
+    }
+}
+
 impl State {
     /// Reads the current links from the node.
     fn read_links(&mut self, node: &Node) {
         let mut linked = Vec::new();
-        let seen = node.for_each_linked(|link| {
+        let seen = node.for_each_linked(|link, identity| {
+            let mut labels = for_other_sites(link.labels);
+            let identity = identity.filter(|_| labels.len() < LABELS_MAX);
+            labels.extend(identity.map(|identity| (IDENTITY_LABEL.to_owned(), identity)));
             linked.push(SiteLink {
+                relays_others: link
+                    .labels
+                    .get(RELAYS_LABEL)
+                    .is_some_and(|it| it != node.id().as_str()),
                 node: link.node.clone(),
                 incarnation: link.incarnation,
-                labels: Arc::new(for_other_sites(link.labels)),
+                labels: Arc::new(labels),
                 address: link.address.cloned(),
                 uplink: link.uplink.cloned(),
                 wants_hub: link.labels.contains_key(UPLINK_LABEL),
+                may_relay: link.address.is_some() && follows_relays(link.labels),
+                is_member: link.labels.contains_key(MEMBERS_LABEL),
                 leads: link.labels.contains_key(LEADS_LABEL),
                 is_visitor: link.labels.contains_key(VISITOR_LABEL),
                 is_no_hub: link.labels.contains_key(NO_HUB_LABEL),
@@ -452,12 +503,25 @@ impl State {
         self.table.linked(neighbours);
     }
 
-    /// Returns the neighbours with routes to other sites that are not polled yet, and marks them
+    fn choose_relays(&mut self, node: &Node) {
+        let Self { relays, linked, .. } = self;
+        relays.retain(|relay| linked.iter().any(|link| link.node == *relay));
+        let offering = linked.iter().filter(|link| link.relays_others).map(|link| &link.node);
+        relays::top_up(relays, node.id(), node.labels().contains_key(VISITOR_LABEL), offering);
+        let has_sent = |link: &SiteLink| {
+            let seen = self.table.seen(&link.node, link.incarnation);
+            self.relays.contains(&link.node)
+                && seen.is_some_and(|seen| seen.revision >= seen.began.max(1))
+        };
+        node.set_relayed_routes(self.linked.iter().any(has_sent));
+    }
+
+    /// Returns the neighbours with routes for this node that are not polled yet, and marks them
     /// polled.
     fn take_unpolled(&mut self) -> Vec<(NodeId, Incarnation)> {
         let to_poll = self.linked.iter().filter(|link| match self.side(link) {
             Some(SiteSide::Outside) => true,
-            Some(SiteSide::Inside) => link.leads,
+            Some(SiteSide::Inside) => link.leads || self.relays.contains(&link.node),
             Some(SiteSide::Visitor) | None => false,
         });
         let to_poll: Vec<_> = to_poll.map(|link| (link.node.clone(), link.incarnation)).collect();

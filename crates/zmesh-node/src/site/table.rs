@@ -9,7 +9,8 @@
 //! neighbours in other sites ───┘   per node   └──> to this site: only remote nodes
 //! ```
 //!
-//! Nodes of one site are all linked to each other, so they need no routes to each other. Every
+//! Nodes of one site are linked to each other, except those that only dial. These are offered each
+//! other, with the [`IDENTITY_LABEL`], and pass such routes on to nobody. Every
 //! change has a revision; a poll returns the changes since the revision that the requester saw
 //! last.
 //!
@@ -21,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::id::{Incarnation, NodeId};
-use crate::node::{HOPS_MAX, Remote};
+use crate::node::{HOPS_MAX, IDENTITY_LABEL, Remote};
 use crate::protocol::system::Labels;
 
 /// Maximum number of nodes that one neighbour may offer.
@@ -378,7 +379,7 @@ impl RouteTable {
 
     /// The response to a neighbour's poll from `seen`; `None` if it is not linked.
     pub(crate) fn page(&self, requester: &NodeId, seen: Seen) -> Option<RoutePage> {
-        let side = self.neighbours.get(requester)?.neighbour.side;
+        let asking = &self.neighbours.get(requester)?.neighbour;
         // Tombstones from before the current full list started are not needed, because that list
         // already omits their nodes.
         let has_missed = seen.revision.max(seen.began) < self.forgotten;
@@ -396,7 +397,7 @@ impl RouteTable {
                 continue;
             }
             let route = self.nodes.get(node).and_then(|known| known.route.as_ref());
-            let offer = route.and_then(|route| self.offer(requester, side, node, route));
+            let offer = route.and_then(|route| self.offer(requester, asking, node, route));
             if is_full && offer.is_none() {
                 continue;
             }
@@ -410,12 +411,20 @@ impl RouteTable {
     fn offer(
         &self,
         requester: &NodeId,
-        side: SiteSide,
+        asking: &Neighbour,
         node: &NodeId,
         route: &SiteRoute,
     ) -> Option<RouteOffer> {
         let via = self.neighbours.get(&route.via)?;
-        let crosses_sites = side == SiteSide::Outside || via.neighbour.side == SiteSide::Outside;
+        let is_relayed = route.offer.labels.contains_key(IDENTITY_LABEL);
+        if is_relayed && route.via != *node {
+            return None;
+        }
+        if is_relayed && asking.labels.contains_key(IDENTITY_LABEL) {
+            return Some(route.offer.clone());
+        }
+        let crosses_sites =
+            asking.side == SiteSide::Outside || via.neighbour.side == SiteSide::Outside;
         if route.via == *requester || !crosses_sites || route.offer.path.contains(requester) {
             return None;
         }
@@ -423,7 +432,11 @@ impl RouteTable {
         let path: Vec<NodeId> = relay.into_iter().chain(route.offer.path.iter().cloned()).collect();
         let RouteOffer { incarnation, labels, .. } = &route.offer;
         let is_near = path.len() < usize::from(HOPS_MAX);
-        is_near.then(|| RouteOffer { incarnation: *incarnation, path, labels: Arc::clone(labels) })
+        let mut labels = Arc::clone(labels);
+        if is_relayed {
+            Arc::make_mut(&mut labels).remove(IDENTITY_LABEL);
+        }
+        is_near.then_some(RouteOffer { incarnation: *incarnation, path, labels })
     }
 }
 

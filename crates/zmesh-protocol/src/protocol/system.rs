@@ -40,10 +40,39 @@ pub type Labels = BTreeMap<String, String>;
 
 /// Feature bits for what this build supports beyond the first release; sent as the last element of
 /// a handshake message.
-const FEATURES: u64 = HEADERS_FEATURE;
+const FEATURES: u64 = HEADERS_FEATURE | DIGESTS_FEATURE;
 /// The feature bit for envelopes with [headers](super::headers).
 #[doc(hidden)]
 pub const HEADERS_FEATURE: u64 = 1;
+/// The feature bit of a node that asks for gossip with a [`GossipDigest`].
+pub const DIGESTS_FEATURE: u64 = 2;
+
+/// A summary of the dialable nodes that one end of a link knows, besides the other end. It is sent
+/// as gossip with two empty lists, and asks for the receiver's list if that differs.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+pub struct GossipDigest {
+    /// The sum of their incarnations, modulo 2⁶⁴.
+    pub sum: u64,
+    /// Their number. A shorter list is not wanted.
+    pub count: u64,
+    /// Whether the sender has just joined through an address that it was configured with.
+    pub is_to_seed: bool,
+}
+
+impl GossipDigest {
+    /// The payload of the gossip.
+    pub fn encode(self) -> Vec<u8> {
+        let none: &[KnownPeer] = &[];
+        to_array(&(none, none, self.sum, self.count, self.is_to_seed))
+    }
+
+    /// The digest in the payload of gossip, if it has one.
+    pub fn of(gossip: &[u8]) -> Option<Self> {
+        let (_, _, sum, count, is_to_seed): (IgnoredAny, IgnoredAny, _, _, _) =
+            decode_known(gossip).ok()?;
+        Some(Self { sum, count, is_to_seed })
+    }
+}
 
 /// The feature bits in the payload of a handshake message. Bits not defined in this module are
 /// meaningless to this build. Earlier builds send no bits, and skip them when they receive them.

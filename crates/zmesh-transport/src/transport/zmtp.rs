@@ -396,6 +396,15 @@ impl Codec {
         self.put_control(b"PONG", context, output)
     }
 
+    /// Writes a pong that answers no ping, unless the peer's version has no heartbeats.
+    ///
+    /// # Errors
+    ///
+    /// As [`put_pong`](Self::put_pong).
+    pub fn put_sign_of_life(&mut self, output: &mut BytesMut) -> Result<(), WireError> {
+        if self.has_commands { self.put_pong(b"", output) } else { Ok(()) }
+    }
+
     /// Writes a subscription to all messages: a command since ZMTP 3.1, and a message before.
     ///
     /// # Errors

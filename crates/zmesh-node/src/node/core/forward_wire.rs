@@ -13,6 +13,8 @@ use crate::protocol::envelope::Subject;
 
 /// The subject of forwarded messages.
 pub(crate) const FORWARD_SUBJECT: &str = "_site.forward";
+/// The subject of a message that a relay forwards on behalf of its sender's identity.
+pub(crate) const RELAYED_SUBJECT: &str = "_site.relayed";
 /// The subject of a tick for several nodes, which crosses each inter-site link once.
 pub(crate) const SPREAD_SUBJECT: &str = "_site.spread";
 /// Maximum number of relays, so that a message in a routing loop is eventually dropped.

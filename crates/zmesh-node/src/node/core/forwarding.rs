@@ -10,7 +10,8 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::forward_wire::{
-    self, FORWARD_SUBJECT, Forward, HOPS_MAX, Header, SPREAD_SUBJECT, Spread, SpreadTarget,
+    self, FORWARD_SUBJECT, Forward, HOPS_MAX, Header, RELAYED_SUBJECT, SPREAD_SUBJECT, Spread,
+    SpreadTarget,
 };
 use super::senders::without_behalf;
 use super::state::requests::{OpenRequest, RequestOrigin};
@@ -113,6 +114,7 @@ impl<T> Core<T> {
     ) {
         let to = ReplyTo { route, request: envelope.request, system: true };
         let (kind, format) = (envelope.kind, envelope.format);
+        let is_on_behalf = envelope.subject.as_str() == RELAYED_SUBJECT;
         let Ok(forward) = Forward::decode(envelope.payload) else {
             let code = ErrorCode::InvalidPayload;
             return self.not_forwarded(
@@ -147,7 +149,8 @@ impl<T> Core<T> {
             let code = ErrorCode::PayloadTooLarge;
             return self.not_forwarded(now, to, Some(&forward), code, &message);
         }
-        let sender = self.sender(route, Some(&forward.from), &mut headers);
+        let sender =
+            self.sender(route, Some(&forward.from).filter(|_| !is_on_behalf), &mut headers);
         self.outputs.push(Output::Deliver(Inbound {
             peer: forward.from,
             sender,
@@ -180,8 +183,10 @@ impl<T> Core<T> {
         if route == to.route || forward.hops == 0 {
             return no_route("is not reachable: routing loop");
         }
+        let relayed = self.relayed_headers(to.route, &forward.from, name, message.headers);
         let ends = [(to.route, &forward.from), (route, name)];
-        if let Some((_, node)) = ends.iter().find(|(route, node)| !self.vouches_for(*route, node)) {
+        let mut ends = ends.iter().filter(|_| relayed.is_none());
+        if let Some((_, node)) = ends.find(|(route, node)| !self.vouches_for(*route, node)) {
             let message = format!("{node} must use the name of its identity to reach other sites");
             return Err((ErrorCode::Refused, message));
         }
@@ -190,7 +195,10 @@ impl<T> Core<T> {
         }
         let payload =
             Header { hops: forward.hops - 1, ..forward.header() }.encode(&forward.payload);
-        let message = Message { payload: &payload, ..message };
+        let message = match &relayed {
+            Some(headers) => Message { headers, ..message.wrapped(RELAYED_SUBJECT, &payload) },
+            None => Message { payload: &payload, ..message },
+        };
         if !self.links.has_capacity(route, message) {
             return Err((ErrorCode::Busy, format!("the send queue for {name} is full")));
         }
@@ -326,6 +334,21 @@ impl<T> Core<T> {
         let Some(hops) = spread.hops.checked_sub(1) else {
             return self.counters.reject("not_forwarded");
         };
+        let is_relayed = |it: &SpreadTarget| {
+            self.relayed_headers(route, &spread.from, &it.node, headers).is_some()
+        };
+        let (relayed, there): (Vec<_>, Vec<_>) = there.into_iter().partition(is_relayed);
+        for receiver in relayed {
+            let (from, subject) = (spread.from.clone(), spread.subject.clone());
+            let (payload, SpreadTarget { node: to, incarnation, .. }) =
+                (spread.payload(&receiver), receiver);
+            let forward = Forward { hops: spread.hops, incarnation, from, to, subject, payload };
+            let to = ReplyTo { route, request: RequestId::NONE, system: true };
+            let message = Message { headers, ..Message::of_system(FORWARD_SUBJECT, &[]) };
+            if self.relay(now, to, Kind::Tick, message, &forward, None).is_err() {
+                self.counters.reject("not_forwarded");
+            }
+        }
         let spread = Spread { hops, to: there, ..spread };
         let full = self.send_spread(now, Some(route), spread, headers);
         if !full.is_empty() {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::forward_wire::{self, FORWARD_SUBJECT, SPREAD_SUBJECT};
+use super::forward_wire::{self, FORWARD_SUBJECT, RELAYED_SUBJECT, SPREAD_SUBJECT};
 use super::state::requests::OpenRequest;
 use super::wiring::Handshake;
 use super::{CALL_SUBJECT, CANCEL_SUBJECT, Core, FLOW_CONTROL_PREFIX, Inbound, Output, Reply};
@@ -19,7 +19,7 @@ use crate::protocol::envelope::{Envelope, HEADER_BYTES, Kind, Limits, SUBJECT_BY
 use crate::protocol::frame::Envelopes;
 use crate::protocol::headers::Headers;
 use crate::protocol::part::Part;
-use crate::protocol::system::{Ping, Refusal, RefuseReason, System};
+use crate::protocol::system::{GossipDigest, Ping, Refusal, RefuseReason, System};
 use crate::time::Time;
 use crate::transport::Route;
 
@@ -170,6 +170,12 @@ impl<T> Core<T> {
         {
             self.links.record_tick_report(route, ping.ticks, &mut self.counters);
         }
+        if matches!(message, System::Peers(_))
+            && self.joined_as(route) == Some(envelope.from)
+            && let Some(digest) = GossipDigest::of(&envelope.payload)
+        {
+            return self.digest_received(now, route, digest);
+        }
         let handshake = &Handshake::of(&message, &envelope.payload);
         let Some(mut message) = self.authorized(now, route, sender, message, handshake) else {
             return;
@@ -276,7 +282,7 @@ impl<T> Core<T> {
         let Some(peer) = self.links.peer(route).cloned() else { return };
         let of_system = if envelope.subject.is_system() { envelope.subject.as_str() } else { "" };
         match of_system {
-            FORWARD_SUBJECT => {
+            FORWARD_SUBJECT | RELAYED_SUBJECT => {
                 return self.accept_forwarded(now, route, &peer, envelope, headers, deadline);
             }
             SPREAD_SUBJECT if envelope.kind == Kind::Tick => {

@@ -51,7 +51,8 @@ impl<T> Core<T> {
         let zone = identity.labels.get(ZONE_LABEL);
         let distance = |candidate: &Candidate<'_>| {
             let is_linked = candidate.up || candidate.down || *candidate.node == identity.node;
-            (zone.is_some() && candidate.labels.get(ZONE_LABEL) != zone, !is_linked)
+            let is_near = is_linked || self.peers.relayed_identity(candidate.node).is_some();
+            (zone.is_some() && candidate.labels.get(ZONE_LABEL) != zone, !is_near)
         };
         // A sticky choice must be the same on every node, so it ignores locality.
         let may_differ = zone.is_some() || self.peers.has_remote();

@@ -78,8 +78,13 @@ impl<T> Core<T> {
             return None;
         }
         let (node, route, _) = self.peers.first_hop(node)?;
-        let remote = self.peers.route(node.as_str()).is_none().then_some(node);
-        Some(self.cached(route, remote, None)).filter(|it| !it.rights().is_unrestricted())
+        let sender = match self.peers.relayed_identity(node) {
+            Some(identity) => self.cached(route, None, Some(identity).filter(|it| !it.is_empty())),
+            None => {
+                self.cached(route, self.peers.route(node.as_str()).is_none().then_some(node), None)
+            }
+        };
+        Some(sender).filter(|it| !it.rights().is_unrestricted())
     }
 
     /// Whether this node may forward messages from or to `node`, which is behind `route`. The next

@@ -5,6 +5,7 @@ pub(super) mod authority;
 pub(super) mod barred;
 pub(super) mod dialers;
 pub(super) mod drop_log;
+pub(super) mod gossip;
 pub(super) mod isolation;
 pub(super) mod links;
 pub(super) mod missing_links;

@@ -21,6 +21,7 @@ use crate::protocol::system::{Greeting, Ping, RefuseReason, System};
 mod admission;
 mod authorization;
 mod forwarding;
+mod growth;
 mod names;
 mod requests;
 mod violations;

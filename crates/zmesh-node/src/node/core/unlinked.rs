@@ -37,6 +37,10 @@ impl<T> Core<T> {
         self.isolation.linking_until(now, &self.discovery)
     }
 
+    pub(crate) fn started(&self) -> Time {
+        self.isolation.started
+    }
+
     /// Records that an application message found no receiver.
     pub(super) fn note_no_receiver(&mut self, now: Time) {
         if !self.stopped {

@@ -258,7 +258,9 @@ impl<T> Core<T> {
                     Route::Downstream(_) => true,
                     Route::Upstream(link) => !self.leads_outside(*link),
                 });
-                let recipients: Vec<Route> = part.choose(inside).collect();
+                let asks =
+                    |route| self.links.peer(route).is_some_and(|it| self.gossip.is_partner(it));
+                let recipients = Vec::from_iter(part.choose(inside).filter(|it| !asks(*it)));
                 for route in recipients {
                     self.send_system(now, route, &message);
                 }
@@ -284,6 +286,11 @@ impl<T> Core<T> {
         self.listener.began(&info.node, info.incarnation);
         self.links.join(route, info.clone(), features, &mut self.peers);
         self.isolation.joined(now);
+        if features & system::DIGESTS_FEATURE != 0 && !self.is_outside(route) {
+            self.partner_joined(now, route, &info.node);
+        } else {
+            self.gossip.left(&info.node);
+        }
         tracing::info!(peer = %info.node, ?direction, "peer joined");
         self.event(Event::PeerJoined { peer: info, direction });
         others.into_iter().for_each(|effect| self.discovery_output(now, effect));
@@ -328,6 +335,9 @@ impl<T> Core<T> {
         }
         self.cancel_forwarded_from(now, route);
         self.event(Event::PeerLeft { peer: peer.clone(), incarnation, direction, reason });
+        if self.peers.route(peer.as_str()).is_none() {
+            self.gossip.left(&peer);
+        }
         match (self.peers.route(peer.as_str()), self.peers.via(&peer).cloned()) {
             (Some(_), _) => {}
             (None, None) => self.chooser.forget(&peer),

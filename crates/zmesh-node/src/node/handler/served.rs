@@ -38,6 +38,8 @@ pub(crate) struct ServerTerms {
     /// Empty if there is none.
     pub(crate) tag: Box<str>,
     pub(crate) is_fallback: bool,
+    /// Whether it may be a subscriber that never replies.
+    pub(crate) may_only_listen: bool,
 }
 
 /// The changes to a node's servers.

@@ -15,6 +15,10 @@ use crate::node::send::body::MessageBody;
 use crate::node::shared::{InFlight, Ticket};
 use crate::time::Time;
 
+/// How long after its start a node's ports wait for its links at most, and how often they check.
+const LINKING_MAX: Duration = Duration::from_secs(3);
+const LINKING_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
 impl Node {
     /// Sends one attempt of a call: as an ordinary request, or wrapped for an addressed server.
     pub(crate) fn attempt(
@@ -43,6 +47,20 @@ impl Node {
     /// Until when links that the node is about to get after its start are worth waiting for.
     pub(crate) fn linking_until(&self) -> Option<Time> {
         self.handle.shared.with(|core, now| core.linking_until(now))
+    }
+
+    /// Waits for those links, but not beyond the first seconds of the node.
+    pub(crate) async fn linked(&self) {
+        let clock = self.clock();
+        let end = self.handle.shared.read(|core| core.started()) + LINKING_MAX;
+        while let Some(until) = self.linking_until().filter(|_| clock.now() < end) {
+            let until = until.min(end).min(clock.now() + LINKING_POLL_INTERVAL);
+            tokio::time::sleep_until(clock.instant(until)).await;
+        }
+    }
+
+    pub(crate) fn ghost_timeout(&self) -> Duration {
+        self.handle.shared.read(|core| core.ghost_timeout())
     }
 
     pub(crate) fn request_timeout(&self) -> Duration {

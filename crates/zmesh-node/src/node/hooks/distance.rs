@@ -44,7 +44,8 @@ impl Node {
                 let Some(incarnation) = core.peers().labels_of(node) else { continue };
                 let distance = Distance {
                     is_other_zone: zone.is_some() && labels.get(ZONE_LABEL) != zone,
-                    is_other_site: !site.contains(node),
+                    is_other_site: !site.contains(node)
+                        && core.peers().relayed_identity(node).is_none(),
                 };
                 let is_draining = labels.contains_key(DRAINING_LABEL);
                 let words = labels.get(PUBLISH_LABEL).map(|value| value.split(' '));

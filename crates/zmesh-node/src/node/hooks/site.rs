@@ -8,6 +8,7 @@ use crate::node::peers::{FarView, Linked, Remote, RequiredLabel};
 use crate::node::{Node, TickError};
 use crate::protocol::envelope::Subject;
 use crate::protocol::headers::Headers;
+use crate::time::Time;
 use crate::transport::Address;
 
 impl Node {
@@ -71,11 +72,20 @@ impl Node {
         self.handle.shared.with(|core, now| core.connect_outside(now, address))
     }
 
-    /// Calls `see` for each linked node, and returns the [revision](Self::peers_revision) at which
-    /// they were seen. `see` must not call the node.
-    pub(crate) fn for_each_linked(&self, see: impl FnMut(Linked<'_>)) -> u64 {
+    /// Until when to wait for the routes to the other nodes that only dial.
+    pub(crate) fn awaits_relay(&self) -> Option<Time> {
+        self.handle.shared.with(|core, now| core.awaits_relay(now))
+    }
+
+    pub(crate) fn set_relayed_routes(&self, are_known: bool) {
+        self.handle.shared.with(|core, _| core.set_relayed_routes(are_known));
+    }
+
+    /// Calls `see` for each linked node, with its identity if it follows relays. Returns the
+    /// [revision](Self::peers_revision) at which they were seen. `see` must not call the node.
+    pub(crate) fn for_each_linked(&self, mut see: impl FnMut(Linked<'_>, Option<String>)) -> u64 {
         self.handle.shared.with(|core, _| {
-            core.neighbours().for_each(see);
+            core.neighbours().for_each(|link| see(link, core.follower_identity(&link)));
             core.peers().revision()
         })
     }

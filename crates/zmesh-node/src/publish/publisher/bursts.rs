@@ -14,6 +14,8 @@ use crate::publish::wire::BURST_MESSAGES_MAX;
 pub(in crate::publish) struct BurstAudience {
     from: NodeId,
     subject: Subject,
+    /// Whether subjects that match the same patterns can differ in their recipients.
+    has_prefixes: bool,
     keys: Vec<Key>,
     /// Subscriptions that miss the burst because their node is disconnected.
     disconnected: Vec<Key>,
@@ -51,10 +53,12 @@ impl Publisher {
     ) -> Option<BurstAudience> {
         let (mut keys, mut disconnected) = (Vec::new(), Vec::new());
         let (mut messages_left, mut bytes_left) = (BURST_MESSAGES_MAX, usize::MAX);
+        let mut has_prefixes = false;
         for key in self.index.matching(subject.as_str()) {
             let peer = self.peers.get(&key.0)?;
             let subscription = peer.subscriptions.get(&key.1)?;
-            if key.0 == *from && !subscription.echo {
+            has_prefixes |= !subscription.prefix.is_empty();
+            if (key.0 == *from && !subscription.echo) || !subscription.wants(subject.as_str()) {
                 continue;
             }
             if !subscription.group.is_empty()
@@ -81,6 +85,7 @@ impl Publisher {
         (is_all && is_apart).then_some(BurstAudience {
             from,
             subject,
+            has_prefixes,
             keys,
             disconnected,
             messages_left,
@@ -102,7 +107,8 @@ impl Publisher {
             && bytes <= audience.bytes_left
             && *from == audience.from
             && (subject == first
-                || !subject.is_system() && self.index.match_alike(first.as_str(), subject.as_str()))
+                || !(subject.is_system() || audience.has_prefixes)
+                    && self.index.match_alike(first.as_str(), subject.as_str()))
     }
 
     /// Counts the messages of a burst that has ended.

@@ -62,6 +62,21 @@ impl Publisher {
         }
     }
 
+    /// Whether a connected node other than `own` has a member with this pattern.
+    pub(in crate::publish) fn has_member(&self, own: &NodeId, pattern: &str, group: &str) -> bool {
+        let is_connected = |node| self.peers.get(node).is_some_and(|it| it.disconnected.is_none());
+        let mut others = self.index.with_pattern(pattern).filter(|it| it.0 != *own);
+        others.any(|key| {
+            is_connected(&key.0) && self.subscription(key).is_some_and(|it| *it.group == *group)
+        })
+    }
+
+    /// Whether this queue group is the only recipient of a subject.
+    pub(in crate::publish) fn is_alone(&self, subject: &str, group: &str) -> bool {
+        let mut all = self.index.matching(subject).filter_map(|key| self.subscription(key));
+        all.all(|it| *it.group == *group || !it.wants(subject))
+    }
+
     fn subscription_mut(&mut self, node: &NodeId, id: u64) -> Option<&mut RemoteSubscription> {
         self.peers.get_mut(node)?.subscriptions.get_mut(&id)
     }

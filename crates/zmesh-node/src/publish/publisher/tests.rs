@@ -20,6 +20,7 @@ fn link(incarnation: u64) -> LinkedNode {
 
 fn wanted(id: u64, pattern: &str) -> Wanted {
     Wanted {
+        prefix: Box::default(),
         id,
         pattern: pattern.into(),
         group: "".into(),
@@ -296,7 +297,7 @@ fn invalid_interest_is_refused_as_a_whole() {
         let answer = publisher.apply(secs(0), &node("b"), link(1), everything(added));
         (answer.unwrap_err().to_string(), publisher.served, publisher.peers.len())
     };
-    assert_eq!(refused(many), ("a node may have 10000 subscriptions".to_owned(), 1, 1));
+    assert_eq!(refused(many), ("a node may have 200000 subscriptions".to_owned(), 1, 1));
     let (text, ..) = refused(vec![wanted(1, "y"), wanted(2, "_kv.>")]);
     assert_eq!(text, "subjects that start with '_' are reserved for the system");
     let (text, served, peers) = refused(vec![wanted(1, "y"), wanted(2, "a..b")]);

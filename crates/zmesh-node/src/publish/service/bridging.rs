@@ -7,6 +7,7 @@ use super::{CONFIRM_TIMEOUT, Service};
 use crate::node::Node;
 use crate::publish::error::SubscribeError;
 use crate::publish::message::{Loss, Message};
+use crate::publish::publisher::Publisher;
 
 impl Service {
     /// Adds a pattern that may have a queue group of its own, and returns its id.
@@ -16,7 +17,7 @@ impl Service {
         pattern: &str,
         group: Option<&str>,
     ) -> Result<u64, SubscribeError> {
-        let added = self.subscribing.lock().table.add_in_group(subscription, pattern, group);
+        let added = self.subscribing.lock().table.add(subscription, pattern, "", group);
         self.work.notify_one();
         added.ok_or(SubscribeError::TooMany)
     }
@@ -50,12 +51,27 @@ impl Service {
         subject: &str,
         is_skipped: impl Fn(u64) -> bool,
     ) -> bool {
+        self.inspect(node, |it| {
+            it.has_recipients(|| self.clock.now(), &self.own, subject, is_skipped)
+        })
+    }
+
+    /// Looks at the subscriptions that this node serves.
+    pub(in crate::publish) fn inspect<T>(
+        &self,
+        node: &Node,
+        see: impl FnOnce(&Publisher) -> T,
+    ) -> T {
         let mut publishing = self.publishing.lock();
         // A refresh would end the current burst.
         if publishing.links.revision != Some(node.peers_revision()) {
             self.refresh(node, self.clock.now(), &mut publishing);
         }
-        publishing.table.has_recipients(|| self.clock.now(), &self.own, subject, is_skipped)
+        see(&publishing.table)
+    }
+
+    pub(in crate::publish) fn take_missed(&self, id: u64) -> Vec<u64> {
+        self.subscribing.lock().table.take_missed(id)
     }
 
     /// The next message or loss of a subscription, if one is queued.

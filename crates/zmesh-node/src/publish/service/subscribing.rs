@@ -31,6 +31,8 @@ pub(in crate::publish) const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
 const BLOCKED_FEEDS: usize = 4;
 /// How long a publisher may take to answer before the update is repeated.
 const INTEREST_TIMEOUT: Duration = Duration::from_secs(2);
+/// A long list takes that time again for each of this many patterns.
+const PATTERNS_PER_TIMEOUT: usize = 10_000;
 
 #[derive(Default)]
 pub(super) struct Subscribing {
@@ -43,6 +45,12 @@ pub(super) struct Subscribing {
     /// When the task's timer fires.
     wakes_at: Option<Time>,
     has_stopped: bool,
+}
+
+impl Subscribing {
+    pub(super) fn within(message_bytes: usize) -> Self {
+        Self { table: Subscriber::within(message_bytes), ..Self::default() }
+    }
 }
 
 impl Service {
@@ -113,29 +121,35 @@ impl Service {
         &self,
         subscription: u64,
         pattern: &str,
+        prefix: &str,
     ) -> Result<u64, SubscribeError> {
         let Subscribing { table, guarded, .. } = &mut *self.subscribing.lock();
+        self.work.notify_one();
         if table.is_withdrawn(subscription) || !guarded.contains_key(&subscription) {
             Err(SubscribeError::Stopped)
         } else {
-            table.add(subscription, pattern).ok_or(SubscribeError::TooMany)
+            table.add(subscription, pattern, prefix, None).ok_or(SubscribeError::TooMany)
         }
     }
 
-    /// Sends a new pattern to the publishers, and waits for those that respond within `timeout`.
+    /// Sends new patterns to the publishers, and waits for those that respond within `timeout`.
     pub(in crate::publish) async fn establish(
         self: &Arc<Self>,
         node: &Node,
-        id: u64,
+        ids: &[u64],
         timeout: Duration,
     ) -> Result<(), SubscribeError> {
+        let Some(&id) = ids.iter().max() else { return Ok(()) };
+        while !timeout.is_zero() && node.awaits_relay().is_some() {
+            tokio::time::sleep(super::ROUTES_POLL_INTERVAL).await;
+        }
         self.send_updates(node);
         self.confirmed(id, timeout).await;
         if node.is_stopped() {
             return Err(SubscribeError::Stopped);
         }
         let table = &mut self.subscribing.lock().table;
-        table.establish(self.clock.now(), id);
+        ids.iter().for_each(|id| table.establish(self.clock.now(), *id));
         let nodes: Vec<NodeId> = table.unaware(id).map(|(node, _)| node.clone()).collect();
         if !nodes.is_empty() {
             let reason = table.unaware(id).find_map(|(_, reason)| reason).unwrap_or("no response");
@@ -174,8 +188,8 @@ impl Service {
         }
     }
 
-    pub(in crate::publish) fn remove(&self, subscription: u64, id: u64) {
-        self.subscribing.lock().table.remove(subscription, id);
+    pub(in crate::publish) fn remove(&self, subscription: u64, ids: &[u64]) {
+        self.subscribing.lock().table.remove(subscription, ids);
         self.work.notify_one();
     }
 
@@ -270,7 +284,9 @@ impl Service {
             let announced = links.announced.get(&update.node).cloned();
             let request =
                 node.itself().system_request(&update.node, INTEREST, update.interest.encode());
-            let response = request.provided(announced).timeout(INTEREST_TIMEOUT).into_future();
+            let periods = u32::try_from(update.interest.added.len() / PATTERNS_PER_TIMEOUT + 1);
+            let timeout = INTEREST_TIMEOUT * periods.unwrap_or(1);
+            let response = request.provided(announced).timeout(timeout).into_future();
             let service = Arc::clone(self);
             node.spawn_task(async move {
                 let answer = response.await.map_err(|error: RequestError| error.to_string());

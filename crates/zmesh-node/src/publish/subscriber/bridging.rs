@@ -5,16 +5,12 @@
 use super::Subscriber;
 
 impl Subscriber {
-    /// Like [`add`](Self::add), with a queue group in place of the subscription's.
-    pub(in crate::publish) fn add_in_group(
-        &mut self,
-        subscription: u64,
-        pattern: &str,
-        group: Option<&str>,
-    ) -> Option<u64> {
-        let id = self.add(subscription, pattern)?;
-        self.patterns.get_mut(&id)?.group = group.map(Into::into);
-        Some(id)
+    /// Takes the patterns of a subscription that have missed messages since the last call.
+    pub(in crate::publish) fn take_missed(&mut self, subscription: u64) -> Vec<u64> {
+        self.subscriptions
+            .get_mut(&subscription)
+            .map(|it| it.inbox.take_missed())
+            .unwrap_or_default()
     }
 
     /// Withdraws a pattern, whose messages are queued until it is [removed](Self::remove). Returns

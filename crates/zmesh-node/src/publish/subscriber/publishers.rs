@@ -29,6 +29,8 @@ const RETURN_GRACE: Duration = Duration::from_secs(2);
 const DISCONNECTED_TTL: Duration = Duration::from_secs(900);
 /// How many disconnected publishers are remembered beyond that time.
 const DEPARTED_KEPT: usize = 256;
+/// The most progress reports in one update. The next update has the rest.
+const REPORTS_MAX: usize = 4_096;
 
 /// A node that may publish.
 #[derive(Debug)]
@@ -176,9 +178,12 @@ impl Subscriber {
         publisher.is_updating = true;
         publisher.unanswered.get_or_insert(now);
         (publisher.retry_at, publisher.report_at) = (None, None);
-        let reports = std::mem::take(&mut publisher.reports);
+        let mut reports = std::mem::take(&mut publisher.reports);
         let (node, incarnation, known) = (node.clone(), publisher.incarnation, publisher.known);
-        let interest = self.interest(incarnation, known, &reports);
+        let interest = self.interest(incarnation, known, &mut reports);
+        if let Some(publisher) = self.publishers.get_mut(&node).filter(|_| !reports.is_empty()) {
+            (publisher.reports, publisher.report_at) = (reports, Some(now));
+        }
         Some(InterestUpdate { node, incarnation, interest })
     }
 
@@ -186,25 +191,24 @@ impl Subscriber {
         &mut self,
         publisher: Incarnation,
         known: u64,
-        reports: &BTreeSet<u64>,
+        reports: &mut BTreeSet<u64>,
     ) -> Interest {
         let (base, removed) = self.journal.since(known);
         let added = self.patterns.range(base + 1..);
         let added = added
             .filter_map(|(&id, it)| self.wanted(PublisherFeed { publisher, id }, it))
             .collect();
-        let reported: Vec<u64> = match base {
-            0 => self.patterns.keys().copied().collect(),
-            _ => reports.iter().copied().collect(),
-        };
-        let progress = reported.into_iter().filter_map(|id| {
+        if base == 0 {
+            reports.extend(self.patterns.keys());
+        }
+        let progress = std::iter::from_fn(|| reports.pop_first()).filter_map(|id| {
             let subscription = self.patterns.get(&id)?.subscription;
             let inbox = &mut self.subscriptions.get_mut(&subscription)?.inbox;
             let progress = inbox.progress(PublisherFeed { publisher, id })?;
             inbox.reported(PublisherFeed { publisher, id }, progress);
             Some(ReadProgress { id, ..progress })
         });
-        let progress = progress.collect();
+        let progress = progress.take(REPORTS_MAX).collect();
         Interest {
             base,
             revision: self.journal.revision(),

@@ -19,6 +19,7 @@ fn node(name: &str) -> NodeId {
 
 fn options(pattern: &str) -> Options {
     Options {
+        prefix: Box::default(),
         pattern: pattern.into(),
         group: "".into(),
         echo: false,

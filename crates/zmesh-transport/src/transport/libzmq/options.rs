@@ -26,7 +26,7 @@ const HEARTBEAT_TIMEOUT_MS: i32 = 10_000;
 /// The initial reconnect delay.
 pub(super) const RECONNECT_MS: i32 = 100;
 /// The maximum reconnect delay.
-pub(super) const RECONNECT_MAX_MS: i32 = 5_000;
+pub(super) const RECONNECT_MAX_MS: i32 = 1_000;
 /// Bytes that CURVE adds to a message: command name, nonce, authentication tag and flags.
 const CURVE_BYTES: usize = 8 + 8 + 16 + 1;
 /// The ZAP authentication domain. Without one, libzmq sends no ZAP requests.

@@ -28,7 +28,7 @@ const RECONNECT_MS: u64 = 100;
 /// looks like a proxy with no backend.
 const SEND_FIRST_FAILURES_MAX: u32 = 2;
 /// The maximum reconnect delay.
-const RECONNECT_MAX_MS: u64 = 5_000;
+const RECONNECT_MAX_MS: u64 = 1_000;
 
 /// The untried addresses of a host.
 type Candidates = VecDeque<SocketAddr>;

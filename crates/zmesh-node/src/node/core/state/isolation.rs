@@ -13,8 +13,9 @@ const GRACE: Duration = Duration::from_secs(4);
 /// The minimum time between two warnings.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// How long after its start a node without addresses to dial expects to be dialed.
-const DIALED_WITHIN: Duration = Duration::from_secs(1);
+/// How long after its start a node without addresses to dial expects to be dialed. The others
+/// retry once a second.
+const DIALED_WITHIN: Duration = Duration::from_millis(1_200);
 /// How long after a join gossip and routes may lead to further nodes.
 const GOSSIP_WITHIN: Duration = Duration::from_millis(400);
 /// How long after its first link a node expects further links at most.
@@ -23,6 +24,7 @@ const LINKED_WITHIN: Duration = Duration::from_secs(2);
 /// When a peer last joined, and when the last warning was logged.
 #[derive(Debug)]
 pub(crate) struct Isolation {
+    pub(crate) started: Time,
     joined: Time,
     first_joined: Option<Time>,
     warned: Option<Time>,
@@ -30,13 +32,17 @@ pub(crate) struct Isolation {
 
 impl Isolation {
     pub(crate) const fn new(now: Time) -> Self {
-        Self { joined: now, first_joined: None, warned: None }
+        Self { started: now, joined: now, first_joined: None, warned: None }
     }
 
     /// Records that a peer has joined, which restarts the grace period.
     pub(crate) fn joined(&mut self, now: Time) {
         self.joined = now;
         self.first_joined.get_or_insert(now);
+    }
+
+    pub(crate) fn last_joined(&self) -> Time {
+        self.joined
     }
 
     fn is_due(&mut self, now: Time) -> bool {
@@ -95,11 +101,7 @@ fn cause(
             "this node neither listens nor dials",
             "give it an address to dial (connect) or to listen on (bind)",
         )),
-        (_, false) => Some((
-            "this node only dials, so it cannot reach other nodes that only dial",
-            "let this node or the others listen (bind)",
-        )),
-        (_, true) => None,
+        (1.., _) => None,
     }
 }
 

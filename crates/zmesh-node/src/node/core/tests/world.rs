@@ -51,6 +51,8 @@ pub(super) struct World {
     connections: Vec<Connection>,
     cut: BTreeSet<(usize, usize)>,
     incarnations: u64,
+    /// The size of all frames that were sent.
+    pub(super) bytes: usize,
     /// A simulated step of the wall clock, which must not affect the nodes.
     pub(super) wall_clock_step: Duration,
     /// Injects a bug: the nodes use the wall clock as their time.
@@ -282,6 +284,7 @@ impl World {
             } else {
                 self.transmit(node, outbound.route, &outbound.frame)
             };
+            self.bytes += outbound.frame.len();
             busy |= result != Err(SendError::Full);
             self.nodes[node].core.sent(self.now, outbound, result);
         }
@@ -407,8 +410,8 @@ pub(super) fn message<'a>(subject: &'a str, payload: &'a [u8]) -> Message<'a> {
 }
 
 pub(super) fn name(number: usize) -> NodeId {
-    let letter = ["a", "b", "c", "d", "e"][number];
-    letter.parse().expect("a letter is a name")
+    let letter = ["a", "b", "c", "d", "e"].get(number);
+    letter.map_or_else(|| format!("n{number}"), ToString::to_string).parse().expect("a name")
 }
 
 pub(super) fn address(number: usize) -> Address {
