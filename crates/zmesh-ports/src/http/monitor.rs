@@ -1,8 +1,8 @@
 //! Shell: What the console knows about the mesh: its nodes, topics, history and warnings.
 //!
-//! The gateway surveys the mesh every [`STEP`] and records the result, so the graphs exist before
-//! anybody opens the console. A request surveys again if the result is stale. Requests share their
-//! surveys, so the load on the mesh does not depend on the number of readers.
+//! A request surveys the mesh if the last result is stale. Requests share their surveys, so the load
+//! on the mesh does not depend on the number of readers. While there are readers, the gateway also
+//! surveys every [`STEP`], and records the result for the graphs.
 //!
 //! Surveys use the node's own identity. Handlers filter the result by the rights of their caller.
 
@@ -36,6 +36,8 @@ const FRESH: Duration = Duration::from_millis(250);
 const FRESH_PER_ROW: Duration = Duration::from_millis(10);
 /// The timeout of a survey. The previous result is kept after it.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the surveys go on after a request. A browser's hidden tab asks once a minute.
+const ATTENDED_FOR: Duration = Duration::from_secs(300);
 
 /// Surveys the mesh, and keeps the results.
 #[derive(Debug)]
@@ -47,6 +49,9 @@ pub(super) struct Monitor {
     /// Until when each survey is fresh. The lock is held during the survey.
     nodes_fresh: tokio::sync::Mutex<Time>,
     topics_fresh: tokio::sync::Mutex<Time>,
+    /// Until when the history is recorded, and the notification of its start.
+    attended_until: Mutex<Time>,
+    attended: tokio::sync::Notify,
 }
 
 /// The results of the surveys.
@@ -67,17 +72,28 @@ impl Monitor {
             state: Mutex::default(),
             nodes_fresh: Time::ZERO.into(),
             topics_fresh: Time::ZERO.into(),
+            attended_until: Mutex::new(Time::ZERO),
+            attended: tokio::sync::Notify::new(),
         }
     }
 
     /// Records the history until the future is dropped.
     pub(super) async fn run(&self) {
         loop {
+            while *self.attended_until.lock() <= self.clock.now() {
+                self.attended.notified().await;
+            }
             let now = self.clock.now();
             tokio::join!(self.survey_nodes(), self.survey_topics());
             self.state().record(now);
             sleep_until(self.clock.instant(FigureHistory::next_step(now))).await;
         }
+    }
+
+    /// Records that somebody reads the results.
+    pub(super) fn attend(&self) {
+        *self.attended_until.lock() = self.clock.now() + ATTENDED_FOR;
+        self.attended.notify_one();
     }
 
     /// Updates the nodes and the warnings, unless they are fresh.

@@ -18,6 +18,7 @@ use crate::port::credentials::is_visible;
 
 /// Returns the nodes of the mesh, and the warnings.
 pub(super) async fn nodes(mesh: &Mesh, request: &Request) -> Result<Response<Body>, HttpProblem> {
+    mesh.monitor.attend();
     mesh.monitor.survey_nodes().await;
     let (now, rights) = (mesh.node.clock().now(), request.credentials.rights());
     let state = mesh.monitor.state();
@@ -41,6 +42,7 @@ pub(super) async fn nodes(mesh: &Mesh, request: &Request) -> Result<Response<Bod
 
 /// Returns the topics with their consumer groups.
 pub(super) async fn topics(mesh: &Mesh, request: &Request) -> Result<Response<Body>, HttpProblem> {
+    mesh.monitor.attend();
     mesh.monitor.survey_topics().await;
     let (now, rights) = (mesh.node.clock().now(), request.credentials.rights());
     let state = mesh.monitor.state();
@@ -68,6 +70,7 @@ pub(super) fn history(mesh: &Mesh, request: &Request) -> Result<Response<Body>, 
     if let Some(topic) = topic.filter(|it| !is_visible(&request.credentials.rights(), it)) {
         request.credentials.require(Verb::Consume, topic.as_bytes())?;
     }
+    mesh.monitor.attend();
     let state = mesh.monitor.state();
     let age = milliseconds(mesh.node.clock().now() - state.history.end());
     let fields = json!({ "step_ms": milliseconds(STEP), "age_ms": age });
