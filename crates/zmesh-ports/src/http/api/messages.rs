@@ -14,7 +14,7 @@ use crate::http::response::{self, BYTES, Body};
 use crate::id::NodeId;
 use crate::node::route::Filter;
 use crate::protocol::envelope::Format;
-use crate::protocol::json::NoJsonForm;
+use crate::protocol::json::{Checked, NoJsonForm};
 
 /// The header that names the replying node.
 const NODE: HeaderName = HeaderName::from_static("zmesh-node");
@@ -107,6 +107,10 @@ fn respond(
 ) -> Result<Response<Body>, HttpProblem> {
     let mut response = match request.form() {
         Form::Bytes => response::buffered(StatusCode::OK, BYTES, payload),
+        // The client of a port answers with the text of its JSON.
+        Form::Events | Form::Json if format == Format::Raw && Checked::new(&payload).is_ok() => {
+            response::written(&mesh.replies, |writer| writer.text(&payload))?
+        }
         Form::Events | Form::Json => {
             let mut converted = Ok(());
             let response = response::written(&mesh.replies, |writer| {
