@@ -6,6 +6,7 @@
 
 mod assignments;
 mod decoder;
+mod framing;
 mod fuzz;
 mod operations;
 mod peer;

@@ -153,3 +153,20 @@ async fn a_stopping_port_waits_for_requests_in_flight_and_then_reports_their_eff
     let reply = cut_off.receive().await;
     assert!(reply.contains("Zmesh-Error: SHUTTING_DOWN|Zmesh-Effect: unknown"), "{reply}");
 }
+
+#[tokio::test]
+async fn a_queue_group_that_only_listens_swallows_no_call() {
+    let port = Port::start();
+    let other = port.neighbor("other").await;
+    let mut listener = port.client("SUB math.a audit 1|SUB math.b audit 2|").await;
+    let mut worker = other.client("SUB math.a workers 1|").await;
+    other.node.serve("math.b", sum).unwrap();
+    other.node.announced().await;
+    for _ in 0..4 {
+        let reply = call(&port.node, "math.a");
+        worker.answer("7").await;
+        assert_eq!(reply.await.unwrap().unwrap(), 7);
+        assert!(listener.receive().await.starts_with("MSG math.a 1 "));
+        assert_eq!(call(&port.node, "math.b").await.unwrap().unwrap(), 3);
+    }
+}

@@ -133,3 +133,64 @@ async fn a_client_that_reconnects_elsewhere_gets_the_reply_from_before() {
     worker.send("PUB _INBOX.a 0||").await;
     assert_eq!(caller.receive().await, "MSG _INBOX.a 1 0|");
 }
+
+#[tokio::test]
+async fn an_inbox_follows_its_client_while_the_former_node_is_up() {
+    let port = Port::start();
+    let (first, second) = (port.neighbor("first").await, port.neighbor("second").await);
+    first.reaches(&second).await;
+    let mut service = port.client("SUB feed 1|").await;
+    let mut client = first.client("SUB _INBOX.a 1|PUB feed _INBOX.a 0||").await;
+    service.receive().await;
+    client.run("UNSUB 1|").await;
+    let mut client = second.client("SUB _INBOX.a 1|").await;
+    service.send("PUB _INBOX.a 1|1|PUB _INBOX.a 1|2|").await;
+    assert_eq!(client.receive().await, "MSG _INBOX.a 1 1|1");
+    assert_eq!(client.receive().await, "MSG _INBOX.a 1 1|2");
+}
+
+#[tokio::test]
+async fn a_stopping_port_keeps_only_the_last_members_of_a_queue_group() {
+    let port = Port::start();
+    let other = port.neighbor("other").await;
+    let _elsewhere = port.client("SUB shared g 1|").await;
+    let mut worker = other.client("SUB only g 1|SUB shared g 2|").await;
+    drop(other.server);
+    worker.informed(|info| info["ldm"] == true).await;
+    worker.send("PUB shared 0||PUB only 0||").await;
+    assert_eq!(worker.receive().await, "MSG only 1 0|");
+}
+
+#[tokio::test]
+async fn subscribers_that_have_missed_messages_are_disconnected_and_no_others() {
+    let publisher = Node::builder("publisher").bind("tcp://127.0.0.1:0").start().unwrap();
+    let (port, address) = (Port::start(), publisher.address().unwrap());
+    let (mut affected, mut other) = (port.client("SUB a 1|").await, port.client("SUB b 1|").await);
+    let is_linked = async |is_linked| {
+        let known = publisher.subscribers();
+        let knows =
+            |pattern| known.iter().any(|it| it.pattern == pattern && it.linked == is_linked);
+        (knows("a") && knows("b")).then_some(())
+    };
+    let link = || publisher.connect(port.node.address().unwrap().clone()).unwrap();
+    link();
+    until("the subscriptions", async || is_linked(true).await).await;
+    publisher.disconnect(port.node.address().unwrap());
+    port.node.disconnect(address);
+    until("the outage", async || is_linked(false).await).await;
+    publisher.publish("a", &1).await.unwrap();
+    link();
+    assert_eq!(affected.try_receive().await, None);
+    publisher.publish("b", &2).await.unwrap();
+    assert_eq!(other.receive().await, "MSG b 1 1|2");
+}
+
+#[tokio::test]
+async fn a_subscription_that_is_added_early_gets_no_earlier_message_of_its_client() {
+    let port = Port::start();
+    let other = port.neighbor("other").await;
+    let _remote = other.client("SUB far 1|").await;
+    let mut client = port.client("").await;
+    let operations = "SUB a 1|PUB far 0||PUB b 1|1|SUB c 3|SUB b 2|PUB b 1|2|PUB c 1|3|";
+    assert_eq!(client.run(operations).await, ["MSG b 2 1|2", "MSG c 3 1|3"]);
+}

@@ -27,8 +27,8 @@ async fn sub_receives_each_subject_with_its_prefixes_once_and_in_order() {
         subscriber.0.set_subscribe(prefix.as_bytes()).unwrap();
     }
     until_subscribed(&other.node, &[">", "a.>", "a.b.c.>"]).await;
-    for subject in ["a.b.c.d", "a.c", "a.bc", "y", "zz"] {
-        other.node.publish(subject, &[1, 2]).await.unwrap();
+    for (subject, copies) in [("a.b.c.d", 2), ("a.c", 0), ("a.bc", 1), ("y", 0), ("zz", 1)] {
+        assert_eq!(other.node.publish(subject, &[1, 2]).await.unwrap(), copies, "{subject}");
     }
     assert_eq!([(); 3].map(|()| subscriber.receive()), ["a.b.c.d|[1,2]", "a.bc|[1,2]", "zz|[1,2]"]);
     subscriber.0.set_unsubscribe(b"a.b").unwrap();
@@ -48,12 +48,23 @@ async fn pub_and_push_publish_and_outlive_an_invalid_message() {
         if kind == zmq::XPUB {
             assert_eq!(socket.receive(), "\u{1}");
         }
-        ["a.b|1", "not a subject|0", "a.b|0|0", "a.c|2"].iter().for_each(|it| socket.send(it));
+        ["a.b|1", "not a subject|0", "a.c|2"].iter().for_each(|it| socket.send(it));
         for expected in [("a.b", 1), ("a.c", 2)] {
             let message = timeout(DEADLINE, messages.next()).await.unwrap().unwrap().unwrap();
             assert_eq!((message.subject(), message.decode::<u8>().unwrap()), expected);
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn publications_of_one_frame_or_many_arrive_as_they_were_sent() {
+    let port = Port::start();
+    let subscriber = port.socket_with(zmq::SUB, |it| it.set_subscribe(b"oslo 1"));
+    subscriber.0.set_subscribe(b"rome").unwrap();
+    until_subscribed(&port.node, &[">", ">"]).await;
+    let publisher = port.socket(zmq::PUSH);
+    ["oslo 2", "oslo 12 km/h", "rome|a||bc"].iter().for_each(|it| publisher.send(it));
+    assert_eq!([(); 2].map(|()| subscriber.receive()), ["oslo 12 km/h", "rome|a||bc"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

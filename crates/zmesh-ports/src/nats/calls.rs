@@ -1,7 +1,8 @@
 //! Shell: Connects NATS requests with calls, in both directions.
 //!
 //! A request also calls one server of its subject that is not a NATS client. A subscription is
-//! offered to callers: a member of a queue group as a server, and a plain one as a fallback.
+//! offered to callers: a member of a queue group as a server, and a plain one as a fallback. Either
+//! may only listen, so the call then goes to all subscribers, as a request does.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -67,6 +68,11 @@ pub(super) struct CallTerms<'a> {
     pub(super) is_published: bool,
     /// Whether to report "no responders" if the server turns out to be gone.
     pub(super) wants_status: bool,
+}
+
+/// Whether a request would also become a call.
+pub(super) fn is_served(node: &Node, subject: &[u8]) -> bool {
+    node.is_served(&escape(subject), Some(TAG))
 }
 
 /// Calls a server of a request's subject, if there is one.
@@ -197,7 +203,8 @@ pub(super) fn offer(
     is_member: bool,
 ) -> Result<Offer, Problem> {
     let options = OfferOptions::new().tag(TAG);
-    let options = if is_member { options } else { options.fallback() };
+    let options =
+        if is_member { zmesh_node::__private::listening(options) } else { options.fallback() };
     let weak = Arc::downgrade(router);
     let offer =
         router.node.offer(pattern, options, move |call| serve(Weak::clone(&weak), id, call));
@@ -209,23 +216,29 @@ async fn serve(router: Weak<Router>, id: InterestId, call: Call) -> Result<Answe
     let gone = || HandlerError::declined("the NATS client has unsubscribed");
     let failed = |problem: Problem| HandlerError::new(problem.code, problem.message);
     let (router, Call { peer, format, payload, .. }) = (router.upgrade().ok_or_else(gone)?, call);
-    let (payload, member, (inbox, replied)) = router.with(|hub| {
-        let member = hub.table.interest(id).filter(|it| !it.is_retired).ok_or_else(gone)?.member();
+    let subject = decoded(peer.subject());
+    let subject = subject.as_deref().unwrap_or_else(|| peer.subject().as_bytes());
+    let (member, group) = router.with(|hub| {
+        let interest = hub.table.interest(id).filter(|it| !it.is_retired).ok_or_else(gone)?;
+        Ok::<_, HandlerError>((interest.member(), interest.group.clone()))
+    })?;
+    let may_publish = peer.rights().allows(Verb::Publish, peer.subject());
+    // A call to the chosen member alone fails as soon as that disconnects.
+    let member =
+        member.filter(|_| !may_publish || group.is_some_and(|it| router.is_alone(subject, &it)));
+    let (payload, (inbox, replied)) = router.with(|hub| {
+        hub.table.interest(id).filter(|it| !it.is_retired).ok_or_else(gone)?;
         let payload = for_client(hub.outboxes.caller(), format, payload).map_err(failed)?;
-        Ok::<_, HandlerError>((payload, member, hub.awaited.open(member)))
+        Ok::<_, HandlerError>((payload, hub.awaited.open(member)))
     })?;
     let inbox = CallInbox { router: &router, subject: inbox };
-    let (subject, headers) = (decoded(peer.subject()), headers::block(peer.headers()));
-    let subject = subject.as_deref().unwrap_or_else(|| peer.subject().as_bytes());
+    let headers = headers::block(peer.headers());
     let request = Message { subject, reply: &inbox.subject, headers: &headers, payload: &payload };
-    let delivered = match member {
-        Some(_) => router.with(|hub| hub.deliver(id, &request)),
-        // One plain subscriber may be a monitor, so all of them get the request.
-        None => {
-            let may_publish = peer.rights().allows(Verb::Publish, peer.subject());
-            let reach = if may_publish { router.reach(subject) } else { Destinations::Port };
-            router.publish(&request, Audience::All, reach).await.map_err(failed)?
-        }
+    let delivered = if member.is_some() {
+        router.with(|hub| hub.deliver(id, &request))
+    } else {
+        let reach = if may_publish { router.reach(subject) } else { Destinations::Port };
+        router.publish(&request, Audience::All, reach).await.map_err(failed)?
     };
     if delivered.count == 0 {
         return Err(gone());

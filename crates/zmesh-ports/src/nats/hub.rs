@@ -1,6 +1,6 @@
 //! Shell: Delivers messages to the clients of one port. It never waits, and never calls the mesh.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
@@ -14,7 +14,7 @@ use crate::id::NodeId;
 use crate::port::caller::Caller;
 use crate::port::payload::for_client;
 use crate::port::subject::unescape;
-use crate::publish::{self, Bridge, PatternId};
+use crate::publish::{self, PatternId};
 
 /// The state that the sessions of a port share.
 #[derive(Debug)]
@@ -104,20 +104,34 @@ impl SessionHub {
         delivered
     }
 
-    /// Delivers a message from the mesh.
-    pub(super) fn receive(&mut self, received: &publish::Message) -> Option<Pause> {
-        if Bridge::is_mailbox(received.subject()) {
-            let Ok(NatsInput::Complete(Operation::Publish(message), _)) =
-                decoder::decode(&received.payload, usize::MAX)
-            else {
-                return None;
-            };
-            if !inboxes::is_inbox(message.subject) {
-                return None;
-            }
-            self.origins.remember(message.reply, &received.from);
-            return self.publish(&message, Audience::All, QueueChooser::Hub).pause;
+    /// Delivers a message from a mailbox.
+    pub(super) fn receive_mail(&mut self, received: &publish::Message) -> Option<HubOutcome> {
+        let Ok(NatsInput::Complete(Operation::Publish(message), _)) =
+            decoder::decode(&received.payload, usize::MAX)
+        else {
+            return None;
+        };
+        if !inboxes::is_inbox(message.subject) {
+            return None;
         }
+        self.origins.remember(message.reply, &received.from);
+        Some(self.publish(&message, Audience::All, QueueChooser::Hub))
+    }
+
+    /// Disconnects the subscribers of patterns that have missed messages, which is how NATS reports
+    /// a loss. Returns their number. A queue group's loss is counted for any member, which stays.
+    pub(super) fn report_loss(&mut self, patterns: &[PatternId]) -> usize {
+        let interests =
+            patterns.iter().filter_map(|it| self.table.interest(*self.by_pattern.get(it)?));
+        let clients =
+            interests.filter(|it| !it.is_retired && it.group.is_none()).flat_map(|it| it.clients());
+        let clients = BTreeSet::from_iter(clients);
+        clients.iter().for_each(|client| self.outboxes.hang_up(*client));
+        clients.len()
+    }
+
+    /// Delivers a message for one of the port's patterns.
+    pub(super) fn receive(&mut self, received: &publish::Message) -> Option<Pause> {
         let id = *self.by_pattern.get(&received.pattern)?;
         let payload = for_client(self.outboxes.caller(), received.format, received.payload.clone());
         let Ok(payload) = payload else {

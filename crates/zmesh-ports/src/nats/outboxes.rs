@@ -59,7 +59,7 @@ pub(super) struct NodeOutbox {
     waker: Option<Waker>,
     is_evicted: bool,
     /// Whether a publisher has waited in vain since the last exchange.
-    pub(super) is_stalled: bool,
+    is_stalled: bool,
     pub(super) supports_headers: bool,
     /// Whether the client accepts an `INFO` at any time.
     pub(super) accepts_info: bool,
@@ -168,11 +168,25 @@ impl Outboxes {
 
     /// Waits until a client that has written its previous output has more.
     pub(super) fn poll_ready(&mut self, client: ClientId, cx: &Context<'_>) -> Poll<()> {
-        let outbox = self.get(client).filter(|it| it.output.len() == 0);
+        let outbox = self.get(client).filter(|it| it.output.len() == 0 && !it.is_evicted);
         let Some(outbox) = outbox else { return Poll::Ready(()) };
         outbox.writing = 0;
         outbox.waker = Some(cx.waker().clone());
         Poll::Pending
+    }
+
+    /// Stops waiting for all clients that are congested now, until each takes its outbox.
+    pub(super) fn stall_congested(&mut self) {
+        self.slots.iter_mut().flatten().for_each(|it| it.is_stalled |= it.is_congested());
+    }
+
+    /// Closes a connection once its outbox is written. Most clients would not reconnect after an
+    /// error.
+    pub(super) fn hang_up(&mut self, client: ClientId) {
+        let Some(outbox) = self.get(client).filter(|it| !it.is_evicted) else { return };
+        outbox.is_evicted = true;
+        outbox.wake();
+        self.evicted.push(client);
     }
 
     /// Appends to an outbox. If memory runs out, the client with the largest outbox is evicted.

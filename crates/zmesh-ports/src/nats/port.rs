@@ -112,7 +112,12 @@ impl Port for Nats {
 
     async fn background(self: Arc<Self>, _: SocketAddr) {
         let router = &self.shared.router;
-        tokio::join!(router.receive(), router.forget_withdrawn(), self.advertise());
+        tokio::join!(
+            router.receive(),
+            router.forget_withdrawn(),
+            router.pass_on_strays(),
+            self.advertise()
+        );
     }
 }
 

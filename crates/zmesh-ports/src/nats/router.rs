@@ -5,7 +5,7 @@
 //!
 //! Lock order: hub, bridge.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::poll_fn;
 use std::pin::pin;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use super::decoder::Message;
 use super::hub::{HubOutcome, QueueChooser, SessionHub};
 use super::inboxes::is_inbox;
 use super::outboxes::Pause;
-use super::table::{Audience, ClientId, InterestId};
+use super::table::{Audience, ClientId, InterestId, SubjectInterest};
 use super::{frame, headers};
 use crate::call::Offer;
 use crate::error::Effect;
@@ -33,6 +33,11 @@ use crate::publish::{self, Bridge, Loss, PatternId, Revision};
 /// How long a publisher waits for a congested client. It waits again only after the client has
 /// caught up with its previous output.
 const STALL_TIMEOUT: Duration = Duration::from_millis(250);
+/// The same for the queue from the mesh, which holds the messages of all other clients too.
+const SHARED_STALL_TIMEOUT: Duration = Duration::from_millis(10);
+/// The most that waits to be passed on to the other ports, counting this much for each message.
+const STRAY_BYTES_MAX: usize = 16 << 20;
+const STRAY_BYTES: usize = 128;
 /// The most messages that are taken from the mesh's queue to empty it, which may never happen.
 const DRAIN_MAX: usize = 1 << 16;
 /// The number of messages from the mesh after which clients get a turn.
@@ -46,6 +51,10 @@ pub(super) struct Router {
     withdrawn: Notify,
     /// Notified when a congested client takes its outbox, or disconnects.
     relieved: Notify,
+    /// The messages for inboxes whose owner has left this port, and their size.
+    strays: Mutex<(VecDeque<Bytes>, usize)>,
+    /// Notified when there is such a message.
+    strayed: Notify,
 }
 
 struct State {
@@ -83,6 +92,8 @@ impl Router {
             state,
             withdrawn: Notify::new(),
             relieved: Notify::new(),
+            strays: Mutex::default(),
+            strayed: Notify::new(),
         }
     }
 
@@ -208,6 +219,10 @@ impl Router {
 
     /// Lets the clients write what a publisher has given them.
     pub(super) async fn pause(&self, pause: Pause) {
+        self.pause_within(pause, STALL_TIMEOUT).await;
+    }
+
+    async fn pause_within(&self, pause: Pause, limit: Duration) {
         let Pause::For(client) = pause else { return yield_now().await };
         let relieved = async {
             loop {
@@ -220,21 +235,21 @@ impl Router {
                 relieved.await;
             }
         };
-        if timeout(STALL_TIMEOUT, relieved).await.is_err() {
-            self.with(|hub| {
-                hub.outboxes.get(client).into_iter().for_each(|it| it.is_stalled = true)
-            });
+        if timeout(limit, relieved).await.is_err() {
+            self.with(|hub| hub.outboxes.stall_congested());
         }
     }
 
     /// Delivers the messages from the mesh until the node stops.
     pub(super) async fn receive(&self) {
         let next = || {
-            poll_fn(|cx| self.with(|hub| self.bridge.poll(cx).map(|it| Some(receive(hub, it?)))))
+            poll_fn(|cx| {
+                self.with(|hub| self.bridge.poll(cx).map(|it| Some(self.deliver(hub, it?))))
+            })
         };
         while let Some(pause) = next().await {
             if let Some(pause) = pause {
-                self.pause(pause).await;
+                self.pause_within(pause, SHARED_STALL_TIMEOUT).await;
             }
             if !self.deliver_queued(BATCH_MAX).await {
                 yield_now().await;
@@ -248,8 +263,8 @@ impl Router {
             self.withdrawn.notified().await;
             let withdrawn = std::mem::take(&mut self.state.lock().withdrawn);
             self.settle().await;
+            self.bridge.remove_all(withdrawn.iter().map(|(_, pattern)| *pattern));
             for (id, pattern) in withdrawn {
-                self.bridge.remove(pattern);
                 self.with(|hub| {
                     hub.by_pattern.remove(&pattern);
                     hub.table.forget(id);
@@ -258,12 +273,74 @@ impl Router {
         }
     }
 
+    /// Sends all other ports the messages whose inbox may have moved there.
+    pub(super) async fn pass_on_strays(&self) {
+        loop {
+            self.strayed.notified().await;
+            let (strays, _) = std::mem::take(&mut *self.strays.lock());
+            for stray in strays {
+                let _has_stopped = self.bridge.send(None, stray).await;
+            }
+        }
+    }
+
+    /// Takes a client out of those queue groups that have a member at another node.
+    pub(super) fn leave_shared_groups(&self, client: ClientId) {
+        let memberships = self.with(|hub| {
+            let interests = hub.table.interests_of(client).filter_map(|id| hub.table.interest(id));
+            BTreeSet::from_iter(
+                interests.filter_map(|it| Some((it.pattern.clone(), it.group.clone()?))),
+            )
+        });
+        for (pattern, group) in memberships {
+            let name = String::from_utf8_lossy(&group);
+            if self.bridge.has_member_elsewhere(&escape_pattern(&pattern), &name) {
+                let is_it = |it: &SubjectInterest| {
+                    it.pattern == pattern && it.group.as_ref() == Some(&group)
+                };
+                self.with(|hub| hub.table.unsubscribe_all(client, is_it));
+            }
+        }
+    }
+
+    /// Whether nobody but this queue group would get a message.
+    pub(super) fn is_alone(&self, subject: &[u8], group: &[u8]) -> bool {
+        self.bridge.is_alone(&escape(subject), &String::from_utf8_lossy(group))
+    }
+
+    /// Delivers a message from the mesh, or reports a loss.
+    fn deliver(&self, hub: &mut SessionHub, next: Result<publish::Message, Loss>) -> Option<Pause> {
+        let message = match next {
+            Ok(message) if Bridge::is_mailbox(message.subject()) => message,
+            Ok(message) => return hub.receive(&message),
+            Err(loss) if loss.is_possible_gap() => return None,
+            Err(loss) => {
+                let disconnected = hub.report_loss(&self.bridge.take_missed());
+                tracing::warn!(%loss, disconnected, "NATS: subscribers have missed messages");
+                return None;
+            }
+        };
+        let delivered = hub.receive_mail(&message)?;
+        // The first pattern is the shared mailbox, whose messages all ports have got.
+        if !delivered.is_owned && message.pattern != PatternId::FIRST {
+            let (strays, bytes) = &mut *self.strays.lock();
+            if *bytes < STRAY_BYTES_MAX {
+                *bytes += STRAY_BYTES + message.payload.len();
+                strays.push_back(message.payload);
+                self.strayed.notify_one();
+            } else {
+                hub.outboxes.totals.dropped += 1;
+            }
+        }
+        delivered.pause
+    }
+
     /// Delivers up to `limit` messages from the mesh. Returns whether that emptied its queue.
     async fn deliver_queued(&self, limit: usize) -> bool {
         for _ in 0..limit {
             // Taking and delivering are one step, so that concurrent callers keep the order.
-            match self.with(|hub| self.bridge.take().map(|it| receive(hub, it))) {
-                Some(Some(pause)) => self.pause(pause).await,
+            match self.with(|hub| self.bridge.take().map(|it| self.deliver(hub, it))) {
+                Some(Some(pause)) => self.pause_within(pause, SHARED_STALL_TIMEOUT).await,
                 Some(None) => {}
                 None => return true,
             }
@@ -353,9 +430,4 @@ impl Router {
         }
         offers
     }
-}
-
-/// Delivers a message. NATS cannot report a loss, which the node has counted.
-fn receive(hub: &mut SessionHub, received: Result<publish::Message, Loss>) -> Option<Pause> {
-    hub.receive(&received.ok()?)
 }

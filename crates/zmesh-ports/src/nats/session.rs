@@ -1,10 +1,12 @@
 //! Shell: One NATS connection: runs the client's operations in order, and writes its outbox.
 //!
-//! A `PING` or a request waits for the client's earlier subscriptions to take effect in the mesh.
-//! So a `PONG` confirms them, and no reply can overtake the subscription to its subject.
+//! A `PING`, or a message that leaves the port, waits for the client's earlier subscriptions to take
+//! effect in the mesh. So a `PONG` confirms them, and no reply can overtake the subscription to its
+//! subject.
 
 mod rights;
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::net::IpAddr;
@@ -76,6 +78,8 @@ pub(super) struct Session<'a> {
     charge: Charge,
     /// Whether the router has to settle: at first, and after the subscriptions have changed.
     has_changes: bool,
+    /// Whether the client may publish: the node has had its links, and knew the served subjects.
+    is_linked: bool,
     /// Whether a message of the client may be queued for a queue group member of this port.
     has_queued: bool,
     /// The last subject and its reach. That holds for everything that was received before.
@@ -112,6 +116,8 @@ enum Wait {
     Drain,
     /// The rest of an operation of at least this size.
     Input(usize),
+    /// The first links of a node that has just started.
+    Links,
     Mesh,
     Subscribers(Pause),
 }
@@ -137,6 +143,7 @@ impl<'a> Session<'a> {
             first_urls: Some(notice.urls.to_vec()),
             charge: Charge::default(),
             has_changes: true,
+            is_linked: false,
             has_queued: false,
             last: (Vec::new(), None),
             pings: 0,
@@ -206,7 +213,13 @@ impl<'a> Session<'a> {
                     turn_bytes = 0;
                 }
                 Wait::Drain => self.unsubscribe_early().await?,
+                Wait::Links => {
+                    self.flush_during(zmesh_node::__private::linked(&router.node)).await?;
+                    self.flush_during(router.node.learn_subjects()).await?;
+                    self.is_linked = true;
+                }
                 Wait::Mesh => {
+                    self.subscribe_early();
                     self.flush_during(router.settle()).await?;
                     (self.has_changes, self.has_queued) = (false, false);
                 }
@@ -235,7 +248,8 @@ impl<'a> Session<'a> {
                 Operation::Ping if self.has_changes || self.has_queued => return Ok(Wait::Mesh),
                 Operation::Ping => self.pong(),
                 Operation::Pong => {}
-                Operation::Publish(it) if self.has_changes && self.may_be_answered(&it) => {
+                Operation::Publish(_) if !self.is_linked => return Ok(Wait::Links),
+                Operation::Publish(it) if self.has_changes && self.leaves_port(&it) => {
                     return Ok(Wait::Mesh);
                 }
                 Operation::Publish(message) => pause = self.publish(&message).await,
@@ -313,9 +327,40 @@ impl<'a> Session<'a> {
         delivered.pause
     }
 
-    /// Whether another node may react to a message: it is a request, or it leaves the port.
-    fn may_be_answered(&self, message: &Message<'_>) -> bool {
-        !message.reply.is_empty() || self.port.router.reach(message.subject) != Destinations::Port
+    /// Whether a message is published to the mesh, or becomes a call.
+    fn leaves_port(&self, message: &Message<'_>) -> bool {
+        let router = &self.port.router;
+        router.reach(message.subject) != Destinations::Port
+            || (!message.reply.is_empty() && calls::is_served(&router.node, message.subject))
+    }
+
+    /// Adds the subscriptions that have already arrived, so that one confirmation covers them all.
+    /// It stops at one that could get an earlier message of this client.
+    fn subscribe_early(&mut self) {
+        let input = std::mem::take(self.socket.input());
+        let (mut rest, mut published) = (&input[..], BTreeSet::new());
+        while let Ok(NatsInput::Complete(operation, size)) =
+            decoder::decode(rest, self.port.info.payload_max)
+        {
+            match operation {
+                Operation::Publish(message) => drop(published.insert(message.subject)),
+                Operation::Subscribe { pattern, group: None, sid } => {
+                    let is_apart = is_pattern(pattern)
+                        && !words(pattern).any(is_wildcard)
+                        && !published.contains(pattern);
+                    if !is_apart || self.try_subscribe(sid, pattern, None).is_err() {
+                        break;
+                    }
+                }
+                Operation::Unsubscribe { after: 1.., .. } | Operation::Pong => {}
+                Operation::Connect(_)
+                | Operation::Ping
+                | Operation::Subscribe { .. }
+                | Operation::Unsubscribe { .. } => break,
+            }
+            rest = &rest[size..];
+        }
+        *self.socket.input() = input;
     }
 
     /// Returns where the messages of a subject have to go, or reports that it is invalid.
@@ -348,6 +393,9 @@ impl<'a> Session<'a> {
         group: Option<&[u8]>,
     ) -> Result<(), Problem> {
         self.check_subscription(pattern)?;
+        if self.port.router.with(|hub| hub.table.has_sid(self.client, sid)) {
+            return Ok(());
+        }
         // A stopping port attracts no work. The client joins again when it has reconnected.
         if self.is_stopping() && group.is_some() {
             return Ok(());
@@ -405,10 +453,11 @@ impl<'a> Session<'a> {
     /// Enters lame duck mode. Returns the least time until the connection closes.
     fn begin_stop(&mut self) -> Duration {
         self.cut_off_at = Some(self.caller.clock().now() + GRACE);
-        let accepts_info = self.port.router.with(|hub| {
-            hub.table.unsubscribe_all(self.client, |interest| interest.group.is_some());
-            hub.outboxes.get(self.client).is_some_and(|it| it.accepts_info)
-        });
+        self.port.router.leave_shared_groups(self.client);
+        let accepts_info = self
+            .port
+            .router
+            .with(|hub| hub.outboxes.get(self.client).is_some_and(|it| it.accepts_info));
         if accepts_info {
             self.inform();
         }
@@ -421,10 +470,10 @@ impl<'a> Session<'a> {
         if now >= cut_off_at {
             self.calls.cut_off();
         }
-        let is_answered = self
-            .port
-            .router
-            .with(|hub| hub.outboxes.get(self.client).is_none_or(|it| it.unanswered.is_empty(now)));
+        let is_answered = self.port.router.with(|hub| {
+            hub.table.unsubscribe_all(self.client, |interest| interest.group.is_some());
+            hub.outboxes.get(self.client).is_none_or(|it| it.unanswered.is_empty(now))
+        });
         if self.calls.is_empty() && (is_answered || now >= cut_off_at) {
             Err(CloseReason(None))
         } else {

@@ -72,6 +72,10 @@ impl SubjectInterest {
     pub(super) fn member(&self) -> Option<ClientId> {
         self.group.as_ref().and_then(|_| self.subscribers.first()).map(|it| it.client)
     }
+
+    pub(super) fn clients(&self) -> impl Iterator<Item = ClientId> {
+        self.subscribers.iter().map(|it| it.client)
+    }
 }
 
 #[derive(Debug)]
@@ -222,6 +226,10 @@ impl SubjectTable {
 
     pub(super) fn interest(&self, id: InterestId) -> Option<&SubjectInterest> {
         self.interests.get(&id)
+    }
+
+    pub(super) fn has_sid(&self, client: ClientId, sid: &[u8]) -> bool {
+        self.clients.get(&client).is_some_and(|own| own.sids.contains_key(sid))
     }
 
     pub(super) fn interests_of(&self, client: ClientId) -> impl Iterator<Item = InterestId> {

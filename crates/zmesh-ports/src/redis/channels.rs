@@ -52,6 +52,7 @@ pub(super) struct Channels {
     ids: BTreeMap<(Kind, Bytes), PatternId>,
     names: BTreeMap<PatternId, Subscribed>,
     shards: usize,
+    unconfirmed: Vec<PatternId>,
     /// The subscriptions that can match a keyspace notification.
     notified: BTreeSet<PatternId>,
     notifications: Option<Box<Notifications>>,
@@ -112,7 +113,15 @@ impl Channels {
         self.ids.keys().filter(|name| name.0 == kind).map(|name| name.1.clone()).collect()
     }
 
-    /// Subscribes, and returns once the linked publishers have registered the subscription.
+    /// Waits until the linked publishers have registered the subscriptions.
+    pub(super) async fn confirm(&mut self) -> Answer<()> {
+        let unconfirmed = std::mem::take(&mut self.unconfirmed);
+        let Some(messages) = &mut self.messages else { return Ok(()) };
+        let confirmed = zmesh_node::__private::confirm(messages, &unconfirmed).await;
+        Ok(confirmed.map_err(|it| Problem::new(it.code(), Effect::None, it.to_string()))?)
+    }
+
+    /// Subscribes. That is in effect once it is [confirmed](Self::confirm).
     pub(super) async fn subscribe(
         &mut self,
         port: &Shared,
@@ -237,7 +246,8 @@ impl Channels {
 
     async fn add(&mut self, node: &Node, subjects: &str) -> Result<PatternId, SubscribeError> {
         if let Some(messages) = &mut self.messages {
-            return messages.add(subjects).await;
+            let added = zmesh_node::__private::add_unconfirmed(messages, subjects, "");
+            return added.inspect(|id| self.unconfirmed.push(*id));
         }
         let first = node.itself().subscribe(subjects).echo().on_slow(OnSlow::Fail);
         self.messages = Some(first.queue(usize::MAX, LAG_BYTES_MAX).await?);

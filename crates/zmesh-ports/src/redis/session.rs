@@ -438,18 +438,24 @@ impl Session<'_> {
         let confirmation = |name: Option<&Bytes>, channels: &Channels| {
             Reply::Push(vec![command.into(), name.into(), channels.count(kind).into()])
         };
-        for (number, name) in (1..).zip(&names) {
+        let (mut confirmations, mut result) = (Vec::new(), Ok(()));
+        for name in &names {
             let channels = &mut self.state.channels;
             if command.ends_with("unsubscribe") {
                 channels.unsubscribe(self.caller, kind, name);
             } else {
-                channels.subscribe(&self.port, self.caller, kind, name).await?;
+                result = channels.subscribe(&self.port, self.caller, kind, name).await;
+            }
+            if result.is_err() {
+                break;
             }
             self.port.clients.lock().get(self.id).is_subscribed = channels.len() > 0;
-            if number < names.len() {
-                self.write(&confirmation(Some(name), &self.state.channels));
-            }
+            confirmations.push(confirmation(Some(name), channels));
         }
+        self.state.channels.confirm().await?;
+        confirmations.truncate(names.len().saturating_sub(1));
+        confirmations.iter().for_each(|confirmation| self.write(confirmation));
+        result?;
         if command.ends_with("unsubscribe") {
             self.port.node.announce_subscriptions();
         }

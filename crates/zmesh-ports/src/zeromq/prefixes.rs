@@ -3,7 +3,7 @@
 //! The mesh delivers a message once for each pattern that matches; ZeroMQ delivers it once. The
 //! copy that counts is that of the oldest matching prefix, which a new prefix cannot change.
 //!
-//! Pure. Invariant: a pattern is listed exactly while a prefix uses it.
+//! Pure.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,9 @@ use bytes::Bytes;
 
 use crate::protocol::envelope::Subject;
 
-/// The memory of a subscription, which has at most the length of a subject.
+/// The longest prefix, which may continue into the text after a subject.
+const PREFIX_BYTES_MAX: usize = 512;
+/// The memory of a subscription.
 const SUBSCRIPTION_BYTES: usize = 2 << 10;
 
 /// The prefixes of one socket. `Id` identifies a pattern in the mesh.
@@ -19,42 +21,33 @@ const SUBSCRIPTION_BYTES: usize = 2 << 10;
 pub(super) struct SocketPrefixes<Id> {
     /// The sequence number and the pattern of each prefix.
     prefixes: BTreeMap<Bytes, (u64, Id)>,
-    /// The id of each pattern, and the number of its prefixes.
-    patterns: BTreeMap<String, (Id, usize)>,
     added: u64,
 }
 
 impl<Id: Copy + Eq> SocketPrefixes<Id> {
     pub(super) fn new() -> Self {
-        Self { prefixes: BTreeMap::new(), patterns: BTreeMap::new(), added: 0 }
+        Self { prefixes: BTreeMap::new(), added: 0 }
     }
 
-    /// Adds a prefix with its [`pattern`]. Adding it again changes nothing.
-    pub(super) fn insert(&mut self, prefix: &[u8], pattern: String, id: Id) {
-        if !self.prefixes.contains_key(prefix) {
-            self.added += 1;
-            self.prefixes.insert(Bytes::copy_from_slice(prefix), (self.added, id));
-            self.patterns.entry(pattern).or_insert((id, 0)).1 += 1;
-        }
+    pub(super) fn contains(&self, prefix: &[u8]) -> bool {
+        self.prefixes.contains_key(prefix)
     }
 
-    /// Removes a prefix. Returns the id of its pattern if no other prefix uses that.
+    /// Adds a new prefix, with the id of its [`pattern`].
+    pub(super) fn insert(&mut self, prefix: &[u8], id: Id) {
+        self.added += 1;
+        self.prefixes.insert(Bytes::copy_from_slice(prefix), (self.added, id));
+    }
+
+    /// Removes a prefix, and returns the id of its pattern.
     pub(super) fn remove(&mut self, prefix: &[u8]) -> Option<Id> {
-        self.prefixes.remove(prefix)?;
-        let pattern = pattern(prefix)?;
-        let (_, users) = self.patterns.get_mut(&pattern)?;
-        *users -= 1;
-        if *users > 0 { None } else { self.patterns.remove(&pattern).map(|(id, _)| id) }
-    }
-
-    /// Returns the id of a pattern that is in use.
-    pub(super) fn id(&self, pattern: &str) -> Option<Id> {
-        self.patterns.get(pattern).map(|(id, _)| *id)
+        self.prefixes.remove(prefix).map(|(_, id)| id)
     }
 
     /// Returns whether the socket gets the copy of a message that has arrived for the pattern `id`.
-    pub(super) fn wants(&self, subject: &[u8], id: Id) -> bool {
-        let matching = (0..=subject.len()).filter_map(|end| self.prefixes.get(&subject[..end]));
+    pub(super) fn wants(&self, first_frame: &[u8], id: Id) -> bool {
+        let ends = 0..=first_frame.len().min(PREFIX_BYTES_MAX);
+        let matching = ends.filter_map(|end| self.prefixes.get(&first_frame[..end]));
         matching.min_by_key(|(added, _)| *added).is_some_and(|(_, oldest)| *oldest == id)
     }
 
@@ -64,15 +57,18 @@ impl<Id: Copy + Eq> SocketPrefixes<Id> {
     }
 }
 
-/// Returns the narrowest pattern that covers the subjects with this prefix, or `None` if no
-/// published subject can have it.
-pub(super) fn pattern(prefix: &[u8]) -> Option<String> {
-    let words = prefix.strip_suffix(b".").unwrap_or(prefix);
+/// Returns the narrowest pattern that covers the messages with this prefix, and what their subjects
+/// start with if the pattern does not say so. Returns `None` if no message can have the prefix.
+pub(super) fn pattern(prefix: &[u8]) -> Option<(String, &str)> {
+    let start =
+        prefix.split(|byte| *byte == b' ').next().filter(|_| prefix.len() <= PREFIX_BYTES_MAX)?;
+    let words = start.strip_suffix(b".").unwrap_or(start);
     if !prefix.is_empty() && (Subject::check(words).is_err() || prefix.starts_with(b"_")) {
         return None;
     }
-    let complete = prefix.iter().rposition(|byte| *byte == b'.').map_or(0, |dot| dot + 1);
-    Some(format!("{}>", std::str::from_utf8(&prefix[..complete]).ok()?))
+    let start = std::str::from_utf8(start).ok()?;
+    let complete = start.rfind('.').map_or(0, |dot| dot + 1);
+    Some((format!("{}>", &start[..complete]), if complete < start.len() { start } else { "" }))
 }
 
 #[cfg(test)]
@@ -98,18 +94,18 @@ mod tests {
                     model.remove(&prefix);
                     continue;
                 }
-                if let Some(pattern) = pattern(prefix.as_bytes()) {
-                    let id = prefixes.id(&pattern).unwrap_or(number);
-                    mesh.insert(id, Pattern::new(&pattern).unwrap());
-                    prefixes.insert(prefix.as_bytes(), pattern, id);
+                let is_new = !prefixes.contains(prefix.as_bytes());
+                if let Some((pattern, start)) = pattern(prefix.as_bytes()).filter(|_| is_new) {
+                    mesh.insert(number, (Pattern::new(&pattern).unwrap(), start.to_owned()));
+                    prefixes.insert(prefix.as_bytes(), number);
                 }
                 model.insert(prefix);
             }
-            let copies = mesh.iter().filter(|(_, pattern)| pattern.matches(&subject));
+            let copies = mesh.iter().filter(|(_, it)| it.0.matches(&subject) && subject.starts_with(&it.1));
             let delivered = copies.filter(|(id, _)| prefixes.wants(subject.as_bytes(), **id));
             let is_wanted = model.iter().any(|prefix| subject.starts_with(prefix));
             prop_assert_eq!(delivered.count(), usize::from(is_wanted));
-            prop_assert_eq!(mesh.len(), prefixes.patterns.len());
+            prop_assert_eq!(mesh.len(), prefixes.prefixes.len());
         }
     }
 }

@@ -2,12 +2,14 @@
 //!
 //! Nothing is read while a publication waits for a subscriber: that is the socket's backpressure.
 
+use bytes::Bytes;
 use tokio::sync::watch;
 
 use super::decoder::ZmtpInput;
+use super::framing::{self, FramedMessage};
 use super::peer::ZmqPeer;
-use super::request::publication;
 use super::shared::{Shared, outcome};
+use crate::port::problem::Problem;
 use crate::port::socket::Ended;
 
 /// Serves the socket until it disconnects, or until the port stops and no message has arrived.
@@ -17,6 +19,9 @@ pub(super) async fn serve(
     mut stop: watch::Receiver<()>,
 ) -> Result<(), Ended> {
     let clock = peer.caller.clock();
+    peer.flush().await?;
+    // A socket may have queued messages for subscribers at other nodes while this one was down.
+    zmesh_node::__private::linked(&shared.node).await;
     loop {
         let decoded = tokio::select! {
             biased;
@@ -25,16 +30,20 @@ pub(super) async fn serve(
         };
         let ZmtpInput::Message(frames) = decoded else { continue };
         let started = clock.now();
-        let published = match publication(&frames) {
-            Ok((subject, payload)) => {
-                shared.node.publish_raw(subject, payload).await.map_err(Into::into)
-            }
-            Err(problem) => Err(problem),
-        };
+        let published = publish(shared, &frames).await;
         let took = clock.now().saturating_since(started);
         peer.caller.traffic().count("publish", outcome(&published), took);
         if let Err(problem) = published {
             shared.warn(peer, "cannot publish a message of a ZeroMQ socket", &problem);
         }
     }
+}
+
+async fn publish(shared: &Shared, frames: &[Bytes]) -> Result<usize, Problem> {
+    let FramedMessage { subject, payload, shape } = framing::join(frames)?;
+    let mut publish = shared.node.publish_raw(subject, payload);
+    if let Some(shape) = shape {
+        publish = publish.header(framing::HEADER, shape);
+    }
+    Ok(publish.await?)
 }

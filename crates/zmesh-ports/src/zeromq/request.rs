@@ -136,7 +136,7 @@ pub(super) fn error_frames(Problem { code, effect, message }: &Problem) -> [Byte
     [ERROR, fields.to_string().into()]
 }
 
-fn subject(frame: &[u8]) -> Result<&str, Problem> {
+pub(super) fn subject(frame: &[u8]) -> Result<&str, Problem> {
     let reason = match Subject::check(frame) {
         Ok(()) if !frame.starts_with(b"_") => return text(frame, "a subject"),
         Ok(()) => "it is reserved for the system".to_owned(),

@@ -2,10 +2,11 @@
 //!
 //! Requests with routing frames run concurrently, because those frames identify the reply. The
 //! others run one after another, so that their replies are in order. Input is read meanwhile, to
-//! answer pings. A disconnect cancels the requests that are pending.
+//! answer pings; while too much is pending for that, the port sends pongs unasked. A disconnect cancels the requests that are pending.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::watch;
@@ -23,9 +24,12 @@ use crate::port::payload::for_client;
 use crate::port::problem::Problem;
 use crate::port::socket::Ended;
 use crate::time::Time;
+use crate::transport::zmtp::Codec;
 
 /// The most pending requests of one socket. Further ones are not read.
 const PENDING_MAX: usize = 256;
+/// The interval of those pongs. Any traffic satisfies a socket's heartbeat timeout.
+const PONG_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The pending requests of one socket.
 struct Requester<'a> {
@@ -76,8 +80,11 @@ pub(super) async fn serve(
             if may_read {
                 return peer.next().await;
             }
-            peer.flush().await?;
-            std::future::pending().await
+            loop {
+                peer.flush().await?;
+                tokio::time::sleep(PONG_INTERVAL).await;
+                peer.put_with(Codec::put_sign_of_life)?;
+            }
         };
         let is_idle = requester.running.is_empty();
         tokio::select! {

@@ -10,10 +10,11 @@ use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::sync::watch;
+use zmesh_node::__private::{add_unconfirmed, with_prefix};
 
 use super::decoder::ZmtpInput;
+use super::framing;
 use super::peer::{BATCH_BYTES, ZmqPeer};
 use super::prefixes::{SocketPrefixes, pattern};
 use super::request::quoted;
@@ -100,7 +101,10 @@ impl ZmqSubscriber<'_> {
     }
 
     async fn subscribe(&mut self, peer: &mut ZmqPeer<'_>, prefix: &[u8]) -> Result<(), Problem> {
-        let pattern = pattern(prefix).ok_or_else(|| {
+        if self.prefixes.contains(prefix) {
+            return Ok(());
+        }
+        let (pattern, start) = pattern(prefix).ok_or_else(|| {
             Problem::invalid(format!("no subject starts with {}", quoted(prefix)))
         })?;
         // The subscription stays, because the socket would not repeat it once a rule allows it.
@@ -111,21 +115,19 @@ impl ZmqSubscriber<'_> {
             self.shared.warn(peer, "a subscription of a ZeroMQ socket gets nothing", &problem);
         }
         self.charge.set(peer.caller, Priority::Subscription, self.prefixes.memory(1))?;
-        let id = match self.prefixes.id(&pattern) {
-            Some(id) => Ok(id),
-            None => self.add(&pattern).await,
-        };
+        let id = self.add(&pattern, start).await;
         let id = id.map_err(|error| Problem::new(error.code(), Effect::None, error.to_string()))?;
-        self.prefixes.insert(prefix, pattern, id);
+        self.prefixes.insert(prefix, id);
         Ok(())
     }
 
-    async fn add(&mut self, pattern: &str) -> Result<PatternId, SubscribeError> {
+    /// ZeroMQ confirms no subscription, so only the first waits for the publishers.
+    async fn add(&mut self, pattern: &str, start: &str) -> Result<PatternId, SubscribeError> {
         if let Some(messages) = &mut self.messages {
-            return messages.add(pattern).await;
+            return add_unconfirmed(messages, pattern, start);
         }
         // All sockets of this port publish as this node, and must receive each other's messages.
-        let first = self.shared.node.itself().subscribe(pattern).echo();
+        let first = with_prefix(self.shared.node.itself().subscribe(pattern), start).echo();
         self.messages = Some(first.queue(QUEUED_MAX.0, QUEUED_MAX.1).await?);
         Ok(PatternId::FIRST)
     }
@@ -154,17 +156,23 @@ impl ZmqSubscriber<'_> {
     fn deliver(&self, peer: &mut ZmqPeer<'_>, next: Result<Message, Loss>) {
         let problem = match next {
             Ok(message) if !self.rights.allows(Verb::Subscribe, message.subject()) => return,
-            Ok(message) if self.prefixes.wants(message.subject().as_bytes(), message.pattern) => {
-                let subject = Bytes::copy_from_slice(message.subject().as_bytes());
-                let payload = for_client(peer.caller, message.format, message.payload);
-                let Err(problem) = payload.and_then(|it| peer.put(&[subject, it])) else { return };
+            Ok(message) => {
+                let payload = for_client(peer.caller, message.format, message.payload.clone());
+                let frames =
+                    payload.map(|it| framing::split(message.subject(), it, &message.headers));
+                let first =
+                    frames.as_ref().map_or_else(|_| message.subject().as_bytes(), |it| &it[0]);
+                if !self.prefixes.wants(first, message.pattern) {
+                    return;
+                }
+                let Err(problem) = frames.and_then(|frames| peer.put(&frames)) else { return };
                 peer.caller.traffic().count("deliver", "refused", Duration::ZERO);
                 problem
             }
             Err(loss) if !loss.is_possible_gap() => {
                 Problem::new(loss.code(), Effect::None, loss.to_string())
             }
-            Ok(_) | Err(_) => return,
+            Err(_) => return,
         };
         self.shared.warn(peer, "a ZeroMQ subscriber has missed messages", &problem);
     }
