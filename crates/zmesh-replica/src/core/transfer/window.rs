@@ -80,6 +80,7 @@ impl RequestWindow {
     /// Makes all outstanding requests due, because the sender may not have them.
     pub(super) fn restart(&mut self) {
         self.outstanding.values_mut().for_each(|chunk| chunk.sent = None);
+        self.latencies.clear();
         self.latency_min = Duration::MAX;
     }
 
@@ -204,6 +205,17 @@ mod tests {
         assert!(cost.sent < TOTAL + 100, "{}", cost.sent);
         assert!(cost.seconds < 13.0, "{}", cost.seconds);
         assert!(cost.queue_max < Duration::from_millis(300), "{:?}", cost.queue_max);
+    }
+
+    #[test]
+    fn transfer_continues_with_a_sender_that_is_further_away() {
+        let at = |millis| Time::from_start(Duration::from_millis(millis));
+        let mut window = RequestWindow::new(TOTAL, 256 * 1024);
+        for (sent, arrived) in [(0, 1), (10, 200)] {
+            let chunk = window.take_requests(at(sent))[0];
+            assert!(window.received(chunk.offset, chunk.bytes, at(arrived)));
+            window.restart();
+        }
     }
 
     #[test]
