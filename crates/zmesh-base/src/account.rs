@@ -54,6 +54,8 @@ pub struct ReplicaUse {
     pub promised: u64,
     /// The disk space that it needs for snapshots and for relocating records.
     pub disk_reserve: u64,
+    /// The part of that space that it needs to write or receive a snapshot.
+    pub snapshot_reserve: u64,
     /// The disk space that it can use beyond the node's reserve, if that is known.
     pub disk_spare: Option<u64>,
 }
@@ -69,6 +71,8 @@ pub struct AccountTotals {
     pub other_limit: u64,
     /// The disk space that new records may not use.
     pub disk_reserve: u64,
+    /// The part of that space that no log may use.
+    pub snapshot_reserve: u64,
     /// The least spare disk space of any replica.
     pub disk_spare: Option<u64>,
 }
@@ -179,7 +183,9 @@ impl AccountEntry {
         let mut book = self.account.book();
         let AccountTotals { footprint, other, other_limit: limit, .. } = book.totals();
         let wanted = book.replicas.values().map(|it| it.promised).sum::<u64>() + growth.bytes;
-        let is_guaranteed = footprint.get(growth.part) + wanted <= limit / GUARANTEED_SHARES;
+        // What other replicas have promised is for other parts, or within their own share.
+        let own = book.replicas.get(&self.id).map_or(0, |it| it.promised) + growth.bytes;
+        let is_guaranteed = footprint.get(growth.part) + own <= limit / GUARANTEED_SHARES;
         if other + wanted > limit && !is_guaranteed {
             let largest = footprint.others().max_by_key(|(_, bytes)| *bytes);
             let largest = largest.map_or(growth.part, |(part, _)| part);
@@ -214,6 +220,7 @@ impl AccountBook {
             other: footprint.others().map(|(_, bytes)| bytes).sum(),
             other_limit: other_limit.unwrap_or(limit::UNPLANNED_STATE_BYTES),
             disk_reserve: replicas().map(|it| it.disk_reserve).sum(),
+            snapshot_reserve: replicas().map(|it| it.snapshot_reserve).max().unwrap_or(0),
             disk_spare: replicas().filter_map(|it| it.disk_spare).min(),
         }
     }
@@ -254,7 +261,10 @@ mod tests {
     #[test]
     fn full_account_still_admits_a_few_leases() {
         let (store, log) = account();
-        log.update(holding(StatePart::ScheduledRecords, PLAN.other, 0));
+        log.update(ReplicaUse {
+            promised: 50,
+            ..holding(StatePart::ScheduledRecords, PLAN.other, 0)
+        });
         assert!(log.admit(Growth::new(StatePart::ScheduledRecords, 1)).is_err());
         assert!(store.admit(Growth::new(StatePart::Leases, 100)).is_ok());
         assert!(store.admit(Growth::new(StatePart::Leases, 1)).is_err());

@@ -148,7 +148,7 @@ impl TurnWork {
         if self.is_writing {
             return NextWork::Done;
         }
-        if let Some(next) = self.next_file_step(core, store) {
+        if let Some(next) = self.next_file_step(core, store, unwritten.as_ref()) {
             return next;
         }
         core.set_room(store.has_room() && unwritten.is_none());
@@ -176,6 +176,7 @@ impl TurnWork {
         &mut self,
         core: &mut Core<M, T>,
         store: &mut Store,
+        unwritten: Option<&Persist>,
     ) -> Option<NextWork> {
         if !self.is_file_work_done {
             if let Some(work) = core.take_file_work() {
@@ -188,7 +189,9 @@ impl TurnWork {
         }
         if !std::mem::replace(&mut self.has_checked_space, true) {
             // Always reserve space for a snapshot, which allows the log to be compacted.
-            store.leave_free(core.next_snapshot_bytes_max());
+            store.leave_free(core.snapshot_reserve());
+            let awaited = unwritten.map_or_else(|| core.awaited_bytes(), Persist::stored_bytes);
+            store.wal().expect_batch(awaited);
             if store.needs_space() {
                 return Some(NextWork::OnDisk(DiskTask::CheckSpace));
             }

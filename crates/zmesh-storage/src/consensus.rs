@@ -103,10 +103,7 @@ pub struct Consensus<L: Log> {
     /// Followers that were offered a snapshot.
     offered: Vec<(u64, Snapshot)>,
     refusals: Refusals,
-    has_room: bool,
-    is_low: bool,
-    /// The bytes of entries that are accepted without room.
-    remainder: u64,
+    room: report::DiskRoom,
     /// The last status report from each other member, by raft id.
     reports: BTreeMap<u64, Report>,
     /// Whether this replica syncs writes before confirming them, and the raft ids of replicas that
@@ -184,9 +181,7 @@ impl<L: Log> Consensus<L> {
             offer: None,
             offered: Vec::new(),
             refusals: Refusals::default(),
-            has_room: true,
-            is_low: false,
-            remainder: 0,
+            room: report::DiskRoom::default(),
             reports: BTreeMap::new(),
             synced: true,
             unsynced: BTreeSet::new(),
@@ -371,7 +366,7 @@ impl<L: Log> Consensus<L> {
     /// Sets whether the disk has space for more entries. While it is full, entries from a leader
     /// are dropped and the leader resends them.
     pub fn set_room(&mut self, has_room: bool) {
-        self.has_room = has_room;
+        self.room.is_full = !has_room;
     }
 
     /// Sets whether this replica syncs writes before confirming them [default: true]. Every frame
@@ -557,14 +552,7 @@ impl<L: Log> Consensus<L> {
             if self.promise.holds(self.now) && wire::is_ordinary_vote(&message) {
                 continue;
             }
-            // Accept empty entries, such as a new leader's first entry, even on a full disk: they
-            // need almost no space.
-            let content =
-                |entry: &Entry| !entry.get_data().is_empty() || !entry.get_context().is_empty();
-            let entries = message.get_entries();
-            if entries.iter().any(content)
-                && (self.is_disk_behind() || !self.reserve_space(entries))
-            {
+            if !message.get_entries().is_empty() && !self.admit_entries(message.get_entries()) {
                 continue;
             }
             if message.get_msg_type() == MessageType::MsgSnapshot {
@@ -600,7 +588,7 @@ impl<L: Log> Consensus<L> {
     }
 
     fn post(&mut self, messages: Vec<Message>) {
-        let (has_room, is_low) = (self.has_room, self.is_low);
+        let (has_room, is_low) = (!self.room.is_full, self.room.is_low);
         let report = Report { promise: self.promise.advertised(), has_room, is_low };
         for mut message in messages {
             if message.get_msg_type() == MessageType::MsgHeartbeatResponse {

@@ -9,6 +9,7 @@ use zmesh::kv::{Kv, Limits, Operation};
 use zmesh::log::{Log, Record, TopicOptions};
 use zmesh::replica::session::IdempotencyKey;
 use zmesh::{ErrorCode, Node};
+use zmesh_testkit::processes::Processes;
 use zmesh_testkit::small_disk::SmallDisk;
 use zmesh_testkit::waiting::until;
 
@@ -292,4 +293,38 @@ async fn retention_frees_a_disk_that_another_program_has_filled() {
         events.append(Record::new(vec![7; 200_000])).await.unwrap();
     }
     member.kill();
+}
+
+/// The member's disk fills up with the entries that it has missed. It cannot reach the command that
+/// frees space, so it must be able to install a snapshot.
+#[tokio::test]
+#[ignore = "full tier: fills a disk beside two other members"]
+async fn lagging_member_with_a_full_disk_catches_up_once_the_topics_are_trimmed() {
+    let mut cluster = Processes::describe(3, &[]);
+    let Some(disk) = SmallDisk::mount(cluster.data_dir(2), "300m") else { return };
+    for number in 0..3 {
+        cluster.spawn(number).await;
+    }
+    let client = cluster.client("client", 0).await;
+    let log = Log::new(&client).with_timeout(TIMEOUT);
+    let topics: Vec<_> = (0..8).map(|number| log.topic(format!("t{number}"))).collect();
+    let append_to_all = async |rounds| {
+        for topic in topics.iter().cycle().take(rounds * topics.len()) {
+            topic.append(Record::new(vec![7; 500_000])).await.unwrap();
+        }
+    };
+    append_to_all(10).await;
+    cluster.kill(2).await;
+    disk.fill();
+    append_to_all(30).await;
+    cluster.spawn(2).await;
+    let is_full = || std::fs::read_to_string(cluster.log(2)).unwrap().contains("no space left");
+    until("the member's disk is full", async || is_full().then_some(())).await;
+
+    for topic in &topics {
+        topic.trim(36).await.unwrap();
+    }
+    cluster.kill(1).await;
+    append_to_all(1).await;
+    Kv::new(&client).with_timeout(TIMEOUT).set("lock", "the store works too").await.unwrap();
 }

@@ -30,6 +30,11 @@ const LOW_BYTES: u64 = crate::limit::VALUE_BYTES as u64 + (1 << 20);
 /// The part of the remainder that is kept for elections, and the part that ticks leave for commands.
 const ELECTION_BYTES: u64 = 16 << 10;
 const COMMAND_BYTES: u64 = 48 << 10;
+/// What segments leave free beside the largest snapshot, since a received one may be larger, and
+/// installing it starts a segment.
+const INSTALL_BYTES: u64 = 1 << 20;
+/// A follower counts on one of this many parts of the spare space, which all Raft groups share.
+const SHARED_PARTS: u64 = 8;
 /// How often the free space is measured while records are kept on the disk or space is short, and
 /// otherwise.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
@@ -47,6 +52,8 @@ pub(super) struct FreeSpace {
     holds_records: bool,
     /// The space that the node's replicas need in order to shrink.
     reserve: u64,
+    /// The part of the reserve that no segment may take, so that any replica can write a snapshot.
+    snapshot_reserve: u64,
     /// Whether any replica of the node has little more than the reserve left.
     is_node_low: bool,
     /// Whether records were refused at the last observation.
@@ -67,7 +74,7 @@ impl FreeSpace {
 
     /// Whether the last segment still accepts entries, so that no write waits for space.
     pub(super) fn takes_entries(&self) -> bool {
-        self.remainder() > 0
+        self.wal.remainder > 0
     }
 
     /// The space beyond the reserve, if it is known.
@@ -78,6 +85,13 @@ impl FreeSpace {
     /// The bytes of entries that a full disk still accepts.
     fn remainder(&self) -> u64 {
         self.wal.remainder.saturating_sub(ELECTION_BYTES)
+    }
+
+    /// The bytes of entries that are sure to fit. Space for more is allocated before they are
+    /// accepted.
+    fn allowance(&self) -> u64 {
+        let spare = self.wal.free.map_or(u64::MAX, |free| free.saturating_sub(self.reserve));
+        self.remainder() + if self.is_full { 0 } else { spare / SHARED_PARTS }
     }
 
     /// Refuses an entry that the local disk cannot take.
@@ -120,7 +134,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             (true, false) => tracing::info!("disk space is available again: accepting records"),
             (false, false) | (true, true) => {}
         }
-        self.consensus.set_reserve(is_low, space.remainder());
+        self.consensus.set_reserve(is_low, space.allowance());
         let is_urgent = space.is_node_low || self.machine.log_floor().is_some();
         let interval = if is_urgent { MEASURE_INTERVAL } else { IDLE_MEASURE_INTERVAL };
         let is_due =
@@ -129,6 +143,19 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             space.measured = Some(self.now);
         }
         (space.reserve, is_due)
+    }
+
+    /// The disk space that segments must leave free.
+    pub(crate) fn snapshot_reserve(&self) -> u64 {
+        self.next_snapshot_bytes_max().max(self.space.snapshot_reserve)
+    }
+
+    /// The space that the WAL must allocate before the leader's entries are accepted.
+    pub(crate) fn awaited_bytes(&self) -> u64 {
+        match self.consensus.dropped_bytes() {
+            0 => 0,
+            bytes => bytes + ELECTION_BYTES + COMMAND_BYTES,
+        }
     }
 
     /// Whether any member should give disk space back, even if that takes a lot of rewriting.
@@ -142,8 +169,10 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         let (log, segment) = (self.accounting.footprint().log_bytes, self.space.wal.segment);
         // Only whole segments are freed, and all Raft groups may relocate concurrently.
         let working = log.map_or(segment / 8, |log| step + log.min(segment * 3 / 2));
+        let snapshot = self.next_snapshot_bytes_max() + INSTALL_BYTES;
         ReplicaUse {
-            disk_reserve: self.next_snapshot_bytes_max() + working,
+            disk_reserve: snapshot + working,
+            snapshot_reserve: snapshot,
             disk_spare: if self.space.is_full { Some(0) } else { self.space.spare() },
             ..ReplicaUse::default()
         }
@@ -152,6 +181,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     pub(super) fn observe_reserve(&mut self, totals: &AccountTotals) {
         let log_bytes = self.accounting.footprint().log_bytes;
         self.space.reserve = totals.disk_reserve;
+        self.space.snapshot_reserve = totals.snapshot_reserve;
         self.space.is_node_low = totals.disk_spare.is_some_and(|spare| spare < LOW_BYTES);
         self.space.holds_records = log_bytes.is_some();
         let state_bytes =

@@ -31,6 +31,8 @@ mod retention;
 const ENTRY_BYTES: u64 = 40;
 /// The delay before retrying a failed snapshot write.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
+/// The least time between two warnings that a snapshot cannot be received.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// A transfer fails when the receiver has been silent for this many election timeouts.
 const SILENT_TIMEOUTS: u32 = 5;
 /// The log bytes that a second of applying counts for, since a restart repeats that work.
@@ -91,6 +93,7 @@ pub(super) struct SnapshotKeeper {
     log_is_full: bool,
     was_refused: bool,
     not_before: Time,
+    next_receive_warning: Time,
     taken: u64,
     installed: u64,
     failed: u64,
@@ -129,6 +132,7 @@ impl SnapshotKeeper {
             log_is_full: false,
             was_refused: false,
             not_before: Time::ZERO,
+            next_receive_warning: Time::ZERO,
             taken: 0,
             installed: 0,
             failed: 0,
@@ -388,7 +392,11 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
 
     /// Reports that the snapshot being received cannot be written.
     pub fn receive_failed(&mut self, error: &SnapshotError) {
-        tracing::warn!(%error, "cannot receive a snapshot");
+        // The leader offers the snapshot again with each heartbeat.
+        if self.snapshots.next_receive_warning <= self.now {
+            self.snapshots.next_receive_warning = self.now + WARNING_INTERVAL;
+            tracing::warn!(%error, "cannot receive a snapshot");
+        }
         self.snapshots.transfers.abort(false);
     }
 

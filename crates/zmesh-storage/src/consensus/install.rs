@@ -80,6 +80,7 @@ impl<L: Log> Consensus<L> {
         write(wal::HardState { term, vote, commit: snapshot.point.index })?;
         self.durable = (term, vote);
         self.node.mut_store().reset();
+        self.room.dropped_bytes = 0;
         self.node.advance_append_async(ready);
         self.newest = number;
         self.membership = snapshot.membership.clone();

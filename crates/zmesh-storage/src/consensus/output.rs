@@ -35,6 +35,11 @@ impl Persist {
     pub fn bytes(&self) -> usize {
         self.entries.iter().map(|entry| entry.data.len()).sum()
     }
+
+    /// An upper bound on the space that this write takes in the WAL.
+    pub fn stored_bytes(&self) -> u64 {
+        (self.bytes() + self.entries.len() * super::report::ENTRY_BYTES) as u64
+    }
 }
 
 /// The output of one step; handle it in the order of the fields.

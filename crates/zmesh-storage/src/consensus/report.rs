@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use raft::prelude::{Entry, Message};
 
-use super::{Consensus, Log};
+use super::{Consensus, Log, Role};
 
 /// A member's promise duration and disk status.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -21,13 +21,24 @@ pub(super) struct Report {
     pub(super) is_low: bool,
 }
 
+/// What the local disk can take.
+#[derive(Debug, Default)]
+pub(super) struct DiskRoom {
+    pub(super) is_full: bool,
+    pub(super) is_low: bool,
+    /// The bytes of entries that are still accepted, if the owner measures its disk.
+    allowance: Option<u64>,
+    /// The size of the leader's last entries, if they did not fit.
+    pub(super) dropped_bytes: u64,
+}
+
 /// Flags in the `log term` field: `REPORTS` means that a report is present, `IS_FULL` that the
 /// sender's disk is full, and `IS_LOW` that only its reserve is left.
 const REPORTS: u64 = 1;
 const IS_FULL: u64 = 2;
 const IS_LOW: u64 = 4;
 /// An upper bound on the overhead of an entry in the WAL.
-const ENTRY_BYTES: usize = 64;
+pub(super) const ENTRY_BYTES: usize = 64;
 
 impl Report {
     fn is_short(&self) -> bool {
@@ -67,22 +78,38 @@ impl<L: Log> Consensus<L> {
         self.reports.values().any(Report::is_short)
     }
 
-    /// Sets whether only the disk's reserve is left, and how many bytes of entries this replica
-    /// still accepts once it has no [room](Self::set_room).
-    pub fn set_reserve(&mut self, is_low: bool, remainder: u64) {
-        (self.is_low, self.remainder) = (is_low, remainder);
+    /// Sets whether only the disk's reserve is left, and how many bytes of entries are sure to fit
+    /// behind those that are on the disk.
+    pub fn set_reserve(&mut self, is_low: bool, bytes: u64) {
+        let unwritten = self.node.store().unconfirmed_bytes();
+        (self.room.is_low, self.room.allowance) = (is_low, Some(bytes.saturating_sub(unwritten)));
     }
 
-    /// Whether the disk accepts these entries. A full one takes what fits into its remainder, so
-    /// that a command which frees space can commit.
-    pub(super) fn reserve_space(&mut self, entries: &[Entry]) -> bool {
-        if self.has_room {
+    /// The size of the leader's last entries if they were dropped for lack of space, or zero.
+    pub fn dropped_bytes(&self) -> u64 {
+        if self.role() == Role::Follower { self.room.dropped_bytes } else { 0 }
+    }
+
+    /// Whether the disk accepts these entries. Accepted entries cannot be taken back, and one that
+    /// does not fit would block every later write, including that of a snapshot that frees space.
+    pub(super) fn admit_entries(&mut self, entries: &[Entry]) -> bool {
+        self.room.dropped_bytes = 0;
+        let size = |entry: &Entry| entry.get_data().len() + entry.get_context().len();
+        let content: usize = entries.iter().map(size).sum();
+        // Empty entries, such as a new leader's first, need almost no space.
+        if content == 0 {
             return true;
         }
-        let size = |entry: &Entry| entry.get_data().len() + entry.get_context().len() + ENTRY_BYTES;
-        let left = self.remainder.checked_sub(entries.iter().map(size).sum::<usize>() as u64);
-        self.remainder = left.unwrap_or(self.remainder);
-        left.is_some()
+        if self.is_disk_behind() {
+            return false;
+        }
+        let Some(allowance) = self.room.allowance else { return !self.room.is_full };
+        let bytes = (content + entries.len() * ENTRY_BYTES) as u64;
+        match allowance.checked_sub(bytes) {
+            Some(left) => self.room.allowance = Some(left),
+            None => self.room.dropped_bytes = bytes,
+        }
+        self.room.dropped_bytes == 0
     }
 
     /// Honors the promise not to vote that this replica may have made before its restart; `former`

@@ -48,6 +48,8 @@ pub(super) struct SpaceGauge {
     is_stale: bool,
     /// The free space of which only the smallest segments may take any.
     reserve: u64,
+    /// The size of a batch that waits for space.
+    expected: u64,
 }
 
 impl Wal {
@@ -68,6 +70,11 @@ impl Wal {
     /// need too.
     pub const fn share_reserve(&mut self, bytes: u64) {
         self.gauge.reserve = bytes;
+    }
+
+    /// Makes [`find_room`](Self::find_room) allocate space for a batch of this size.
+    pub const fn expect_batch(&mut self, bytes: u64) {
+        self.gauge.expected = bytes;
     }
 
     /// Whether the last attempt to allocate space succeeded. If not, the rest of the active segment
@@ -94,7 +101,7 @@ impl Wal {
             self.measure_free_space();
         }
         if self.needs_segment() {
-            match self.rotate(0) {
+            match self.rotate(self.gauge.expected) {
                 Ok(()) | Err(WalError::NoSpace { .. }) => {}
                 Err(error) => return Err(error),
             }
@@ -122,7 +129,7 @@ impl Wal {
     }
 
     fn needs_segment(&self) -> bool {
-        !self.has_space || self.free_bytes() < self.low_water_bytes()
+        !self.has_space || self.free_bytes() < self.low_water_bytes().max(self.gauge.expected)
     }
 
     fn measure_free_space(&mut self) {
