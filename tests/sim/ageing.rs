@@ -255,10 +255,12 @@ async fn every_part_of_the_state_reaches_a_plateau() {
         sleep_until(start + DAY * day).await;
         year.measure();
     }
+    // With the jobs of the full tier, two snapshots are up to two months apart.
+    let compared = (days - WARM_UP_DAYS) / 2;
     for (part, sizes) in &year.sizes {
-        let peak =
-            |from: u32| sizes[from as usize..][..COMPARED_DAYS as usize].iter().max().copied();
-        let (early, late) = (peak(WARM_UP_DAYS).unwrap(), peak(days - COMPARED_DAYS).unwrap());
+        let peak = |from: u32| sizes[from as usize..][..compared as usize].iter().max().copied();
+        let (early, late) = (peak(WARM_UP_DAYS).unwrap(), peak(days - compared).unwrap());
+        println!("{part}: {early} bytes, then {late}");
         // The ids of writes are kept up to a count, which only the jobs of the full tier reach.
         let has_ids = matches!(*part, "sessions" | "idempotency_keys" | DISK);
         let daily = if has_ids && jobs == 0 { 8_000 } else { 0 };

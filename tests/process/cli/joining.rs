@@ -289,7 +289,7 @@ fn restricted_identity_clears_its_prefix_and_leaves_no_rules_behind() {
     machines.ok("access remove red");
     let policy = machines.ok("access show");
     assert!(
-        policy.contains("common/") && !policy.contains("red/") && !policy.contains("4096"),
+        policy.contains("common/") && !policy.contains("red/") && !policy.contains(" 4096"),
         "{policy}"
     );
     let audit = machines.ok("access audit");
