@@ -31,6 +31,9 @@ const PING_SLOTS: u32 = 50;
 const HANDSHAKE_BACKOFF_MAX: Duration = Duration::from_secs(10);
 /// Retry delay after a goodbye, or after a refusal that only time or an operator can resolve.
 const REFUSED_WAIT: Duration = Duration::from_secs(30);
+/// How long a node whose name was taken lets the holder return to a restarted listener first. It is
+/// twice the transports' longest delay between two connection attempts.
+const HOLDER_HEAD_START: Duration = Duration::from_secs(2);
 
 /// The state machine of one outbound link. The [module](self) documents its phases.
 #[derive(Debug)]
@@ -41,6 +44,8 @@ pub struct Dialer {
     phase: Phase,
     /// Consecutive unanswered handshakes.
     unanswered: u32,
+    /// Whether the last handshake was refused because another process holds the name.
+    is_name_taken: bool,
     /// Number of pings sent on this link.
     pings: u64,
     /// When the last `Hello` was sent, and the identity last announced.
@@ -57,6 +62,7 @@ impl Dialer {
             rng,
             phase: Phase::Down,
             unanswered: 0,
+            is_name_taken: false,
             pings: 0,
             last_hello: None,
             outputs: VecDeque::new(),
@@ -88,7 +94,8 @@ impl Dialer {
             (_, Input::Ready) => {
                 self.leave(LeaveReason::ConnectionLost);
                 self.event(DialerEvent::Ready);
-                self.schedule_handshake(now, Duration::ZERO);
+                let wait = if self.is_name_taken { HOLDER_HEAD_START } else { Duration::ZERO };
+                self.schedule_handshake(now, wait);
                 self.timeout(now);
             }
             (_, Input::Stop) => self.stop(),
@@ -192,7 +199,7 @@ impl Dialer {
 
     /// Stores the listener and schedules pings before the join is reported.
     fn join(&mut self, now: Time, listener: PeerInfo, revision: u64) {
-        self.unanswered = 0;
+        (self.unanswered, self.is_name_taken) = (0, false);
         self.phase = Phase::Joined(JoinedListener {
             listener: listener.clone(),
             revision,
@@ -218,6 +225,7 @@ impl Dialer {
     fn refused(&mut self, now: Time, reason: RefuseReason) {
         self.event(DialerEvent::Refused { reason });
         self.leave(LeaveReason::Refused);
+        self.is_name_taken = reason == RefuseReason::DuplicateId;
         match retry_wait(reason, &self.heartbeat) {
             Some(wait) => {
                 let wait = jitter(wait, self.rng.f64());

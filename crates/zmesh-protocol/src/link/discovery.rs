@@ -41,6 +41,10 @@ const GOSSIP_DEBOUNCE: Duration = Duration::from_millis(100);
 /// Maximum random delay before a gossiped address is dialed, so that the nodes that learn it do not
 /// all dial simultaneously.
 const DIAL_JITTER: Duration = Duration::from_millis(200);
+/// The most handshakes that gossip keeps under way, so that a busy node dials more slowly. One that
+/// takes longer than the wait stops counting, because its address may be dead.
+const HANDSHAKES_MAX: usize = 32;
+const HANDSHAKE_WAIT: Duration = Duration::from_millis(500);
 /// How long to wait for a lost node to return at the same address before trying another address.
 const RETURN_WAIT: Duration = Duration::from_secs(5);
 /// Delay before redialing an address that refused us, or whose node is linked by another address.
@@ -389,10 +393,12 @@ impl Discovery {
     /// Does all work that is due, and computes the next wake-up time.
     fn act(&mut self, now: Time) {
         self.forget(now);
-        self.dial(now);
+        let paced = self.dial(now);
         self.gossip(now);
         let due = |target: &DialTarget| match target.state {
-            State::Waiting { dial_at } if !target.is_reached(&self.linked) => Some(dial_at),
+            State::Waiting { dial_at } if !target.is_reached(&self.linked) => {
+                Some(if target.seed { dial_at } else { dial_at.max(paced) })
+            }
             State::Dialed { .. } | State::Linked | State::Ourselves | State::Waiting { .. } => None,
         };
         let targets = self.targets.values();
@@ -407,10 +413,15 @@ impl Discovery {
         forgotten.iter().for_each(|address| self.remove(address));
     }
 
-    fn dial(&mut self, now: Time) {
+    /// Dials what is due. Returns the time until which further gossiped addresses wait, unless a
+    /// handshake completes.
+    fn dial(&mut self, now: Time) -> Time {
+        let ends = self.targets.values().filter_map(|target| target.state.handshake_end());
+        let mut under_way = Vec::from_iter(ends.filter(|end| now < *end));
         for (address, target) in &mut self.targets {
             let State::Waiting { dial_at } = target.state else { continue };
-            if now < dial_at || target.is_reached(&self.linked) {
+            let is_paced = !target.seed && under_way.len() >= HANDSHAKES_MAX;
+            if now < dial_at || is_paced || target.is_reached(&self.linked) {
                 continue;
             }
             let is_outside = self.outside.contains(address);
@@ -418,9 +429,12 @@ impl Discovery {
                 target.state = State::Waiting { dial_at: now + REDIAL_WAIT };
             } else {
                 target.state = State::Dialed { since: now };
+                under_way.push(now + HANDSHAKE_WAIT);
                 self.outputs.push_back(Output::Dial { address: address.clone() });
             }
         }
+        let is_paced = under_way.len() >= HANDSHAKES_MAX;
+        under_way.into_iter().min().filter(|_| is_paced).unwrap_or(Time::ZERO)
     }
 
     fn gossip(&mut self, now: Time) {
@@ -599,6 +613,12 @@ impl State {
 
     fn is_linked(&self) -> bool {
         matches!(self, Self::Linked)
+    }
+
+    /// Until when the address counts as a handshake under way.
+    fn handshake_end(&self) -> Option<Time> {
+        let Self::Dialed { since } = self else { return None };
+        Some(*since + HANDSHAKE_WAIT)
     }
 }
 

@@ -315,3 +315,15 @@ fn lost_server_labels_are_requested_again() {
     assert_eq!(dialer.listener().unwrap().labels["role"], "math");
     assert_eq!(feed(&mut dialer, 6.0, pong(1)), [], "the labels are up to date");
 }
+
+#[test]
+fn refused_namesake_lets_the_holder_return_to_a_restarted_listener_first() {
+    let mut dialer = dialer();
+    feed(&mut dialer, 0.0, Input::Ready);
+    let refusal = Refusal { reason: RefuseReason::DuplicateId };
+    feed(&mut dialer, 0.0, Input::System(System::Refuse(refusal)));
+    feed(&mut dialer, 0.5, Input::NotReady);
+    assert_eq!(feed(&mut dialer, 1.0, Input::Ready), [Output::Event(DialerEvent::Ready)]);
+    let hello = Output::Send(System::Hello(identity("alpha", 1).greeting()));
+    assert_eq!(run(&mut dialer, 3.0), [(secs(3.0), hello)]);
+}

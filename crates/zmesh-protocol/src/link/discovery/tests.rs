@@ -361,3 +361,16 @@ fn gossip_that_is_due_when_a_peer_joins_follows_the_join() {
     assert!(!joined.iter().any(|output| output.starts_with("tell")), "{joined:?}");
     assert!(run(&mut node, 0.25).iter().any(|(_, output)| output == "tell a b"));
 }
+
+#[test]
+fn gossiped_addresses_are_dialed_as_handshakes_complete_and_dead_ones_do_not_block() {
+    let mut node = discovery();
+    let names = Vec::from_iter((0..100).map(|number| format!("n{number}")));
+    feed(&mut node, 0.0, known(&Vec::from_iter(names.iter().map(|it| (&**it, &**it)))));
+    let first = run(&mut node, 0.3);
+    assert_eq!(first.len(), HANDSHAKES_MAX);
+    let name = first[0].1.strip_prefix("dial inproc://").unwrap();
+    assert_eq!(join_up(&mut node, 0.3, name, name).len(), 1);
+    run(&mut node, 2.0);
+    assert_eq!(node.dialed().count(), names.len());
+}

@@ -145,7 +145,7 @@ mod tests {
                 (socket.get_heartbeat_timeout(), 10_000),
                 (socket.get_heartbeat_ttl(), 10_000),
                 (socket.get_reconnect_ivl(), 100),
-                (socket.get_reconnect_ivl_max(), 5_000),
+                (socket.get_reconnect_ivl_max(), 1_000),
                 (socket.get_connect_timeout(), 3_000),
                 (socket.get_tcp_keepalive(), 1),
                 (socket.get_tcp_keepalive_idle(), 10),
