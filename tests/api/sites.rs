@@ -6,7 +6,7 @@ use zmesh::keys::{KeyPair, Role};
 use zmesh::route::{Choice, Filter};
 use zmesh::site::Uplink;
 use zmesh::transport::Options;
-use zmesh::transport::memory::Network;
+use zmesh::transport::memory::{Faults, Network};
 use zmesh::{
     Address, Builder, Effect, ErrorCode, HandlerError, Node, Peer, RequestError, TickError,
 };
@@ -242,6 +242,45 @@ async fn site_stays_connected_while_one_of_its_uplinks_is_up() {
     first.stop().await;
     until("the second takes over", async || greet(&third, "hub").await.ok()).await;
     assert!(matches!(second.uplink(), Some(Uplink::Joined { .. })));
+}
+
+#[tokio::test(start_paused = true)]
+async fn draining_hub_and_gateway_are_replaced_without_a_failed_request() {
+    let network = Network::new(1);
+    let delay = Duration::from_millis(20);
+    network.set_faults(Faults { delay_min: delay, delay_max: delay, loss: 0.0 });
+    let at = |name: &str| format!("tcp://{name}:7700");
+    let node = |name: &str| {
+        Node::builder(name).transport(network.transport(Options::default())).bind(at(name))
+    };
+    let hubs = ["hub1", "hub2"].map(|name| node(name).connect(at("api")).start().unwrap());
+    let api = node("api").uplinks_max(0).start().unwrap();
+    let till = node("till").start().unwrap();
+    let mut gateways = Vec::new();
+    for name in ["gateway1", "gateway2"] {
+        let gateway = node(name).connect(at("till")).uplink(at("hub1")).uplink(at("hub2"));
+        gateways.push(gateway.start().unwrap());
+        tokio::time::sleep(Duration::from_secs(10)).await;
+    }
+    [&api, &till].into_iter().for_each(serve_greet);
+    let requests = async {
+        loop {
+            let (there, back) = tokio::join!(greet(&till, "api"), greet(&api, "till"));
+            there.and(back).unwrap();
+        }
+    };
+    let restarts = async {
+        for node in [&hubs[0], &gateways[0]] {
+            assert_eq!(node.drain(DEADLINE).await, 0);
+            tokio::time::sleep(Duration::from_secs(10)).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = restarts => {}
+        () = requests => {}
+    }
+    assert_eq!(gateways[1].sites().uplink_outages + gateways[0].sites().uplink_outages, 0);
 }
 
 /// Three nodes each have an uplink to the next. The last to connect is refused, since a route to it

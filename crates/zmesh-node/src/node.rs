@@ -36,8 +36,8 @@ use zmesh_base::watch;
 
 pub(crate) use self::builder::SiteSettings;
 pub use self::builder::{Builder, IntoAddress};
-pub(crate) use self::core::HOPS_MAX;
 pub(crate) use self::core::for_other_sites;
+pub(crate) use self::core::{DRAINING_LABEL, HOPS_MAX};
 pub use self::error::{
     HandlerError, InvalidLabels, InvalidMessage, RequestError, StartError, TickError, WaitError,
 };

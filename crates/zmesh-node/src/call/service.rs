@@ -293,6 +293,12 @@ impl Service {
 
     async fn run(self: &Arc<Self>, node: Node, mut events: Events) {
         let mut rights = node.rights_changes();
+        let take_event = |event| match event {
+            Ok(Event::PeerJoined { peer, .. }) => self.joined(Some(&peer.node)),
+            Ok(Event::NodeReachable { node, .. }) => self.joined(Some(&node)),
+            Ok(_) => {}
+            Err(_lagged) => self.joined(None),
+        };
         while !node.is_stopped() {
             let until = self.step(&node);
             let sleep = async {
@@ -303,13 +309,11 @@ impl Service {
             };
             tokio::select! {
                 biased;
-                event = events.next() => match event {
-                    Ok(Some(Event::PeerJoined { peer, .. })) => self.joined(Some(&peer.node)),
-                    Ok(Some(Event::NodeReachable { node, .. })) => self.joined(Some(&node)),
-                    Ok(Some(_)) => {}
-                    Ok(None) => break,
-                    Err(_lagged) => self.joined(None),
-                },
+                is_running = events.take_all(take_event) => {
+                    if !is_running {
+                        break;
+                    }
+                }
                 () = self.work.notified() => {}
                 () = node.served_changed() => {}
                 _ = rights.changed() => {}

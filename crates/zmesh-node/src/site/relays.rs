@@ -60,7 +60,7 @@ mod tests {
 
     #[test]
     fn few_nodes_relay_and_the_members_are_among_them() {
-        let names = Vec::from_iter((0..50).map(|it| NodeId::new(format!("n{it}")).unwrap()));
+        let names = Vec::from_iter((0..50).map(|it| NodeId::new(&format!("n{it}")).unwrap()));
         let all = || (0..).zip(&names).map(|(at, node)| RelayCandidate { node, is_member: at < 3 });
         let relays = Vec::from_iter(all().filter(|own| is_relay(*own, all())));
         assert_eq!((relays.len(), relays.iter().filter(|it| it.is_member).count()), (RELAYS, 3));

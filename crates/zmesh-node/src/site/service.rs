@@ -25,6 +25,7 @@ use crate::codec::Malformed;
 use crate::error::ErrorCode;
 use crate::id::{Incarnation, NodeId};
 use crate::keys::Role;
+use crate::node::lifecycle::{Draining, Participant, Stage};
 use crate::node::route::Candidate;
 use crate::node::{
     Call, Events, HandlerError, IDENTITY_LABEL, Node, RELAYS_LABEL, RegisterError, RequestError,
@@ -44,6 +45,12 @@ const POLL_HOLD: Duration = Duration::from_secs(20);
 const POLL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The delay before a failed poll is retried.
 const POLL_RETRY_DELAY: Duration = Duration::from_millis(200);
+/// How long a draining node waits for another to take over its links to other sites, and how often
+/// it checks.
+const HANDOVER_LIMIT: Duration = Duration::from_secs(2);
+const HANDOVER_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+/// How long it then forwards what was sent before the new route was known everywhere.
+const HANDOVER_GRACE: Duration = Duration::from_millis(250);
 /// Maximum number of concurrent polls served.
 const POLLS_MAX: usize = 8_192;
 /// Each step scans all links. With at least `MANY_LINKS` links, the task pauses this long per link
@@ -135,6 +142,7 @@ impl Service {
     /// Registers the handlers and spawns the task that connects to a hub, if one is configured.
     pub(super) fn start(self: &Arc<Self>, node: &Node) -> Result<(), RegisterError> {
         self.handle(node)?;
+        node.take_part(self);
         if self.settings.joined_max == 0 && node.labels().len() < LABELS_MAX {
             node.set_system_label(NO_HUB_LABEL, Some("1".to_owned()));
         }
@@ -164,7 +172,7 @@ impl Service {
             };
             let links = u32::try_from(self.state.lock().linked.len()).unwrap_or(u32::MAX);
             let changed = async {
-                let _any = events.next().await;
+                events.take_all(drop).await;
                 if links >= MANY_LINKS {
                     tokio::time::sleep(PAUSE_PER_LINK * links).await;
                     events.forget();
@@ -185,6 +193,9 @@ impl Service {
         let mut state = self.state.lock();
         if state.seen != Some(node.peers_revision()) {
             state.read_links(node);
+        }
+        if state.uplinks.is_some() {
+            state.take_neighbours();
         }
         let State { uplinks, table, linked, .. } = &mut *state;
         let actions = match uplinks {
@@ -437,6 +448,21 @@ impl Service {
     }
 }
 
+impl Participant for Service {
+    fn drain(self: Arc<Self>, stage: Stage) -> Draining {
+        Box::pin(async move {
+            if stage != Stage::Intake || !self.state.lock().awaits_successor() {
+                return;
+            }
+            let until = self.clock.now() + HANDOVER_LIMIT;
+            while self.clock.now() < until && self.state.lock().awaits_successor() {
+                tokio::time::sleep(HANDOVER_CHECK_INTERVAL).await;
+            }
+            tokio::time::sleep(HANDOVER_GRACE).await;
+        })
+    }
+}
+
 impl SiteLink {
     /// Whether the peer is offered to the others that only dial.
     fn is_relayed(&self) -> bool {
@@ -481,10 +507,9 @@ impl State {
     /// Which site a linked node belongs to. `None` while one of the two nodes has dialed the other
     /// as a hub but has not been admitted yet.
     fn side(&self, link: &SiteLink) -> Option<SiteSide> {
-        let hub = self.uplinks.as_ref().and_then(Uplinks::hub);
         let is_joined =
             self.joined.get(&link.node).is_some_and(|it| it.incarnation == link.incarnation);
-        if is_joined || hub == Some(&link.node) {
+        if is_joined || self.uplinks.as_ref().is_some_and(|it| it.is_hub(&link.node)) {
             return Some(SiteSide::Outside);
         }
         match link {
@@ -492,6 +517,16 @@ impl State {
             SiteLink { uplink: None, wants_hub: false, .. } => Some(SiteSide::Inside),
             _ => None,
         }
+    }
+
+    /// Whether the site depends on this node to reach another, and has a node that could take over.
+    fn awaits_successor(&self) -> bool {
+        let may_succeed = |link: &SiteLink| {
+            self.side(link) == Some(SiteSide::Inside)
+                && link.address.is_some()
+                && !self.table.is_draining(&link.node)
+        };
+        self.table.is_only_link() && self.linked.iter().any(may_succeed)
     }
 
     fn take_neighbours(&mut self) {
@@ -555,6 +590,10 @@ impl UplinkView for NodeView<'_> {
 
     fn has_other_route(&self, node: &NodeId) -> bool {
         self.table.has_other_route(node)
+    }
+
+    fn is_draining(&self, node: &NodeId) -> bool {
+        self.table.is_draining(node)
     }
 
     fn is_of_site(&self, address: &Address) -> bool {

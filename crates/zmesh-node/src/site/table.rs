@@ -14,6 +14,8 @@
 //! change has a revision; a poll returns the changes since the revision that the requester saw
 //! last.
 //!
+//! A route through a draining node is chosen last, and does not keep another uplink from being made.
+//!
 //! Pure.
 //!
 //! Invariant: no route passes through this node, or twice through another.
@@ -22,7 +24,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::id::{Incarnation, NodeId};
-use crate::node::{HOPS_MAX, IDENTITY_LABEL, Remote};
+use crate::node::{DRAINING_LABEL, HOPS_MAX, IDENTITY_LABEL, Remote};
 use crate::protocol::system::Labels;
 
 /// Maximum number of nodes that one neighbour may offer.
@@ -102,6 +104,7 @@ pub(crate) struct RouteTable {
     nodes: BTreeMap<NodeId, KnownRoutes>,
     /// The latest change of each node, by revision.
     changes: BTreeMap<u64, NodeId>,
+    draining: BTreeSet<NodeId>,
     gone: usize,
     /// Changes up to this revision may have been dropped.
     forgotten: u64,
@@ -142,6 +145,7 @@ impl RouteTable {
             offering: BTreeSet::new(),
             nodes: BTreeMap::new(),
             changes: BTreeMap::new(),
+            draining: BTreeSet::new(),
             gone: 0,
             forgotten: 0,
             revision: 0,
@@ -261,8 +265,27 @@ impl RouteTable {
             && !offer.path.contains(via)
     }
 
+    /// Whether a route ends soon, because one of its relays is draining.
+    fn is_ending(&self, node: &NodeId, route: &SiteRoute) -> bool {
+        let mut relays = std::iter::once(&route.via).chain(&route.offer.path);
+        relays.any(|relay| relay != node && self.draining.contains(relay))
+    }
+
+    /// Records whether a node is draining, and moves the routes that pass through it.
+    fn set_draining(&mut self, node: &NodeId, is_draining: bool) {
+        if !is_draining {
+            self.draining.remove(node);
+        } else if self.draining.insert(node.clone()) {
+            let passes = |it: &SiteRoute| it.via == *node || it.offer.path.contains(node);
+            let behind = self.nodes.iter().filter(|(_, it)| it.route.as_ref().is_some_and(passes));
+            Vec::from_iter(behind.map(|(node, _)| node.clone()))
+                .iter()
+                .for_each(|it| self.choose(it));
+        }
+    }
+
     /// Recomputes the route to a node. A direct link always wins. Otherwise the name stays with its
-    /// current incarnation while that incarnation is reachable, and the shortest route is chosen.
+    /// current incarnation while that is reachable, and the shortest lasting route is chosen.
     fn choose(&mut self, node: &NodeId) {
         if *node == self.own {
             return;
@@ -273,7 +296,8 @@ impl RouteTable {
             let is_other =
                 present.is_some_and(|present| present.offer.incarnation != route.offer.incarnation);
             let moves = present.is_some_and(|present| present.via != route.via);
-            (!is_linked, is_other, route.offer.path.len(), moves, route.via.clone())
+            let is_ending = self.is_ending(node, route);
+            (!is_linked, is_other, is_ending, route.offer.path.len(), moves, route.via.clone())
         };
         let best = self.routes(node).min_by_key(rank);
         let other = best.as_ref().and_then(|best| {
@@ -284,6 +308,8 @@ impl RouteTable {
         if is_same {
             return;
         }
+        let is_draining =
+            best.as_ref().is_some_and(|it| it.offer.labels.contains_key(DRAINING_LABEL));
         self.revision += 1;
         let former = self.nodes.get(node).map(|known| (known.changed, known.route.is_none()));
         if let Some((changed, was_gone)) = former {
@@ -295,6 +321,7 @@ impl RouteTable {
         self.nodes.insert(node.clone(), KnownRoutes { changed: self.revision, route: best });
         self.remote_changed.insert(node.clone());
         self.forget();
+        self.set_draining(node, is_draining);
     }
 
     /// Drops the oldest tombstones if there are too many.
@@ -340,18 +367,32 @@ impl RouteTable {
         node: &NodeId,
         incarnation: Incarnation,
     ) -> Option<Vec<NodeId>> {
-        let mut routes = self
-            .routes(node)
-            .filter(|route| route.via != *node && route.offer.incarnation == incarnation);
-        let route = routes.next()?;
+        let route = self.other_routes(node).find(|route| route.offer.incarnation == incarnation)?;
         let mut path = vec![self.own.clone()];
         path.extend(whole_path(node, &route));
         Some(path)
     }
 
-    /// Whether there is a route to a node other than its direct link.
+    /// The lasting routes to a node other than its direct link.
+    fn other_routes<'a>(&'a self, node: &'a NodeId) -> impl Iterator<Item = SiteRoute> + 'a {
+        self.routes(node).filter(move |route| route.via != *node && !self.is_ending(node, route))
+    }
+
+    /// Whether a node has announced that it is about to stop.
+    pub(crate) fn is_draining(&self, node: &NodeId) -> bool {
+        self.draining.contains(node)
+    }
+
+    /// Whether another site is reached only through this node.
+    pub(crate) fn is_only_link(&self) -> bool {
+        let mut outside =
+            self.neighbours.iter().filter(|it| it.1.neighbour.side == SiteSide::Outside);
+        outside.any(|(node, _)| !self.has_other_route(node))
+    }
+
+    /// Whether there is a lasting route to a node other than its direct link.
     pub(crate) fn has_other_route(&self, node: &NodeId) -> bool {
-        self.routes(node).any(|route| route.via != *node)
+        self.other_routes(node).next().is_some()
     }
 
     /// Whether this node links its site to another.

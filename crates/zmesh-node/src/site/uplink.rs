@@ -11,6 +11,8 @@
 //! A hub that was lost is retried first. If it stays silent, the others are tried in turn, but the
 //! lost hub and the configured ones stay dialed, and the first to answer is joined.
 //!
+//! A hub that drains is replaced while it still forwards, so that no message is lost in between.
+//!
 //! The sites and their uplinks must form a tree. A hub refuses a node that it already reaches by
 //! another route. If two concurrent uplinks create a cycle, both ends detect it shortly afterwards,
 //! and the first to do so disconnects.
@@ -45,6 +47,8 @@ pub(super) trait UplinkView {
     fn linked(&self, address: &Address) -> Option<NodeId>;
     /// Whether a node is reachable other than through the uplink dialed to it.
     fn has_other_route(&self, node: &NodeId) -> bool;
+    /// Whether a node is about to stop.
+    fn is_draining(&self, node: &NodeId) -> bool;
     /// Whether another node of this site listens at an address.
     fn is_of_site(&self, address: &Address) -> bool;
 }
@@ -126,6 +130,8 @@ pub(super) struct Uplinks {
     at: usize,
     /// The hubs that stay dialed in addition to the current one, in order of preference.
     kept: Vec<Address>,
+    /// The draining hub that is being replaced. Its link stays until it stops.
+    former: Option<(NodeId, Address)>,
     /// The hub that was lost and when, until another route exists.
     outage: Option<(Address, Time)>,
     /// The number of consecutive refusals.
@@ -163,7 +169,8 @@ impl Uplinks {
     pub(super) fn new(configured: Vec<Address>, own: Option<Address>, rng: fastrand::Rng) -> Self {
         let state = State::Resting { until: Time::ZERO };
         let (advertised, kept) = (Vec::new(), Vec::new());
-        Self { configured, advertised, own, at: 0, kept, outage: None, refusals: 0, state, rng }
+        let (former, outage) = (None, None);
+        Self { configured, advertised, own, at: 0, kept, former, outage, refusals: 0, state, rng }
     }
 
     fn hubs(&self) -> impl Iterator<Item = &Address> {
@@ -174,15 +181,10 @@ impl Uplinks {
         self.hubs().nth(self.at).unwrap_or(&self.configured[0])
     }
 
-    /// The hub that this node has joined.
-    pub(super) fn hub(&self) -> Option<&NodeId> {
-        match &self.state {
-            State::Joined { hub, .. } => Some(hub),
-            State::Dialing { .. }
-            | State::Joining { .. }
-            | State::Resting { .. }
-            | State::StandingBy { .. } => None,
-        }
+    /// Whether this node has joined a hub, and still uses it.
+    pub(super) fn is_hub(&self, node: &NodeId) -> bool {
+        matches!(&self.state, State::Joined { hub, .. } if hub == node)
+            || self.former.as_ref().is_some_and(|(hub, _)| hub == node)
     }
 
     pub(super) fn status(&self) -> Uplink {
@@ -197,11 +199,33 @@ impl Uplinks {
 
     /// Advances the state machine for the current view and time.
     pub(super) fn step(&mut self, now: Time, view: &impl UplinkView) -> Vec<UplinkAction> {
+        let mut actions = Vec::from_iter(self.forget_former(now, view));
+        actions.extend(self.advance(now, view));
+        actions
+    }
+
+    /// Ends a replacement once the draining hub has stopped.
+    fn forget_former(&mut self, now: Time, view: &impl UplinkView) -> Option<UplinkAction> {
+        let has_stopped = |(hub, address): &mut (NodeId, Address)| {
+            view.linked(address).as_ref() != Some(hub) || !view.is_draining(hub)
+        };
+        let (hub, address) = self.former.take_if(has_stopped)?;
+        if matches!(self.state, State::Dialing { .. }) {
+            self.outage = Some((address.clone(), now));
+            if self.kept.contains(&address) || *self.address() == address {
+                return Some(UplinkAction::Lost(hub));
+            }
+        }
+        Some(UplinkAction::HangUp(address))
+    }
+
+    fn advance(&mut self, now: Time, view: &impl UplinkView) -> Vec<UplinkAction> {
+        let has_choice = self.hubs().nth(1).is_some();
         let address = self.address().clone();
         let linked = view.linked(&address);
         match &mut self.state {
             State::Dialing { until } => {
-                let is_due = now >= *until && self.hubs().nth(1).is_some();
+                let is_due = now >= *until && has_choice;
                 match self.join_first(view) {
                     Some(actions) => actions,
                     None if is_due => self.next(now, self.stays_dialed(&address)),
@@ -211,6 +235,10 @@ impl Uplinks {
             State::Joined { hub, .. } if linked.as_ref() != Some(hub) => {
                 let hub = hub.clone();
                 self.lost(now, hub, address)
+            }
+            State::Joined { hub, .. } if has_choice && view.is_draining(hub) => {
+                self.former = Some((hub.clone(), address));
+                self.next(now, true)
             }
             State::Joining { hub } if linked.as_ref() != Some(hub) => {
                 self.next(now, self.stays_dialed(&address))
@@ -265,7 +293,9 @@ impl Uplinks {
 
     /// Joins the first dialed hub that is linked, and hangs up on the others.
     fn join_first(&mut self, view: &impl UplinkView) -> Option<Vec<UplinkAction>> {
-        let dialed: Vec<Address> = self.kept.iter().chain([self.address()]).cloned().collect();
+        let is_former = |it: &Address| self.former.as_ref().is_some_and(|(_, old)| old == it);
+        let dialed = self.kept.iter().chain([self.address()]).filter(|it| !is_former(it));
+        let dialed = Vec::from_iter(dialed.cloned());
         let (address, hub) = dialed.iter().find_map(|it| Some((it, view.linked(it)?)))?;
         let at = self.hubs().position(|known| known == address)?;
         self.at = at;

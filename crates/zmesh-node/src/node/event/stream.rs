@@ -57,6 +57,21 @@ impl Events {
         poll_fn(|cx| self.poll_event(cx)).await
     }
 
+    /// Waits for an event, and passes all that have arrived to `take`, so that a busy node handles
+    /// more of them per step. Returns `false` once the node has stopped. Cancel safe.
+    pub(crate) async fn take_all(&mut self, mut take: impl FnMut(Result<Event, Lagged>)) -> bool {
+        poll_fn(|cx| {
+            let mut result = Poll::Pending;
+            while let Poll::Ready(next) = self.poll_event(cx) {
+                let Some(next) = next.transpose() else { return Poll::Ready(false) };
+                take(next);
+                result = Poll::Ready(true);
+            }
+            result
+        })
+        .await
+    }
+
     /// Discards all buffered events, including `Stopped`.
     pub(crate) fn forget(&mut self) {
         self.receiver = self.receiver.as_ref().map(broadcast::Receiver::resubscribe);

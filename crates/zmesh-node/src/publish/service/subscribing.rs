@@ -15,7 +15,7 @@ use super::Service;
 use crate::id::NodeId;
 use crate::link::greeting::LeaveReason;
 use crate::memory::Priority;
-use crate::node::{Behalf, Event, Events, Node, RequestError, SUBSCRIBES_LABEL};
+use crate::node::{Behalf, Event, Events, Lagged, Node, RequestError, SUBSCRIBES_LABEL};
 use crate::protocol::system::LABELS_MAX;
 use crate::publish::OnSlow;
 use crate::publish::error::{SubscribeError, names};
@@ -309,8 +309,9 @@ impl Service {
         self.work.notify_one();
     }
 
-    fn take_event(&self, event: &Event) {
+    fn take_event(&self, event: Result<Event, Lagged>) {
         let table = &mut self.subscribing.lock().table;
+        let Ok(event) = &event else { return table.joined(None) };
         if let Event::PeerJoined { peer, .. } = event {
             table.joined(Some(&peer.node));
         } else if let Event::NodeReachable { node, .. } = event {
@@ -343,11 +344,11 @@ impl SubscribingTask {
                     Ok(()) => service.end_denied(&node),
                     Err(_closed) => return,
                 },
-                event = events.next() => match event {
-                    Ok(Some(event)) => service.take_event(&event),
-                    Ok(None) => return,
-                    Err(_lagged) => service.subscribing.lock().table.joined(None),
-                },
+                is_running = events.take_all(|event| service.take_event(event)) => {
+                    if !is_running {
+                        return;
+                    }
+                }
                 () = service.work.notified() => {}
                 () = sleep => {}
             }

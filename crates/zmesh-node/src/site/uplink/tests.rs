@@ -18,6 +18,10 @@ impl UplinkView for World {
         self.has_other_route
     }
 
+    fn is_draining(&self, _node: &NodeId) -> bool {
+        false
+    }
+
     fn is_of_site(&self, address: &Address) -> bool {
         *address == hub("till").0
     }
@@ -76,7 +80,7 @@ fn next_hub_is_tried_when_one_is_lost_or_silent() {
     let to_b = [UplinkAction::HangUp(hub("a").0), UplinkAction::Join(hub("b").1)];
     assert_eq!(uplinks.step(secs(3), &linked), to_b);
     assert_eq!(uplinks.answered(secs(3), &hub("b").1, yes(&["c"]), &linked), []);
-    assert_eq!(uplinks.hub(), Some(&hub("b").1));
+    assert!(uplinks.is_hub(&hub("b").1));
     // Failover order: the lost hub, the advertised hub, then the first again.
     assert_eq!(uplinks.step(secs(9), &unlinked), lost("b"));
     assert_eq!(uplinks.step(secs(10), &unlinked), [UplinkAction::Dial(hub("c").0)]);
@@ -180,5 +184,5 @@ fn join_is_renewed_and_a_slow_response_is_tolerated() {
     assert_eq!(uplinks.step(secs(29), &linked), []);
     assert_eq!(uplinks.step(secs(30), &linked), [UplinkAction::Join(hub("a").1)]);
     assert_eq!(uplinks.answered(secs(35), &hub("a").1, None, &linked), []);
-    assert_eq!(uplinks.hub(), Some(&hub("a").1));
+    assert!(uplinks.is_hub(&hub("a").1));
 }
