@@ -54,6 +54,26 @@ async fn a_queue_group_spans_nodes_and_protocols() {
 }
 
 #[tokio::test]
+async fn message_for_a_member_that_has_left_goes_to_one_at_another_node() {
+    let port = Port::start();
+    let (other, third) = (port.neighbor("other").await, port.neighbor("third").await);
+    other.reaches(&third).await;
+    let mut once = other.client("SUB job g 1|UNSUB 1 1|").await;
+    let mut steady = third.client("SUB job g 1|").await;
+    let mut monitor = third.client("SUB job 1|").await;
+    port.client(&(0..9).map(|job| format!("PUB job 1|{job}|")).collect::<String>()).await;
+    let mut jobs = BTreeSet::from([once.receive().await]);
+    for _ in 0..8 {
+        jobs.insert(steady.receive().await);
+    }
+    assert_eq!(jobs.len(), 9);
+    port.client("PUB job 1|9|").await;
+    for job in 0..10 {
+        assert_eq!(monitor.receive().await, format!("MSG job 1 1|{job}"));
+    }
+}
+
+#[tokio::test]
 async fn replies_go_only_to_the_callers_node_and_inboxes_are_not_announced() {
     let port = Port::start();
     let (other, third) = (port.neighbor("other").await, port.neighbor("third").await);

@@ -171,6 +171,16 @@ impl Bridge {
         self.emit(subject, payload, headers, excluded).await
     }
 
+    /// Gives a message to another member of the queue group for which this bridge has received it.
+    /// Returns whether there is one.
+    pub async fn pass_on(&self, message: Message, group: &str) -> bool {
+        let Message { format, subject, payload, headers, .. } = message;
+        let content = Publication { format, subject, payload, headers };
+        let is_skipped = |own: Option<u64>, other: &str| own.is_some() || other != group;
+        let sent = publish_except(&self.node, self.node.id(), &content, is_skipped).await;
+        sent.is_ok_and(|sent| sent > 0)
+    }
+
     /// Sends a message to the mailbox of the bridge on `node`, or of all other bridges. Returns the
     /// number of recipients.
     ///
@@ -210,7 +220,8 @@ impl Bridge {
         if let Some((sent, _)) = self.service.extend_burst(&self.node, &content) {
             return Ok(sent);
         }
-        let is_skipped = |id: u64| {
+        let is_skipped = |own: Option<u64>, _: &str| {
+            let Some(id) = own else { return false };
             let is_member = self.patterns.lock().get(&id).copied();
             is_member.is_some_and(|it| !it || excluded.contains(&PatternId::new(id - self.id)))
         };

@@ -375,18 +375,18 @@ impl Publisher {
         subject: &str,
         bytes: usize,
     ) -> OfferedMessage {
-        self.offer_except(now, from, subject, bytes, |_| false)
+        self.offer_except(now, from, subject, bytes, |_, _| false)
     }
 
-    /// Finds the recipients of a message of `bytes` bytes that `from` has published, without those
-    /// subscriptions of `from` whose id `is_skipped`.
+    /// Finds the recipients of a message of `bytes` bytes that `from` has published, without those that
+    /// `is_skipped`. It gets the id if the subscription is one of `from`, and the queue group.
     pub(super) fn offer_except(
         &mut self,
         now: Time,
         from: &NodeId,
         subject: &str,
         bytes: usize,
-        is_skipped: impl Fn(u64) -> bool,
+        is_skipped: impl Fn(Option<u64>, &str) -> bool,
     ) -> OfferedMessage {
         self.totals.published += 1;
         self.last_published = Some(now);
@@ -395,8 +395,9 @@ impl Publisher {
         for key in self.index.matching(subject) {
             let Some(peer) = self.peers.get_mut(&key.0) else { continue };
             let Some(subscription) = peer.subscriptions.get_mut(&key.1) else { continue };
-            let is_echo = key.0 == *from && (!subscription.echo || is_skipped(key.1));
-            if is_echo || !subscription.wants(subject) {
+            let own = (key.0 == *from).then_some(key.1);
+            let is_echo = own.is_some() && !subscription.echo;
+            if is_echo || is_skipped(own, &subscription.group) || !subscription.wants(subject) {
                 continue;
             }
             match (&*subscription.group, peer.disconnected) {

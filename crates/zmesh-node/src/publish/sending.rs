@@ -105,15 +105,16 @@ pub(super) async fn publish(
     from: &NodeId,
     content: &Publication,
 ) -> Result<usize, PublishError> {
-    publish_except(node, from, content, |_| false).await
+    publish_except(node, from, content, |_, _| false).await
 }
 
-/// Like [`publish`], but not to those subscriptions of `from` whose id `is_skipped`.
+/// Like [`publish`], but not to those subscriptions that `is_skipped`. It gets the id if the
+/// subscription is one of `from`, and the queue group.
 pub(super) async fn publish_except(
     node: &Node,
     from: &NodeId,
     content: &Publication,
-    is_skipped: impl Fn(u64) -> bool,
+    is_skipped: impl Fn(Option<u64>, &str) -> bool,
 ) -> Result<usize, PublishError> {
     if node.is_stopped() {
         return Err(PublishError::Stopped);

@@ -120,7 +120,7 @@ impl Service {
         node: &Node,
         from: &NodeId,
         content: &Publication,
-        is_skipped: impl Fn(u64) -> bool,
+        is_skipped: impl Fn(Option<u64>, &str) -> bool,
     ) -> Result<OfferedMessage, Time> {
         let mut publishing = self.publishing.lock();
         let now = self.clock.now();

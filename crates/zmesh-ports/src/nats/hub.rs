@@ -96,11 +96,10 @@ impl SessionHub {
                 |id: &InterestId| table.interest(*id).is_some_and(|it| it.group == left.group);
             id = found.iter().copied().find(is_peer).unwrap_or(id);
         }
-        let (was_for_member, mut delivered) = (left.is_some(), HubOutcome::default());
+        let mut delivered = HubOutcome::default();
         delivered.pause = outboxes.with_message(message, awaited.owns(message.reply), |send| {
             delivered.count = table.deliver(id, Audience::All, send);
         });
-        outboxes.totals.dropped += u64::from(was_for_member && delivered.count == 0);
         delivered
     }
 
@@ -131,7 +130,7 @@ impl SessionHub {
     }
 
     /// Delivers a message for one of the port's patterns.
-    pub(super) fn receive(&mut self, received: &publish::Message) -> Option<Pause> {
+    pub(super) fn receive(&mut self, received: &publish::Message) -> Option<HubOutcome> {
         let id = *self.by_pattern.get(&received.pattern)?;
         let payload = for_client(self.outboxes.caller(), received.format, received.payload.clone());
         let Ok(payload) = payload else {
@@ -143,8 +142,15 @@ impl SessionHub {
         self.origins.remember(&reply, &received.from);
         let decoded = decoded(received.subject());
         let subject = decoded.as_deref().unwrap_or_else(|| received.subject().as_bytes());
-        self.deliver(id, &Message { subject, reply: &reply, headers: &headers, payload: &payload })
-            .pause
+        let message = Message { subject, reply: &reply, headers: &headers, payload: &payload };
+        Some(self.deliver(id, &message))
+    }
+
+    /// The queue group of a pattern whose member has left it.
+    pub(super) fn group_left(&self, pattern: PatternId) -> Option<String> {
+        let interest = self.table.interest(*self.by_pattern.get(&pattern)?)?;
+        let group = interest.group.as_ref().filter(|_| interest.is_retired)?;
+        Some(String::from_utf8_lossy(group).into_owned())
     }
 
     /// Whether somebody is known to wait for messages to a reply subject. A monitor does not wait

@@ -51,8 +51,8 @@ pub(super) struct Router {
     withdrawn: Notify,
     /// Notified when a congested client takes its outbox, or disconnects.
     relieved: Notify,
-    /// The messages for inboxes whose owner has left this port, and their size.
-    strays: Mutex<(VecDeque<Bytes>, usize)>,
+    /// The messages whose recipient has left this port, and their size.
+    strays: Mutex<(VecDeque<StrayMessage>, usize)>,
     /// Notified when there is such a message.
     strayed: Notify,
 }
@@ -71,6 +71,12 @@ struct Announced {
     pattern: PatternId,
     /// `None` until one of its subscribers may serve it.
     offer: Option<Offer>,
+}
+
+/// A message for an inbox, or for a queue group, that nobody at this port took.
+struct StrayMessage {
+    message: publish::Message,
+    group: Option<String>,
 }
 
 /// Where a message has to go, apart from the port's own clients.
@@ -273,13 +279,20 @@ impl Router {
         }
     }
 
-    /// Sends all other ports the messages whose inbox may have moved there.
+    /// Sends each stray message to another member of its queue group, or to all the ports that its
+    /// inbox may have moved to.
     pub(super) async fn pass_on_strays(&self) {
         loop {
             self.strayed.notified().await;
             let (strays, _) = std::mem::take(&mut *self.strays.lock());
-            for stray in strays {
-                let _has_stopped = self.bridge.send(None, stray).await;
+            for StrayMessage { message, group } in strays {
+                let Some(group) = group else {
+                    let _has_stopped = self.bridge.send(None, message.payload).await;
+                    continue;
+                };
+                if !self.bridge.pass_on(message, &group).await {
+                    self.with(|hub| hub.outboxes.totals.dropped += 1);
+                }
             }
         }
     }
@@ -312,7 +325,15 @@ impl Router {
     fn deliver(&self, hub: &mut SessionHub, next: Result<publish::Message, Loss>) -> Option<Pause> {
         let message = match next {
             Ok(message) if Bridge::is_mailbox(message.subject()) => message,
-            Ok(message) => return hub.receive(&message),
+            Ok(message) => {
+                let delivered = hub.receive(&message)?;
+                if delivered.count == 0
+                    && let Some(group) = hub.group_left(message.pattern)
+                {
+                    self.keep_stray(hub, StrayMessage { message, group: Some(group) });
+                }
+                return delivered.pause;
+            }
             Err(loss) if loss.is_possible_gap() => return None,
             Err(loss) => {
                 let disconnected = hub.report_loss(&self.bridge.take_missed());
@@ -323,16 +344,20 @@ impl Router {
         let delivered = hub.receive_mail(&message)?;
         // The first pattern is the shared mailbox, whose messages all ports have got.
         if !delivered.is_owned && message.pattern != PatternId::FIRST {
-            let (strays, bytes) = &mut *self.strays.lock();
-            if *bytes < STRAY_BYTES_MAX {
-                *bytes += STRAY_BYTES + message.payload.len();
-                strays.push_back(message.payload);
-                self.strayed.notify_one();
-            } else {
-                hub.outboxes.totals.dropped += 1;
-            }
+            self.keep_stray(hub, StrayMessage { message, group: None });
         }
         delivered.pause
+    }
+
+    fn keep_stray(&self, hub: &mut SessionHub, stray: StrayMessage) {
+        let (strays, bytes) = &mut *self.strays.lock();
+        if *bytes < STRAY_BYTES_MAX {
+            *bytes += STRAY_BYTES + stray.message.payload.len();
+            strays.push_back(stray);
+            self.strayed.notify_one();
+        } else {
+            hub.outboxes.totals.dropped += 1;
+        }
     }
 
     /// Delivers up to `limit` messages from the mesh. Returns whether that emptied its queue.
