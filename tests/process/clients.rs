@@ -18,7 +18,8 @@ mod zeromq;
 use crate::axis::axis;
 
 axis!(Client {
-    Rust: "Rust",
+    Rust: "Rust, only dials",
+    Listener: "Rust, listens",
     Cli: "Command line",
     Python: "Python",
     Http: "HTTP",
@@ -34,6 +35,8 @@ axis!(Situation {
     RemovedMember: "Removed member",
     NoQuorum: "No quorum",
     BehindHub: "Peer behind a hub",
+    DialingPeer: "Peer that only dials",
+    PausedNode: "Paused node",
     Drain: "Drain",
     LargestValue: "Largest value",
     StopsReading: "Client stops reading",
@@ -53,7 +56,7 @@ enum Outcome {
 
 /// Declares a cell of the table.
 fn outcome(client: Client, situation: Situation) -> Outcome {
-    use Client::{Cli, Http, Nats, Plain, Python, Redis, Rust, ZeroMq};
+    use Client::{Cli, Http, Listener, Nats, Plain, Python, Redis, Rust, ZeroMq};
     use Outcome::{NotApplicable, Refused, Works};
     match (situation, client) {
         (
@@ -64,22 +67,26 @@ fn outcome(client: Client, situation: Situation) -> Outcome {
             | Situation::Drain,
             Nats,
         ) => NotApplicable("NATS clients do not use the store."),
-        (Situation::BehindHub, Plain) => NotApplicable("These protocols have no messaging."),
+        (Situation::BehindHub | Situation::DialingPeer | Situation::PausedNode, Plain) => {
+            NotApplicable("These protocols have no messaging.")
+        }
         (Situation::StopsReading, Plain) => NotApplicable("These protocols have no streams."),
         (Situation::Denied, Plain) => NotApplicable("These protocols have no authentication."),
         (
             Situation::NoQuorum | Situation::Denied,
-            Rust | Cli | Python | Http | Redis | Plain | ZeroMq | Nats,
+            Rust | Listener | Cli | Python | Http | Redis | Plain | ZeroMq | Nats,
         ) => Refused,
         (
             Situation::KilledLeader
             | Situation::SilentLeader
             | Situation::RemovedMember
             | Situation::BehindHub
+            | Situation::DialingPeer
+            | Situation::PausedNode
             | Situation::Drain
             | Situation::LargestValue
             | Situation::StopsReading,
-            Rust | Cli | Python | Http | Redis | Plain | ZeroMq | Nats,
+            Rust | Listener | Cli | Python | Http | Redis | Plain | ZeroMq | Nats,
         ) => Works,
     }
 }

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use tokio::runtime::Handle;
 use tokio::time::Instant;
+use zmesh::{Address, Node};
 use zmesh_testkit::waiting::DEADLINE;
 
 use super::Client;
@@ -57,7 +58,14 @@ impl Entry {
 
 pub(super) fn connect(client: Client, entry: &Entry, runtime: &Handle) -> Box<dyn Connection> {
     match client {
-        Client::Rust => Box::new(Rust::connect(entry, runtime)),
+        Client::Rust => Box::new(Rust::connect(Node::builder("rust"), entry, runtime)),
+        Client::Listener => {
+            let mut builder = Node::builder("listener").bind("tcp://127.0.0.1:0");
+            if let Some(key) = entry.member.parse::<Address>().unwrap().key() {
+                builder = builder.allow(format!("n1 peer {key}").parse().unwrap());
+            }
+            Box::new(Rust::connect(builder, entry, runtime))
+        }
         Client::Cli => Box::new(Cli(entry.clone())),
         Client::Python => Box::new(Python::connect(entry)),
         Client::Http => Box::new(Http(entry.port("http"))),

@@ -8,9 +8,9 @@ use std::process::{Child, Command, Stdio};
 
 use serde_json::{Value, json};
 use tokio::runtime::Handle;
-use zmesh::Node;
 use zmesh::keys::KeyPair;
 use zmesh::kv::{KeyRange, Kv};
+use zmesh::{Builder, Node};
 use zmesh_testkit::waiting::DEADLINE;
 
 use super::connection::{Connection, Entry, Follower, Said, lines_with};
@@ -42,9 +42,9 @@ pub(super) fn python() -> Option<OsString> {
 }
 
 impl Rust {
-    pub(super) fn connect(entry: &Entry, runtime: &Handle) -> Self {
+    pub(super) fn connect(builder: Builder, entry: &Entry, runtime: &Handle) -> Self {
         let _entered = runtime.enter();
-        let mut builder = Node::builder("rust").connect(entry.member.as_str());
+        let mut builder = builder.connect(entry.member.as_str());
         if entry.key_file.is_some() {
             builder = builder.keys(KeyPair::generate().unwrap());
         }

@@ -55,6 +55,10 @@ fn meaning(situation: Situation) -> &'static str {
         Situation::BehindHub => {
             "The client publishes to a subscriber in [another site](../operating/sites.md)."
         }
+        Situation::DialingPeer => "The client publishes to a subscriber that does not listen.",
+        Situation::PausedNode => {
+            "The same, while the only node between them is suspended for a second. Nothing is lost."
+        }
         Situation::Drain => "The leader shuts down gracefully while the client writes.",
         Situation::LargestValue => {
             "A value of the [maximum size](limits.md#store) is written and read. A larger one is \

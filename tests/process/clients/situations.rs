@@ -4,7 +4,7 @@ use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 use tokio::runtime::Runtime;
@@ -60,6 +60,8 @@ pub(super) fn run(situation: Situation, clients: &[Client]) -> Vec<Said<Outcome>
         Situation::RemovedMember => removed_member,
         Situation::NoQuorum => no_quorum,
         Situation::BehindHub => behind_hub,
+        Situation::DialingPeer => dialing_peer,
+        Situation::PausedNode => paused_node,
         Situation::Drain => drain,
         Situation::LargestValue => largest_value,
         Situation::StopsReading => stops_reading,
@@ -112,19 +114,36 @@ fn no_quorum(runtime: &Runtime, clients: &[Client]) -> Vec<Cell> {
 fn behind_hub(runtime: &Runtime, clients: &[Client]) -> Vec<Cell> {
     let world = runtime.block_on(World::start());
     let far = Node::builder("far").uplink(world.members.address(world.leader)).start().unwrap();
-    each(connected(runtime, clients, &world.edge), |cell| {
-        let mut subscription = runtime.block_on(async { far.subscribe(&cell.key).await }).unwrap();
-        // A publication is not kept for a subscription that the publisher has yet to learn of.
-        let pause = Duration::from_millis(500);
-        for _ in 0..DEADLINE.as_millis() / pause.as_millis() {
-            cell.connection.publish(&cell.key)?;
-            let next =
-                runtime.block_on(async { tokio::time::timeout(pause, subscription.next()).await });
-            if let Ok(Ok(Some(_))) = next {
-                return Ok(());
-            }
+    each(connected(runtime, clients, &world.edge), |cell| cell.reaches(runtime, &far))
+}
+
+fn dialing_peer(runtime: &Runtime, clients: &[Client]) -> Vec<Cell> {
+    let (_child, entry) = runtime.block_on(node_without_replica(&[]));
+    let peer = Node::builder("peer").connect(entry.member.as_str()).start().unwrap();
+    each(connected(runtime, clients, &entry), |cell| cell.reaches(runtime, &peer))
+}
+
+fn paused_node(runtime: &Runtime, clients: &[Client]) -> Vec<Cell> {
+    let (child, entry) = runtime.block_on(node_without_replica(&[]));
+    let pid = Pid::from_raw(child.id().unwrap().try_into().unwrap()).unwrap();
+    let peer = Node::builder("peer").connect(entry.member.as_str()).start().unwrap();
+    let cells = each(connected(runtime, clients, &entry), |cell| cell.reaches(runtime, &peer));
+    let mut subscription = runtime.block_on(async { peer.subscribe("paused.*").await }).unwrap();
+    kill_process(pid, Signal::STOP).unwrap();
+    runtime.spawn(async move {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        kill_process(pid, Signal::CONT).unwrap();
+    });
+    let cells = each(cells, |cell| cell.connection.publish(&format!("paused.{}", cell.key)));
+    let mut arrived = Vec::new();
+    let _some_are_lost = runtime.block_on(tokio::time::timeout(DEADLINE, async {
+        while arrived.len() < cells.len() {
+            arrived.push(subscription.next().await.unwrap().unwrap().subject().to_owned());
         }
-        Err("no publication arrived".to_owned())
+    }));
+    one_by_one(cells, |cell| {
+        let has_arrived = arrived.contains(&format!("paused.{}", cell.key));
+        has_arrived.then_some(()).ok_or_else(|| "the publication was lost".to_owned())
     })
 }
 
@@ -201,14 +220,9 @@ impl World {
         Kv::new(&node).with_timeout(DEADLINE).require_level().await.unwrap();
         let leader = members.leader(&node, None).await;
         let follower = (leader + 1) % 3;
-        let mut edge = entry_of(&members, follower);
-        let mut command = Command::new(zmesh_testkit::binary());
-        command.env_clear().args(["serve", "--exit-with-parent", "--id", "edge"]).args(PORTS);
-        command.args(["--bind", "tcp://127.0.0.1:0", "--peer", &edge.member]);
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
-        let mut child = command.kill_on_drop(true).spawn().unwrap();
-        edge.ready.clear();
-        BufReader::new(child.stdout.take().unwrap()).read_line(&mut edge.ready).await.unwrap();
+        let member = members.address(follower).to_string();
+        let (child, edge) = node_without_replica(&["--peer", &member]).await;
+        let edge = Entry { member, ..edge };
         let has_edge = || node.peers().iter().any(|peer| peer.node.as_str() == "edge");
         until("the edge has joined", async || has_edge().then_some(())).await;
         Self { members, node, leader, follower, edge, _edge: child }
@@ -230,6 +244,23 @@ impl Cell {
         let key = self.signal_key();
         let Some(follower) = &mut self.follower else { return Ok(()) };
         self.connection.signal(&key, value).and_then(|()| follower())
+    }
+
+    /// Publishes until a subscriber gets a message.
+    fn reaches(&mut self, runtime: &Runtime, subscriber: &Node) -> Said<()> {
+        let mut subscription =
+            runtime.block_on(async { subscriber.subscribe(&self.key).await }).unwrap();
+        // A publication is not kept for a subscription that the publisher has yet to learn of.
+        let pause = Duration::from_millis(500);
+        for _ in 0..DEADLINE.as_millis() / pause.as_millis() {
+            self.connection.publish(&self.key)?;
+            let next =
+                runtime.block_on(async { tokio::time::timeout(pause, subscription.next()).await });
+            if let Ok(Ok(Some(_))) = next {
+                return Ok(());
+            }
+        }
+        Err("no publication arrived".to_owned())
     }
 
     fn refuses(
@@ -259,6 +290,18 @@ fn names_cause(causes: &[&str], result: Said<()>) -> Said<()> {
         Err(error) if causes.iter().any(|cause| error.to_lowercase().contains(cause)) => Ok(()),
         Err(error) => Err(format!("the error does not name the cause: {error}")),
     }
+}
+
+async fn node_without_replica(flags: &[&str]) -> (Child, Entry) {
+    let mut command = Command::new(zmesh_testkit::binary());
+    command.env_clear().args(["serve", "--exit-with-parent", "--id", "edge"]).args(PORTS);
+    command.args(["--bind", "tcp://127.0.0.1:0"]).args(flags);
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
+    let mut child = command.kill_on_drop(true).spawn().unwrap();
+    let mut entry = Entry { member: String::new(), key_file: None, ready: String::new() };
+    BufReader::new(child.stdout.take().unwrap()).read_line(&mut entry.ready).await.unwrap();
+    entry.member = entry.port("address");
+    (child, entry)
 }
 
 async fn single_member() -> (Processes, Entry) {
