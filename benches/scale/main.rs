@@ -1,5 +1,9 @@
-//! Scalability: the memory of a node by number of peers, and of a member by number of keys and
-//! topics.
+//! Scalability: the traffic of a mesh by number of nodes, the memory of a node by number of peers,
+//! and that of a member by number of keys and topics.
+//!
+//! `mesh`: all nodes in this process, on a simulated network and then with real sockets. It reports
+//! the bytes of a join and of an idle node, and the time until the mesh is whole after half of the
+//! nodes have restarted.
 //!
 //! `peers`: one node in a child process, and many peers in this process. Either the peers dial the
 //! node or the node dials them, and the only traffic is pings. It reports memory and file
@@ -21,6 +25,7 @@
 #![expect(clippy::unwrap_used, reason = "a failing benchmark should panic")]
 
 mod center;
+mod mesh;
 mod peers;
 mod state;
 
@@ -36,7 +41,7 @@ struct Options {
     part: Option<Part>,
     #[arg(long)]
     json: bool,
-    /// Write a chart of the `peers` results to this file.
+    /// Write a chart of the `mesh` or `peers` results to this file.
     #[arg(long, value_name = "FILE")]
     plot: Option<PathBuf>,
     /// The transport of the nodes.
@@ -55,6 +60,7 @@ struct Options {
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq, clap::ValueEnum)]
 enum Part {
+    Mesh,
     Peers,
     State,
 }
@@ -66,6 +72,9 @@ fn main() {
         return runtime.block_on(center::run(options.transport, dialed));
     }
     let runs = |part| options.part.is_none_or(|only| only == part);
+    if runs(Part::Mesh) {
+        mesh::run(&options);
+    }
     if runs(Part::Peers) {
         runtime.block_on(peers::run(&options));
     }
