@@ -328,3 +328,24 @@ async fn lagging_member_with_a_full_disk_catches_up_once_the_topics_are_trimmed(
     append_to_all(1).await;
     Kv::new(&client).with_timeout(TIMEOUT).set("lock", "the store works too").await.unwrap();
 }
+
+#[tokio::test]
+#[ignore = "full tier: fills a disk beside two other members"]
+async fn member_whose_disk_the_store_has_outgrown_catches_up_once_the_keys_are_deleted() {
+    let mut cluster = Processes::describe(3, &["--log-groups", "0", "--segment-bytes", "8MiB"]);
+    let Some(_disk) = SmallDisk::mount(cluster.data_dir(2), "60m") else { return };
+    for number in 0..3 {
+        cluster.spawn(number).await;
+    }
+    let client = cluster.client("client", 0).await;
+    let kv = Kv::new(&client).with_timeout(TIMEOUT);
+    for number in 0..150 {
+        kv.set(format!("k/{number}"), vec![7; 500_000]).await.unwrap();
+    }
+    for number in 0..150 {
+        kv.clear(format!("k/{number}")).await.unwrap();
+    }
+    kv.limits(Limits { history_bytes_max: 1 << 20, ..Limits::default() }).await.unwrap();
+    cluster.kill(1).await;
+    kv.set("lock", "needs the small member").await.unwrap();
+}

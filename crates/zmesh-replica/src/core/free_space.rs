@@ -190,6 +190,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             log_bytes,
             state_bytes,
             spare: totals.disk_spare,
+            is_follower_full: self.is_leader() && self.consensus.is_any_full(),
         });
     }
 
@@ -230,7 +231,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             if raft_id == self.raft_id() {
                 return !is_low;
             }
-            !self.consensus.is_low(raft_id) && (!is_low || self.is_active(raft_id))
+            !self.consensus.is_low(raft_id) && self.is_active(raft_id)
         };
         let voters = || self.consensus.membership().members().filter(|member| member.voter);
         voters().filter(|voter| has_spare(voter.raft_id)).count() > voters().count() / 2

@@ -55,6 +55,15 @@ pub(super) struct DiskPressure {
     pub(super) state_bytes: u64,
     /// The space beyond the node's reserve, if it is known.
     pub(super) spare: Option<u64>,
+    /// Whether a follower's disk is full. It may be unable to store the entries that shrink the
+    /// state, and then needs their result as a snapshot.
+    pub(super) is_follower_full: bool,
+}
+
+impl DiskPressure {
+    fn is_urgent(&self) -> bool {
+        self.spare == Some(0) || self.is_follower_full
+    }
 }
 
 /// What was applied since a snapshot.
@@ -219,7 +228,7 @@ impl SnapshotKeeper {
         let deleted = self.state_peak.saturating_sub(self.pressure.state_bytes);
         let has_shrunk = deleted >= (self.state_peak / SHRUNK_PARTS).max(INTERVAL_BYTES_MIN);
         let frees_space = self.replay.bytes >= early.max(INTERVAL_BYTES_MIN)
-            || (has_shrunk && self.pressure.spare == Some(0));
+            || (has_shrunk && self.pressure.is_urgent());
         entries > 0 && ((over_threshold && cost >= newest) || frees_space)
     }
 
@@ -304,7 +313,7 @@ impl SnapshotKeeper {
     /// changed.
     fn update_low_water_mark(&mut self, low_water: Option<u64>) -> bool {
         self.low_water = low_water;
-        let is_low = self.pressure.spare == Some(0);
+        let is_low = self.pressure.is_urgent();
         self.retention.set_low_on_space(self.log_is_full || self.was_refused || is_low);
         if self.retention.needs_pruning(low_water) {
             self.prune();

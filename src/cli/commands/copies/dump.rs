@@ -24,7 +24,7 @@ use crate::cli::{Connect, Context, interrupted};
 
 /// The suggested next step when there is no quorum.
 pub(crate) const QUORUM: &str =
-    "see `zmesh status --all`: more than half of the members must be up";
+    "see `zmesh status --all`: more than half of the members must be up, with disk space";
 /// How long to wait for a quorum before the work starts.
 pub(crate) const QUORUM_TIMEOUT: Duration = Duration::from_secs(30);
 /// Size of the write buffer in bytes.

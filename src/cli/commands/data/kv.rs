@@ -343,7 +343,9 @@ fn failed(error: &Error, effect: Effect, within: Duration) -> Failure {
             .next("start the missing nodes; the cluster forms once all members have started");
     }
     if [ErrorCode::NoQuorum, ErrorCode::NotLeader].contains(code) {
-        return failure.next("see `zmesh status --all`: more than half of the members must be up");
+        return failure.next(
+            "see `zmesh status --all`: more than half of the members must be up, with disk space",
+        );
     }
     failure
 }

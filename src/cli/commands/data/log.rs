@@ -178,7 +178,7 @@ impl LogFailure {
         let message = self.message.strip_prefix(&code).unwrap_or(&self.message);
         let failure = Failure::coded(exit(self.code, effect), self.code, message);
         if [ErrorCode::NoQuorum, ErrorCode::NotLeader].contains(&self.code) {
-            failure.next("see `zmesh status --all`: more than half of the members must be up")
+            failure.next("see `zmesh status --all`: more than half of the members must be up, with disk space")
         } else if self.code == ErrorCode::TopicUnknown {
             failure.next("see `zmesh log topics`")
         } else if [ErrorCode::OtherCluster, ErrorCode::TopicRemade].contains(&self.code) {

@@ -99,8 +99,9 @@ fn is_complete(marks: &[ComparedMark<'_>], service: &str) -> bool {
 /// Commits a mark. Returns its index and the members.
 async fn mark(client: &Client, admin: &Admin) -> Result<(u64, Vec<NodeId>), Failure> {
     let failed = |error: zmesh::replica::ClientError| {
-        Failure::from_code(error.code(), Effect::None, &error)
-            .next("see `zmesh status --all`: more than half of the members must be up")
+        Failure::from_code(error.code(), Effect::None, &error).next(
+            "see `zmesh status --all`: more than half of the members must be up, with disk space",
+        )
     };
     // Each step gets only part of the remaining time, to leave some for collecting the hashes.
     let roster = admin.members(client.time_left() / 3).await.map_err(failed)?;
