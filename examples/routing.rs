@@ -4,7 +4,7 @@
 //! by id: math-2 in zone b
 //! any two with role math: math-1, math-2
 //! all with 8 cores or more: math-2, store-1
-//! no match: no joined peer matches the filter (two nodes that only dial cannot reach each other: one must listen, with bind)
+//! no match: no joined peer matches the filter
 //! ```
 
 #![expect(clippy::print_stdout, reason = "an example shows its result")]

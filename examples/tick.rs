@@ -4,7 +4,7 @@
 //! cpu of web-1: 10 %
 //! cpu of web-1: 20 %
 //! cpu of web-1: 30 %
-//! a tick to nobody: nobody has not joined (two nodes that only dial cannot reach each other: one must listen, with bind)
+//! a tick to nobody: nobody has not joined
 //! ```
 
 #![expect(clippy::print_stdout, reason = "an example shows its result")]

@@ -161,7 +161,7 @@ CODES: dict[str, _Code] = {
     "CAS_FAILED": _Code(48, "none", False, "read the current value, then decide whether to retry", Conflict),
     "FENCED": _Code(49, "none", False, "stop the protected work, and acquire the lock again", LockLost),
     "COMPACTED": _Code(50, "none", False, "read the current state, and resume from its revision", Gone),
-    "QUOTA_EXCEEDED": _Code(51, "none", False, "delete what uses the memory (see `zmesh status`), or raise the limit"),
+    "QUOTA_EXCEEDED": _Code(51, "none", False, "delete what uses the memory, or raise the limit"),
     "LEASE_NOT_FOUND": _Code(52, "none", False, "create a new lease", LockLost),
     "LOCK_LOST": _Code(53, "none", False, "stop the protected work, and acquire the lock again", LockLost),
     "NOT_A_NUMBER": _Code(54, "none", False, "set the key to a 64-bit decimal integer"),
