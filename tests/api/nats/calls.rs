@@ -155,6 +155,23 @@ async fn a_stopping_port_waits_for_requests_in_flight_and_then_reports_their_eff
 }
 
 #[tokio::test]
+async fn a_more_specific_group_that_only_listens_leaves_a_call_to_the_handler() {
+    let port = Port::start();
+    let other = port.neighbor("other").await;
+    let mut listener = port.client("SUB math.a audit 1|SUB count.a audit 2|").await;
+    other.node.serve("math.*", sum).unwrap();
+    other.node.serve_stream("count.*", count).unwrap();
+    other.node.announced().await;
+    assert_eq!(call(&port.node, "math.a").await.unwrap().unwrap(), 3);
+    assert!(listener.receive().await.starts_with("MSG math.a 1 "));
+    let mut replies = port.node.call::<_, u32>("count.a", &2).stream().await.unwrap();
+    for expected in [Some(1), Some(2), None] {
+        assert_eq!(replies.next().await.unwrap(), expected);
+    }
+    assert!(listener.receive().await.starts_with("MSG count.a 2 "));
+}
+
+#[tokio::test]
 async fn a_queue_group_that_only_listens_swallows_no_call() {
     let port = Port::start();
     let other = port.neighbor("other").await;

@@ -1,6 +1,7 @@
 //! Shell: Sends one call to one server after another, until one has answered.
 //!
-//! Invariant: unless the call is idempotent, it is sent again only after an attempt without effect.
+//! Invariant: unless the call is idempotent, it is sent again only after an attempt without effect,
+//! or to one handler beside a queue group that may only listen.
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -24,7 +25,7 @@ use crate::node::{Encoded, InFlight, MessageBody, Node, RequestError, Undecoded,
 use crate::protocol::payload::PayloadError;
 use crate::time::Time;
 
-/// The longest time that an idempotent call waits for one server before it tries a second.
+/// The longest time that a hedged call waits for one server before it tries a second.
 const HEDGE_AFTER_MAX: Duration = Duration::from_secs(1);
 
 /// What the caller has chosen.
@@ -94,6 +95,10 @@ impl Attempts {
 
     /// Sends the call to the best server that has not been tried.
     pub(super) fn try_send(&mut self) -> Result<SendAttempt, RequestError> {
+        self.try_send_to(false)
+    }
+
+    fn try_send_to(&mut self, needs_handler: bool) -> Result<SendAttempt, RequestError> {
         // Half of the time is left for the server.
         let (halfway, end) = (self.began + self.timeout / 2, self.began + self.timeout);
         loop {
@@ -102,7 +107,8 @@ impl Attempts {
                 return Err(self.exhausted());
             }
             let Options { subject, except, .. } = &self.options;
-            let query = Query { subject, except: except.as_deref(), tried: &self.tried };
+            let (except, tried) = (except.as_deref(), &self.tried);
+            let query = Query { subject, except, tried, needs_handler };
             let server = match self.service.find(&self.node, now, query, now < halfway) {
                 FoundServer::Server(server) => server,
                 FoundServer::Later(until) if now < end => {
@@ -162,8 +168,8 @@ impl Attempts {
                 Some(flight) => flight,
                 None => Box::pin(self.send()).await?,
             };
-            let result = if self.options.is_idempotent {
-                Box::pin(self.hedged(&mut flight, &mut next)).await
+            let result = if self.options.is_idempotent || flight.server.may_only_listen {
+                Box::pin(self.hedged(&mut flight, &mut next, Flight::poll)).await
             } else {
                 poll_fn(|cx| flight.poll(cx)).await
             };
@@ -176,27 +182,31 @@ impl Attempts {
 
     /// Waits for `flight`, and involves a second server if that takes long. The flight that ends
     /// first is left in `flight`, and the other one in `other`.
-    async fn hedged(
+    pub(super) async fn hedged<T>(
         &mut self,
         flight: &mut Flight,
         other: &mut Option<Flight>,
-    ) -> Result<Option<Reply>, RequestError> {
+        poll: fn(&mut Flight, &mut TaskContext<'_>) -> Poll<T>,
+    ) -> T {
         let after = HEDGE_AFTER_MAX.min(self.timeout / 3);
-        if let Ok(result) = tokio::time::timeout(after, poll_fn(|cx| flight.poll(cx))).await {
+        if let Ok(result) = tokio::time::timeout(after, poll_fn(|cx| poll(flight, cx))).await {
             return result;
         }
-        self.service.suspect(&flight.server.node);
+        if self.options.is_idempotent {
+            self.service.suspect(&flight.server.node);
+        }
         self.tried.push(flight.server.tried(true));
-        let Ok(SendAttempt::Now(second)) = self.try_send() else {
-            return poll_fn(|cx| flight.poll(cx)).await;
+        // All queue groups have got the call already.
+        let Ok(SendAttempt::Now(second)) = self.try_send_to(!self.options.is_idempotent) else {
+            return poll_fn(|cx| poll(flight, cx)).await;
         };
         self.tried.push(second.server.tried(true));
         let second = other.insert(second);
         poll_fn(|cx| {
-            if let Poll::Ready(result) = flight.poll(cx) {
+            if let Poll::Ready(result) = poll(flight, cx) {
                 return Poll::Ready(result);
             }
-            let result = ready!(second.poll(cx));
+            let result = ready!(poll(second, cx));
             std::mem::swap(flight, second);
             Poll::Ready(result)
         })

@@ -73,6 +73,8 @@ pub(super) struct Query<'a> {
     pub(super) subject: &'a str,
     pub(super) except: Option<&'a str>,
     pub(super) tried: &'a [Tried],
+    /// Whether to leave out the fallbacks, and the servers that may only listen.
+    pub(super) needs_handler: bool,
 }
 
 /// The server of one attempt, which counts as in flight until this is dropped.
@@ -83,6 +85,7 @@ pub(super) struct Chosen {
     /// The id by which the server is addressed; `None` if the subject is enough.
     pub(super) offer: Option<u64>,
     pub(super) is_fallback: bool,
+    pub(super) may_only_listen: bool,
     /// Whether its node may not serve the subject.
     pub(super) is_denied: bool,
     _load: Arc<()>,
@@ -260,6 +263,7 @@ impl Directory {
             incarnation: known.reach.incarnation,
             offer: server.entry.is_addressed.then_some(id),
             is_fallback: rank.is_fallback,
+            may_only_listen: rank.may_only_listen,
             is_denied: rank.is_denied,
             _load: Arc::clone(&server.load),
         })
@@ -282,7 +286,8 @@ impl Directory {
         let KnownServer { entry, load, turn, shuffle } = known.servers.get(&id)?;
         let offer = entry.is_addressed.then_some(id);
         let tried = query.tried.iter().find(|it| it.offer == offer && it.node == *node);
-        let is_excluded = !entry.terms.tag.is_empty() && query.except == Some(&*entry.terms.tag);
+        let is_excluded = !entry.terms.tag.is_empty() && query.except == Some(&*entry.terms.tag)
+            || query.needs_handler && (entry.terms.is_fallback || entry.terms.may_only_listen);
         // A draining node still accepts its own calls, which its unfinished handlers may need.
         let has_withdrawn = known.reach.is_draining && *node != self.own;
         if is_excluded || has_withdrawn || tried.is_some_and(|tried| !tried.is_busy) {

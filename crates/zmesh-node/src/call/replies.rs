@@ -100,30 +100,53 @@ impl ReplyStream {
 
     /// Waits for the next batch or the end.
     async fn receive(&mut self) -> ReceivedBatch {
+        let mut other = None;
         while !self.is_complete {
-            let after = self.attempts.timeout;
-            let received = tokio::time::timeout(after, poll_fn(|cx| self.poll(cx))).await;
-            let peer = self.flight.server.node.clone();
-            match received.unwrap_or(Err(RequestError::Timeout { peer, after })) {
-                Err(error) if !self.has_begun => {
-                    self.attempts.failed(&self.flight.server, error)?;
-                    self.flight = self.attempts.send().await?;
+            let Self { attempts, flight, has_begun, .. } = self;
+            let after = attempts.timeout;
+            let part = tokio::time::timeout(after, async {
+                if flight.server.may_only_listen && !*has_begun {
+                    Box::pin(attempts.hedged(flight, &mut other, poll_part)).await
+                } else {
+                    poll_fn(|cx| poll_part(flight, cx)).await
                 }
-                received => return received,
+            });
+            let part = part.await;
+            let peer = self.flight.server.node.clone();
+            match part.unwrap_or(Err(RequestError::Timeout { peer, after })) {
+                Ok(StreamPart::Batch(batch)) => {
+                    (self.batch, self.has_begun) = (batch, true);
+                    return self.read();
+                }
+                Ok(StreamPart::Last(reply)) => {
+                    self.is_complete = true;
+                    return Ok(reply);
+                }
+                Err(error) if self.has_begun => return Err(error),
+                Err(error) => {
+                    self.attempts.failed(&self.flight.server, error)?;
+                    self.flight = match other.take() {
+                        Some(other) => other,
+                        None => self.attempts.send().await?,
+                    };
+                }
             }
         }
         Ok(None)
     }
+}
 
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<ReceivedBatch> {
-        if let Some(Poll::Ready(batch)) = self.flight.inbox.as_mut().map(|inbox| inbox.poll(cx)) {
-            (self.batch, self.has_begun) = (batch, true);
-            return Poll::Ready(self.read());
-        }
-        let last = ready!(self.flight.poll(cx));
-        self.is_complete = last.is_ok();
-        Poll::Ready(last)
+/// What a server sends next.
+enum StreamPart {
+    Batch(Bytes),
+    Last(Option<Reply>),
+}
+
+fn poll_part(flight: &mut Flight, cx: &mut Context<'_>) -> Poll<Result<StreamPart, RequestError>> {
+    if let Some(Poll::Ready(batch)) = flight.inbox.as_mut().map(|inbox| inbox.poll(cx)) {
+        return Poll::Ready(Ok(StreamPart::Batch(batch)));
     }
+    flight.poll(cx).map_ok(StreamPart::Last)
 }
 
 #[cfg(feature = "stream")]

@@ -155,7 +155,7 @@ impl Service {
         subject: &str,
         except: Option<&str>,
     ) -> bool {
-        let query = Query { subject, except, tried: &[] };
+        let query = Query { subject, except, tried: &[], needs_handler: false };
         !subject.starts_with('_') && self.following(node).directory.is_served(query)
     }
 
