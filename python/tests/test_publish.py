@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import json
+import signal
 import subprocess
+import sys
 import threading
 import time
 from collections.abc import Iterator
@@ -82,7 +84,7 @@ def test_slow_subscriber_policies_apply(shop: zmesh.Node, office: zmesh.Node) ->
 def test_publishers_wait_for_blocking_subscribers(
     cluster: Cluster, node: zmesh.Node, bind: str | None
 ) -> None:
-    """A node without an address relays its messages through a cluster member."""
+    """A node without an address reaches the subscriber through a relay."""
     with cluster.node(bind=bind, timeout=30) as source:
         for name in ["n1", "n2", "n3", *([source.id] if bind else [])]:
             node.wait_for(name, timeout=30)
@@ -91,6 +93,22 @@ def test_publishers_wait_for_blocking_subscribers(
         sending.start()
         assert [next(numbers).payload for _ in range(200)] == list(range(200))
         sending.join()
+
+
+def test_frozen_peer_does_not_delay_messages_for_others(shop: zmesh.Node) -> None:
+    script = f"import zmesh; node = zmesh.Node('a', bind='tcp://127.0.0.1:0', connect='{shop.address}'); input()"
+    with (
+        subprocess.Popen([sys.executable, "-c", script], stdin=subprocess.PIPE) as frozen,
+        zmesh.Node("office", connect=shop.address, timeout=5) as office,
+    ):
+        try:
+            for name in ["a", "shop"]:
+                office.wait_for(name, timeout=30)
+            orders = shop.subscribe("orders", timeout=30)
+            frozen.send_signal(signal.SIGSTOP)
+            assert (office.publish("orders", 1), next(orders).payload) == (1, 1)
+        finally:
+            frozen.kill()
 
 
 def test_messages_are_exchanged_with_the_binary(shop: zmesh.Node) -> None:

@@ -45,6 +45,21 @@ async fn publication_reaches_a_subscriber_that_only_dials() {
 }
 
 #[tokio::test]
+async fn subscriber_that_stops_costs_its_publishers_nothing() {
+    let relay = listening("relay").start().unwrap();
+    let shop = dialing(Node::builder("shop"), &relay).await;
+    let mailer = dialing(Node::builder("mailer"), &relay).await;
+    let _orders = mailer.subscribe("orders.>").await.unwrap();
+    for publisher in [&relay, &shop] {
+        until("the subscription", async || publisher.subscribers().pop()).await;
+    }
+    mailer.stop().await;
+    for publisher in [&relay, &shop] {
+        until("its end", async || publisher.subscribers().is_empty().then_some(())).await;
+    }
+}
+
+#[tokio::test]
 async fn calls_go_on_through_another_relay() {
     let first = listening("first").start().unwrap();
     let second = dialing(listening("second"), &first).await;

@@ -55,7 +55,7 @@ pub(crate) use self::lifecycle::pending_count::Counted;
 pub use self::peers::{FarView, PeerView};
 pub(crate) use self::peers::{
     HUB_POLICY_LABEL, IDENTITY_LABEL, POLICY_WORD, PUBLISH_LABEL, RELAYS_LABEL, Remote,
-    RequiredLabel, SUBSCRIBES_LABEL, UPLINK_LABEL, VISITOR_LABEL, follows_relays,
+    RequiredLabel, SUBSCRIBES_LABEL, UNRELAYED_LABEL, UPLINK_LABEL, VISITOR_LABEL, follows_relays,
 };
 pub(crate) use self::permissions::{Behalf, OwnRights, Principal};
 pub use self::send::any_peer::Any;

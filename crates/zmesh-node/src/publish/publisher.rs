@@ -330,13 +330,24 @@ impl Publisher {
         Some(removed.counts)
     }
 
+    /// Removes the subscriptions of a node that stops, since it cannot return for its losses.
+    pub(super) fn stopped(&mut self, node: &NodeId, incarnation: Incarnation) {
+        if self.peers.get(node).is_some_and(|peer| peer.incarnation == incarnation) {
+            self.unsubscribe_all(node);
+        }
+    }
+
     fn forget(&mut self, node: &NodeId) {
+        self.unsubscribe_all(node);
+        self.peers.remove(node);
+    }
+
+    fn unsubscribe_all(&mut self, node: &NodeId) {
         let ids = self.peers.get(node).into_iter().flat_map(|peer| peer.subscriptions.keys());
         let ids: Vec<u64> = ids.copied().collect();
         for id in ids {
             self.unsubscribe(node, id);
         }
-        self.peers.remove(node);
     }
 
     fn progress(&mut self, node: &NodeId, progress: ReadProgress) {

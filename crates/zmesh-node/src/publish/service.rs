@@ -26,7 +26,7 @@ use crate::id::{Incarnation, NodeId};
 use crate::node::distance::{Distance, Reach};
 use crate::node::{
     Burst, HandlerError, Node, OwnRights, PUBLISH_LABEL, Principal, RequiredLabel,
-    SUBSCRIBES_LABEL, TickError,
+    SUBSCRIBES_LABEL, TickError, UNRELAYED_LABEL, follows_relays,
 };
 use crate::protocol::envelope::Subject;
 use crate::protocol::headers::Headers;
@@ -83,6 +83,10 @@ struct LinkedNodes {
     refreshed: Time,
     nodes: BTreeMap<NodeId, LinkedNode>,
     announced: BTreeMap<NodeId, RequiredLabel>,
+    /// The nodes that follow relays, which those of earlier releases do not.
+    current: Vec<NodeId>,
+    /// A peer that may have subscribers which no relay offers a route to.
+    unrelayed_via: Option<NodeId>,
     own: OwnRights,
     /// Until when further nodes may become reachable through a relay.
     awaits_relay: Option<Time>,
@@ -366,6 +370,14 @@ impl Service {
     }
 }
 
+/// See [`crate::__private::unrelayed_via`].
+pub(crate) fn unrelayed_via(node: &Node) -> (bool, Option<NodeId>) {
+    let service = Service::of(node);
+    let mut publishing = service.publishing.lock();
+    service.refresh(node, service.clock.now(), &mut publishing);
+    (!publishing.links.announced.is_empty(), publishing.links.unrelayed_via.clone())
+}
+
 impl Publishing {
     /// When to check again, if a subscriber would miss a message only because the policy has not
     /// arrived yet.
@@ -403,22 +415,35 @@ impl LinkedNodes {
     fn of(node: &Node, now: Time) -> (Self, BTreeMap<NodeId, Principal>) {
         let mut restricted = BTreeMap::new();
         let (mut nodes, mut announced) = (BTreeMap::new(), BTreeMap::new());
-        let revision = node.for_each_reachable(|peer, labels, Reach { distance, .. }, sender| {
+        let (mut current, mut unrelayed) = (Vec::new(), Vec::new());
+        let revision = node.for_each_reachable(|peer, labels, reach, sender| {
+            let Reach { distance, is_draining, .. } = reach;
             restricted.extend(sender.map(|sender| (peer.clone(), sender)));
             let Some(value) = labels.get(PUBLISH_LABEL) else { return };
             // Later builds may append fields.
             let incarnation = value.split(' ').next().unwrap_or_default();
             let Ok(incarnation) = u64::from_str_radix(incarnation, 16) else { return };
+            let is_current = follows_relays(labels);
+            current.extend(is_current.then(|| peer.clone()));
+            if !is_draining && (!is_current || labels.contains_key(UNRELAYED_LABEL)) {
+                unrelayed.push(peer.clone());
+            }
             let subscribes = labels.contains_key(SUBSCRIBES_LABEL);
             let incarnation = Incarnation(incarnation);
             nodes.insert(peer.clone(), LinkedNode { incarnation, subscribes, distance });
             let label = PUBLISH_LABEL.into();
             announced.insert(peer.clone(), RequiredLabel { label, value: value.as_str().into() });
         });
-        let (own, awaits_relay) = (node.own_rights(), node.awaits_relay());
-        (
-            Self { revision: Some(revision), refreshed: now, nodes, announced, own, awaits_relay },
-            restricted,
-        )
+        let links = Self {
+            revision: Some(revision),
+            refreshed: now,
+            nodes,
+            announced,
+            current,
+            unrelayed_via: unrelayed.into_iter().find(|peer| node.peer(peer.as_str()).is_some()),
+            own: node.own_rights(),
+            awaits_relay: node.awaits_relay(),
+        };
+        (links, restricted)
     }
 }

@@ -1,5 +1,6 @@
 //! Shell: The part of pub/sub in a node's drain and stop.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -35,9 +36,17 @@ impl Participant for Service {
 
     fn last_ticks(&self) -> Vec<LastTick> {
         let mut publishing = self.publishing.lock();
-        let others = publishing.counted().final_counts().filter(|(node, _)| **node != self.own);
+        let links = Arc::clone(&publishing.links);
+        let mut counts = BTreeMap::from_iter(publishing.counted().final_counts());
+        if self.has_task.load(Ordering::Acquire) {
+            // The same tick tells the publishers that the subscriptions have ended.
+            for node in &links.current {
+                counts.entry(node).or_default();
+            }
+        }
+        counts.remove(&self.own);
         let head = |counts: &[_]| PublishEnvelope::head(self.incarnation, counts, None);
-        others.map(|(node, counts)| (node.clone(), BURST, head(&counts))).collect()
+        counts.into_iter().map(|(node, counts)| (node.clone(), BURST, head(&counts))).collect()
     }
 }
 

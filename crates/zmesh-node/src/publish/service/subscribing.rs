@@ -235,6 +235,12 @@ impl Service {
         envelope: PublishEnvelope,
         screening: &Screening,
     ) {
+        if envelope.contents.is_empty() {
+            let mut publishing = self.publishing.lock();
+            publishing.counted();
+            publishing.table.stopped(from, envelope.origin);
+            self.changed.notify_waiters();
+        }
         let mut subscribing = self.subscribing.lock();
         let taken = subscribing.table.receive(self.clock.now(), from, envelope, screening);
         self.release(subscribing, &taken);
