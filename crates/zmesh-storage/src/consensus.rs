@@ -589,7 +589,12 @@ impl<L: Log> Consensus<L> {
 
     fn post(&mut self, messages: Vec<Message>) {
         let (has_room, is_low) = (!self.room.is_full, self.room.is_low);
-        let report = Report { promise: self.promise.advertised(), has_room, is_low };
+        let report = Report {
+            promise: self.promise.advertised(),
+            has_room,
+            is_low,
+            held_mib: self.room.held_mib,
+        };
         for mut message in messages {
             if message.get_msg_type() == MessageType::MsgHeartbeatResponse {
                 report.put(&mut message);

@@ -349,3 +349,30 @@ async fn member_whose_disk_the_store_has_outgrown_catches_up_once_the_keys_are_d
     cluster.kill(1).await;
     kv.set("lock", "needs the small member").await.unwrap();
 }
+
+/// The member has some of the records that stay, so the leader's log continues where its own ends.
+#[tokio::test]
+#[ignore = "full tier: fills a disk beside two other members"]
+async fn member_whose_disk_a_topic_has_outgrown_catches_up_once_that_is_trimmed() {
+    let mut cluster = Processes::describe(3, &["--log-groups", "1", "--segment-bytes", "8MiB"]);
+    let Some(_disk) = SmallDisk::mount(cluster.data_dir(2), "120m") else { return };
+    for number in 0..3 {
+        cluster.spawn(number).await;
+    }
+    let client = cluster.client("client", 0).await;
+    let topic = Log::new(&client).with_timeout(TIMEOUT).topic("events");
+    let append = async || topic.append(Record::new(vec![7; 500_000])).await.unwrap();
+    let mut records = 0;
+    while !std::fs::read_to_string(cluster.log(2)).unwrap().contains("no space left") {
+        append().await;
+        records += 1;
+    }
+    for _ in 0..10 {
+        append().await;
+    }
+    topic.trim(records - 60).await.unwrap();
+    let is_reset = || std::fs::read_to_string(cluster.log(2)).unwrap().contains("from a snapshot");
+    until("the member installs a snapshot", async || is_reset().then_some(())).await;
+    cluster.kill(1).await;
+    append().await;
+}

@@ -184,6 +184,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.space.snapshot_reserve = totals.snapshot_reserve;
         self.space.is_node_low = totals.disk_spare.is_some_and(|spare| spare < LOW_BYTES);
         self.space.holds_records = log_bytes.is_some();
+        self.consensus.set_held_bytes(log_bytes.unwrap_or(0));
         let state_bytes =
             StatePart::ALL.iter().map(|it| self.accounting.footprint().get(*it)).sum();
         self.snapshots.set_pressure(DiskPressure {
@@ -191,6 +192,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             state_bytes,
             spare: totals.disk_spare,
             is_follower_full: self.is_leader() && self.consensus.is_any_full(),
+            stranded: self.consensus.stranded_index(),
         });
     }
 

@@ -58,6 +58,8 @@ pub(super) struct DiskPressure {
     /// Whether a follower's disk is full. It may be unable to store the entries that shrink the
     /// state, and then needs their result as a snapshot.
     pub(super) is_follower_full: bool,
+    /// The last index of a follower that only a later snapshot can free of dropped records.
+    pub(super) stranded: Option<u64>,
 }
 
 impl DiskPressure {
@@ -209,7 +211,9 @@ impl SnapshotKeeper {
         let start = self.newest.as_ref().map_or(Bootstrap::INDEX, |newest| newest.point.index);
         let entries = applied - start;
         // On a full disk, a snapshot frees the space of the log.
-        if self.wanted || (self.log_is_full && entries > 0) {
+        let is_needed = self.log_is_full
+            || self.pressure.stranded.is_some_and(|last| start <= last && last < applied);
+        if self.wanted || (is_needed && entries > 0) {
             return true;
         }
         let work = self.replay.time.as_millis() * WORK_BYTES_PER_SECOND / 1_000;
@@ -379,6 +383,14 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         let newest = newest.as_ref().map_or(0, |newest| newest.bytes);
         // If a state machine refers to the log, its snapshots contain little of the log's data.
         newest + if low_water.or(pressure.log_bytes).is_some() { newest } else { replay.bytes }
+    }
+
+    /// Whether a stranded follower can be offered a snapshot once all records have been relocated.
+    pub(crate) fn awaits_relocation(&self) -> bool {
+        let SnapshotKeeper { retention, pressure, low_water, .. } = &self.snapshots;
+        let (Some(last), Some(low_water)) = (pressure.stranded, *low_water) else { return false };
+        let first_useful = retention.points().map(|point| point.index).find(|index| *index > last);
+        first_useful.is_some_and(|index| index >= low_water)
     }
 
     /// The most that must be relocated before the space of older records returns.

@@ -117,6 +117,8 @@ pub struct DriverHandle {
     pub clock_skew: Mutex<Option<i64>>,
     /// Whether a member has only the reserve of its disk left.
     pub is_short_of_disk: AtomicBool,
+    /// Whether a follower with a full disk cannot catch up until all records have been relocated.
+    pub awaits_relocation: AtomicBool,
     /// The applied index that was last announced.
     pub applied: AtomicU64,
     /// The Raft id, once the driver runs.
@@ -194,6 +196,7 @@ impl DriverHandle {
             agreed: AtomicU32::new(0),
             clock_skew: Mutex::new(None),
             is_short_of_disk: AtomicBool::new(false),
+            awaits_relocation: AtomicBool::new(false),
             applied: AtomicU64::new(0),
             raft_id: OnceLock::new(),
             term: AtomicU64::new(0),

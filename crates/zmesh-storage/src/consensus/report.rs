@@ -19,6 +19,8 @@ pub(super) struct Report {
     pub(super) has_room: bool,
     /// Whether only the reserve is left, which retained records may not use.
     pub(super) is_low: bool,
+    /// The size of the log that the state machine refers to, in MiB.
+    pub(super) held_mib: u64,
 }
 
 /// What the local disk can take.
@@ -26,6 +28,7 @@ pub(super) struct Report {
 pub(super) struct DiskRoom {
     pub(super) is_full: bool,
     pub(super) is_low: bool,
+    pub(super) held_mib: u64,
     /// The bytes of entries that are still accepted, if the owner measures its disk.
     allowance: Option<u64>,
     /// The size of the leader's last entries, if they did not fit.
@@ -37,6 +40,8 @@ pub(super) struct DiskRoom {
 const REPORTS: u64 = 1;
 const IS_FULL: u64 = 2;
 const IS_LOW: u64 = 4;
+/// The bits from this one on hold [`Report::held_mib`].
+const HELD_SHIFT: u32 = 16;
 /// An upper bound on the overhead of an entry in the WAL.
 pub(super) const ENTRY_BYTES: usize = 64;
 
@@ -50,6 +55,7 @@ impl Report {
     pub(super) fn put(self, answer: &mut Message) {
         let flag = |is_set, flag| if is_set { flag } else { 0 };
         answer.log_term = REPORTS | flag(!self.has_room, IS_FULL) | flag(self.is_low, IS_LOW);
+        answer.log_term |= self.held_mib << HELD_SHIFT;
         answer.reject_hint = u64::try_from(self.promise.as_millis()).unwrap_or(u64::MAX);
     }
 
@@ -57,7 +63,8 @@ impl Report {
     pub(super) fn of(answer: &Message) -> Option<Self> {
         let promise = Duration::from_millis(answer.reject_hint);
         let (has_room, is_low) = (answer.log_term & IS_FULL == 0, answer.log_term & IS_LOW != 0);
-        (answer.log_term & REPORTS != 0).then_some(Self { promise, has_room, is_low })
+        let held_mib = answer.log_term >> HELD_SHIFT;
+        (answer.log_term & REPORTS != 0).then_some(Self { promise, has_room, is_low, held_mib })
     }
 }
 
@@ -83,6 +90,20 @@ impl<L: Log> Consensus<L> {
     pub fn set_reserve(&mut self, is_low: bool, bytes: u64) {
         let unwritten = self.node.store().unconfirmed_bytes();
         (self.room.is_low, self.room.allowance) = (is_low, Some(bytes.saturating_sub(unwritten)));
+    }
+
+    /// Sets the size of the log that the state machine refers to.
+    pub fn set_held_bytes(&mut self, bytes: u64) {
+        self.room.held_mib = bytes >> 20;
+    }
+
+    /// The last index of a follower whose disk is full of records that this replica has dropped. It
+    /// may be unable to store the entries that precede the command that drops them.
+    pub fn stranded_index(&self) -> Option<u64> {
+        let is_stranded = |it: &Report| !it.has_room && it.held_mib > self.room.held_mib + 1;
+        let stranded = self.reports.iter().filter(|(_, report)| is_stranded(report));
+        let matched = stranded.filter_map(|(id, _)| Some(self.node.raft.prs().get(*id)?.matched));
+        matched.filter(|index| self.role() == Role::Leader && *index < self.commit()).max()
     }
 
     /// The size of the leader's last entries if they were dropped for lack of space, or zero.
@@ -158,7 +179,12 @@ mod tests {
         let mut answer = Message::default();
         assert_eq!(Report::of(&answer), None);
         for has_room in [true, false] {
-            let report = Report { promise: Duration::from_millis(150), has_room, is_low: true };
+            let report = Report {
+                promise: Duration::from_millis(150),
+                has_room,
+                is_low: true,
+                held_mib: 165,
+            };
             report.put(&mut answer);
             assert_eq!(Report::of(&answer), Some(report));
         }

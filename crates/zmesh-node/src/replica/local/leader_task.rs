@@ -143,6 +143,13 @@ impl Leader {
         self.replica().is_ok_and(is_short)
     }
 
+    /// Whether a follower with a full disk cannot catch up until all records have been relocated.
+    pub fn awaits_relocation(&self) -> bool {
+        let awaits =
+            |it: Replica| it.handle.shared.driver.awaits_relocation.load(Ordering::Relaxed);
+        self.replica().is_ok_and(awaits)
+    }
+
     /// How long this step may wait for work before it returns without having done any.
     pub fn idle_max(&self) -> Duration {
         self.idle_max

@@ -2,7 +2,8 @@
 //!
 //! The Raft log is usually allowed twice the size of its records, which saves rewriting. On a nearly
 //! full disk, the space of dropped records is needed immediately. So all older records are then
-//! relocated, and the log before them is deleted as that proceeds.
+//! relocated, and the log before them is deleted as that proceeds. That also lets a follower whose
+//! disk is full of dropped records start again from a snapshot.
 
 use std::time::Duration;
 
@@ -40,8 +41,8 @@ impl LeaderTask for Reclaimer {
                 let (index, report) = report(leader).await?;
                 let overhead = self.overhead_per_mib * (report.retained >> 20);
                 let gain = report.log.saturating_sub(report.retained + overhead);
-                self.pass =
-                    (gain >= (report.retained / GAIN_PARTS).max(GAIN_BYTES_MIN)).then_some(index);
+                let pays = gain >= (report.retained / GAIN_PARTS).max(GAIN_BYTES_MIN);
+                self.pass = (pays || leader.awaits_relocation()).then_some(index);
             }
             return Ok(());
         };
