@@ -96,7 +96,9 @@ def test_publishers_wait_for_blocking_subscribers(
 
 
 def test_frozen_peer_does_not_delay_messages_for_others(shop: zmesh.Node) -> None:
-    script = f"import zmesh; node = zmesh.Node('a', bind='tcp://127.0.0.1:0', connect='{shop.address}'); input()"
+    script = (
+        f"import zmesh; node = zmesh.Node('a', bind='tcp://127.0.0.1:0', connect='{shop.address}'); input()"
+    )
     with (
         subprocess.Popen([sys.executable, "-c", script], stdin=subprocess.PIPE) as frozen,
         zmesh.Node("office", connect=shop.address, timeout=5) as office,
