@@ -346,6 +346,8 @@ async fn member_whose_disk_the_store_has_outgrown_catches_up_once_the_keys_are_d
         kv.clear(format!("k/{number}")).await.unwrap();
     }
     kv.limits(Limits { history_bytes_max: 1 << 20, ..Limits::default() }).await.unwrap();
+    let is_reset = || std::fs::read_to_string(cluster.log(2)).unwrap().contains("from a snapshot");
+    until("the member installs a snapshot", async || is_reset().then_some(())).await;
     cluster.kill(1).await;
     kv.set("lock", "needs the small member").await.unwrap();
 }
