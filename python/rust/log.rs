@@ -262,20 +262,46 @@ impl Log {
         &self,
         topic: &str,
         group: String,
-        settings: (GroupOptions, Option<Backoff>, bool),
+        settings: (GroupOptions, Option<Backoff>, bool, bool),
         offset: Option<Unsigned>,
         only_new: bool,
         timeout: Option<Seconds>,
     ) -> PyResult<Operation> {
         self.on_topic(topic, timeout, |topic| async move {
-            let (options, backoff, ordered_by_key) = settings;
+            let (options, backoff, ordered_by_key, updates) = settings;
             let (group, start) = (topic.group(group), start(offset, only_new));
-            if backoff.is_none() && !ordered_by_key {
-                return Ok(group.create(start, options.0).await?);
-            }
             let backoff = backoff.map(|backoff| backoff.0).unwrap_or_default();
             let policy = GroupPolicy::default().backoff(backoff).ordered_by_key(ordered_by_key);
+            if updates {
+                return Ok(group.create_or_configure(start, options.0, policy).await?);
+            }
             Ok(group.create_with(start, options.0, policy).await?)
+        })
+    }
+
+    fn pause_group(
+        &self,
+        topic: &str,
+        group: String,
+        is_paused: bool,
+        timeout: Option<Seconds>,
+    ) -> PyResult<Operation> {
+        self.on_topic(topic, timeout, |topic| async move {
+            let group = topic.group(group);
+            Ok(if is_paused { group.pause().await } else { group.resume().await }?)
+        })
+    }
+
+    fn move_group(
+        &self,
+        topic: &str,
+        group: String,
+        offset: Option<Unsigned>,
+        only_new: bool,
+        timeout: Option<Seconds>,
+    ) -> PyResult<Operation> {
+        self.on_topic(topic, timeout, |topic| async move {
+            Ok(topic.group(group).move_to(start(offset, only_new)).await?)
         })
     }
 

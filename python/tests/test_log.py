@@ -139,6 +139,20 @@ def test_records_of_a_dead_consumer_go_to_another(cluster: Cluster, node: zmesh.
     assert sorted(got) == ["a", "b", "c"]
 
 
+def test_consumer_group_is_changed_in_place(node: zmesh.Node) -> None:
+    log = node.log
+    log.extend("changed", ["a", "b"])
+    log.create_group("changed", "g")
+    log.create_group("changed", "g", zmesh.GroupOptions(tries=9), update=True)
+    log.pause_group("changed", "g")
+    log.move_group("changed", "g", 1)
+    with log.join("changed", "g", timeout=0.3) as member:
+        assert (member.options.tries, list(member)) == (9, [])
+    log.resume_group("changed", "g")
+    with log.join("changed", "g", timeout=30) as member, next(member) as job:
+        assert job.record.text == "b"
+
+
 def test_headers_reach_every_kind_of_reader(node: zmesh.Node) -> None:
     """A record without headers has an empty mapping."""
     log = node.log

@@ -17,6 +17,7 @@ mod dump;
 mod env;
 mod failover;
 mod fuzz;
+mod group_changes;
 mod hostile_mesh;
 mod hostile_wire;
 mod http;

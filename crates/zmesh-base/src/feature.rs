@@ -90,6 +90,8 @@ features! {
     ContinuousAge = 5,
     /// Writes of a restore, which may fill the store as far as a running cluster can.
     RestoreWrites = 5,
+    /// Configuring, pausing and moving consumer groups, and remembering the deleted ones.
+    GroupChanges = 5,
 }
 
 impl Feature {

@@ -264,6 +264,7 @@ class Log:
         start: int | Literal["first", "next"] = "first",
         backoff: Backoff | None = None,
         ordered_by_key: bool = False,
+        update: bool = False,
         timeout: float | None = None,
     ) -> None:
         """Creates a consumer group. Only needed for non-default options: joining also creates it.
@@ -271,13 +272,38 @@ class Log:
         :param backoff: the delay before a failed record is retried
         :param ordered_by_key: deliver the records of one key one at a time and in order; a dead letter then
             blocks its key until it is retried or dropped
+        :param update: if it exists with other options or another backoff, change them while its consumers run
 
         >>> await log.create_group("jobs", "mailers", zmesh.GroupOptions(tries=3), start="next")
         """
         offset = None if start == "first" or start == "next" else start
-        settings = options, backoff, bool(ordered_by_key)
+        settings = options, backoff, bool(ordered_by_key), bool(update)
         operation = self._native.create_group(topic, group, settings, offset, start == "next", timeout)
         await self._runtime.wait(operation)
+
+    async def pause_group(self, topic: str, group: str, *, timeout: float | None = None) -> None:
+        """Stops deliveries until `resume_group`. Consumers can still settle the records that they have.
+
+        >>> await log.pause_group("jobs", "mailers")
+        """
+        await self._runtime.wait(self._native.pause_group(topic, group, True, timeout))
+
+    async def resume_group(self, topic: str, group: str, *, timeout: float | None = None) -> None:
+        """Ends a pause.
+
+        >>> await log.resume_group("jobs", "mailers")
+        """
+        await self._runtime.wait(self._native.pause_group(topic, group, False, timeout))
+
+    async def move_group(
+        self, topic: str, group: str, to: int | Literal["first", "next"], *, timeout: float | None = None
+    ) -> None:
+        """Continues at another offset. Every record from there on runs again, and earlier ones are skipped.
+
+        >>> await log.move_group("jobs", "mailers", "first")
+        """
+        offset = None if to == "first" or to == "next" else to
+        await self._runtime.wait(self._native.move_group(topic, group, offset, to == "next", timeout))
 
     async def delete_group(self, topic: str, group: str, *, timeout: float | None = None) -> None:
         """Deletes a consumer group. The topic keeps its records.

@@ -269,10 +269,16 @@ class Log:
         self,
         topic: str,
         group: str,
-        settings: tuple[GroupOptions, Backoff | None, bool],
+        settings: tuple[GroupOptions, Backoff | None, bool, bool],
         offset: int | None,
         only_new: bool,
         timeout: float | None,
+    ) -> Operation[None]: ...
+    def pause_group(
+        self, topic: str, group: str, is_paused: bool, timeout: float | None
+    ) -> Operation[None]: ...
+    def move_group(
+        self, topic: str, group: str, offset: int | None, only_new: bool, timeout: float | None
     ) -> Operation[None]: ...
     def delete_group(self, topic: str, group: str, timeout: float | None) -> Operation[None]: ...
     def join(self, topic: str, group: str, name: str, prefetch: int) -> Operation[Consumer]: ...

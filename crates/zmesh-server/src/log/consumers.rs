@@ -11,6 +11,7 @@
 //! Pure and deterministic: equal commands produce equal states and snapshots. Time enters as log
 //! time or, below feature level 4, through [alarms](GroupAlarm).
 
+mod changes;
 mod clock;
 mod compacted;
 mod dead_letters;

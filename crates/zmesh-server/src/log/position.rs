@@ -10,7 +10,7 @@ pub(crate) mod client;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use zmesh_node::log::consumers::{DeadLetter, GroupOptions, GroupPolicy};
+use zmesh_node::log::consumers::{DeadLetter, GroupOptions, GroupPolicy, PENDING_MAX};
 
 use crate::codec::{Name, Plain, Trailing, Wire};
 use crate::log::name::is_name;
@@ -110,7 +110,7 @@ impl GroupPosition {
             && are_distinct
             && are_backlogs
             && (policy.ordered_by_key || keys.is_empty())
-            && delivered + dead.len().saturating_sub(options.dead_max as usize)
-                <= options.pending_max as usize
+            // The limits may have been lowered below what the consumer group holds.
+            && delivered + dead.len() <= 2 * PENDING_MAX as usize
     }
 }

@@ -18,6 +18,7 @@ mod cursors;
 mod dead_letters;
 mod discard;
 mod from;
+mod group_options;
 mod groups;
 mod input;
 mod print;
@@ -109,14 +110,14 @@ impl LogSession {
     }
 
     /// Awaits a read-only operation that precedes a change. Closes the session only if it fails.
-    async fn check<T>(
+    async fn check<T, E: Into<LogFailure>>(
         self,
-        query: impl Future<Output = Result<T, Error>>,
+        query: impl Future<Output = Result<T, E>>,
     ) -> Result<(Self, T), Failure> {
         match query.await {
             Ok(found) => Ok((self, found)),
             Err(error) => {
-                let failure = LogFailure::from(error).failure(Effect::None, self.client.timeout());
+                let failure = error.into().failure(Effect::None, self.client.timeout());
                 self.client.close().await;
                 Err(failure.adding("nothing was changed"))
             }

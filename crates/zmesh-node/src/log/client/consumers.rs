@@ -1,5 +1,6 @@
 //! The client side of consumer groups.
 
+mod changes;
 pub(in crate::log) mod claim;
 mod consumer;
 pub(in crate::log) mod dead_letters;

@@ -12,8 +12,8 @@ use super::options::{TIMEOUT_MAX, as_millis};
 use super::refusal::Refusal;
 use crate::codec::{Malformed, Reader, Wire};
 
-/// How a consumer group retries and orders its records. It is fixed when the consumer group is
-/// [created](crate::log::groups::Group::create_with).
+/// How a consumer group retries and orders its records. The ordering is fixed when the consumer
+/// group is [created](crate::log::groups::Group::create_with).
 ///
 /// # Examples
 ///
@@ -76,6 +76,10 @@ pub struct PolicyStatus {
     #[doc(hidden)]
     #[serde(skip)]
     pub repeats: u64,
+    /// Whether the consumer group is [paused](crate::log::groups::Group::pause).
+    #[wire(skip)]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_paused: bool,
 }
 
 impl GroupPolicy {
@@ -120,6 +124,12 @@ impl Backoff {
     /// A backoff that starts at `initial`, with defaults for the rest.
     pub fn new(initial: Duration) -> Self {
         Self { initial, factor: 2.0, maximum: initial.max(Duration::from_secs(60)), jitter: 0.2 }
+    }
+
+    /// Sets [`initial`](Self#structfield.initial), and raises the maximum to it if necessary.
+    #[must_use]
+    pub fn initial(self, initial: Duration) -> Self {
+        Self { initial, maximum: self.maximum.max(initial), ..self }
     }
 
     /// Sets [`factor`](Self#structfield.factor).
@@ -183,7 +193,7 @@ impl PolicyStatus {
         (blocked_keys, blocked_records): (u64, u64),
         repeats: u64,
     ) -> Self {
-        Self { policy, blocked_keys, blocked_records, repeats }
+        Self { policy, blocked_keys, blocked_records, repeats, is_paused: false }
     }
 }
 

@@ -73,6 +73,20 @@ zmesh_protocol::table! {
     [18] ConsumerPolicies => SkipRecords {
         group: String as GroupText, member: u64, deliveries: Vec<Settlement>, gap: Range<u64>
     } -> Vec<Outcome> as AsOutcomes;
+    /// Replaces the options and the backoff. The ordering must be the same.
+    [19] GroupChanges => ConfigureGroup {
+        group: String as GroupText, options: GroupOptions, policy: GroupPolicy
+    } -> () as AsDone;
+    /// Stops or resumes deliveries.
+    [20] GroupChanges => PauseGroup { group: String as GroupText, is_paused: bool } -> () as AsDone;
+    /// Continues at another position, under a new id and without consumers.
+    [21] GroupChanges => MoveGroup { group: String as GroupText, start: Start } -> () as AsDone;
+    /// Like [`JoinGroup`], but does not recreate a consumer group that was deleted.
+    [22] GroupChanges => JoinUnlessDeleted { group: String as GroupText, name: String as GroupText }
+        -> (u64, GroupOptions) as Tagged<2, (Plain, Plain)>;
+    /// Like [`KeepMember`], and responds with the current options.
+    [23] GroupChanges => RenewMember { group: String as GroupText, member: u64 }
+        -> GroupOptions as Tagged<23>;
 }
 
 zmesh_protocol::table! {
@@ -97,6 +111,8 @@ zmesh_protocol::table! {
         -> Vec<(String, PolicyStatus)> as Tagged<16, List<(GroupText, Plain)>>;
     /// The lineage and position of the first consumer group after a name, or nothing.
     [17] MirrorPromotion => NextPosition { after: Bytes as Rest } -> Bytes as Tagged<17, Rest>;
+    /// The names of the paused consumer groups.
+    [96] GroupChanges => ListPaused {} -> Vec<String> as Tagged<96, List<GroupText>>;
 }
 
 impl ConsumerCommand {
@@ -116,12 +132,17 @@ impl ConsumerCommand {
         match self {
             Self::CreateGroup(CreateGroup { group, .. })
             | Self::CreateWithPolicy(CreateWithPolicy { group, .. })
+            | Self::ConfigureGroup(ConfigureGroup { group, .. })
             | Self::DeleteGroup(DeleteGroup { group })
             | Self::DropDead(DropDead { group, .. })
             | Self::FetchRecords(FetchRecords { group, .. })
             | Self::JoinGroup(JoinGroup { group, .. })
+            | Self::JoinUnlessDeleted(JoinUnlessDeleted { group, .. })
             | Self::KeepMember(KeepMember { group, .. })
             | Self::LeaveGroup(LeaveGroup { group, .. })
+            | Self::MoveGroup(MoveGroup { group, .. })
+            | Self::PauseGroup(PauseGroup { group, .. })
+            | Self::RenewMember(RenewMember { group, .. })
             | Self::RequeueDead(RequeueDead { group, .. })
             | Self::RetryRecords(RetryRecords { group, .. })
             | Self::SettleRecords(SettleRecords { group, .. })
@@ -133,11 +154,13 @@ impl ConsumerCommand {
     fn check(&self) -> Result<(), Refusal> {
         let check_count = |count| if count <= BATCH_MAX { Ok(()) } else { Err(Refusal::Malformed) };
         match self {
+            Self::ConfigureGroup(it) => it.options.check().and_then(|()| it.policy.check()),
             Self::CreateGroup(it) => it.options.check(),
             Self::CreateWithPolicy(it) => it.options.check().and_then(|()| it.policy.check()),
             Self::DropDead(DropDead { offsets, .. })
             | Self::RequeueDead(RequeueDead { offsets, .. }) => check_count(offsets.len()),
             Self::JoinGroup(it) => check_name(&it.name),
+            Self::JoinUnlessDeleted(it) => check_name(&it.name),
             Self::SettleRecords(SettleRecords { verdict: Verdict::Again { after }, .. })
                 if *after > TIMEOUT_MAX =>
             {
@@ -148,6 +171,9 @@ impl ConsumerCommand {
             | Self::FetchRecords(_)
             | Self::KeepMember(_)
             | Self::LeaveGroup(_)
+            | Self::MoveGroup(_)
+            | Self::PauseGroup(_)
+            | Self::RenewMember(_)
             | Self::RetryRecords(_)
             | Self::SkipRecords(_)
             | Self::TurnWheel(_) => Ok(()),
@@ -170,7 +196,7 @@ impl ConsumerQuery {
             | Self::ListConsumers(ListConsumers { group, .. })
             | Self::ListDead(ListDead { group, .. })
             | Self::ListGroups(ListGroups { after: group, .. }) => check_name(group)?,
-            Self::ListPolicies(_) | Self::NextPosition(_) => {}
+            Self::ListPaused(_) | Self::ListPolicies(_) | Self::NextPosition(_) => {}
         }
         Ok(query)
     }

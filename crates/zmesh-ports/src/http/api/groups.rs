@@ -9,7 +9,7 @@ use crate::http::output::Writer;
 use crate::http::problem::HttpProblem;
 use crate::http::request::{Request, decode_text};
 use crate::http::response::{self, Body};
-use crate::log::groups::{Backoff, GroupPolicy};
+use crate::log::groups::GroupPolicy;
 use crate::log::groups::{Fetched, Group, GroupOptions, Receipt, Start, TIMEOUT_MAX, Verdict};
 use crate::log::{NAME_BYTES_MAX, is_name};
 
@@ -24,7 +24,7 @@ pub(super) fn named(mesh: &Mesh, topic: &str, group: &str) -> Result<Group, Http
         .group(checked("the consumer group", &decode_text(group)?)?))
 }
 
-/// Creates or deletes a consumer group, or returns its status.
+/// Creates, changes or deletes a consumer group, or returns its status.
 pub(super) async fn one(request: &Request, group: Group) -> Result<Response<Body>, HttpProblem> {
     match request.method {
         Method::GET | Method::HEAD => {
@@ -33,22 +33,54 @@ pub(super) async fn one(request: &Request, group: Group) -> Result<Response<Body
             return Ok(response::json(StatusCode::OK, &status));
         }
         Method::PUT => create(request, &group).await?,
+        Method::POST => change(request, &group).await?,
         Method::DELETE => {
             group.delete().await?;
         }
-        _ => return Err(HttpProblem::method("GET, HEAD, PUT, DELETE")),
+        _ => return Err(HttpProblem::method("GET, HEAD, PUT, POST, DELETE")),
     }
     Ok(response::empty(StatusCode::NO_CONTENT))
 }
 
 async fn create(request: &Request, group: &Group) -> Result<(), HttpProblem> {
+    let (start, options) = (start(request)?, options(request, GroupOptions::default())?);
+    let policy = policy(request, GroupPolicy::default())?;
+    Ok(group.create_with(start.unwrap_or_default(), options, policy).await?)
+}
+
+/// Changes what the parameters name. All are checked first.
+async fn change(request: &Request, group: &Group) -> Result<(), HttpProblem> {
+    let before = (group.status().await?.options, group.policy_status().await?.policy);
+    let after = (options(request, before.0)?, policy(request, before.1)?);
+    let (start, parameters) = (start(request)?, request.query()?);
+    let pauses = parameters.get("paused")?.map(|_| parameters.flag("paused")).transpose()?;
+    if after != before {
+        group.configure(after.0, after.1).await?;
+    }
+    if pauses == Some(true) {
+        group.pause().await?;
+    }
+    if let Some(start) = start {
+        group.move_to(start).await?;
+    }
+    if pauses == Some(false) {
+        group.resume().await?;
+    }
+    Ok(())
+}
+
+fn start(request: &Request) -> Result<Option<Start>, HttpProblem> {
     let parameters = request.query()?;
-    let start = match parameters.get("from")? {
-        None | Some("first") => Start::First,
-        Some("end") => Start::End,
-        Some(_) => Start::Offset(parameters.parsed("from")?.unwrap_or_default()),
-    };
-    let mut options = GroupOptions::default();
+    Ok(match parameters.get("from")? {
+        None => None,
+        Some("first") => Some(Start::First),
+        Some("end") => Some(Start::End),
+        Some(_) => parameters.parsed("from")?.map(Start::Offset),
+    })
+}
+
+fn options(request: &Request, mut options: GroupOptions) -> Result<GroupOptions, HttpProblem> {
+    let parameters = request.query()?;
     if let Some(timeout) = parameters.duration("timeout")? {
         // An HTTP consumer sends no heartbeats while it processes a record.
         (options.ack_timeout, options.session_timeout) = (timeout, timeout);
@@ -56,19 +88,19 @@ async fn create(request: &Request, group: &Group) -> Result<(), HttpProblem> {
     options.tries_max = parameters.parsed("tries")?.unwrap_or(options.tries_max);
     let invalid =
         |_| HttpProblem::invalid("\"timeout\" must be 1s to 24h, and \"tries\" at least 1");
-    options.check().map_err(invalid)?;
-    Ok(group.create_with(start, options, policy(request)?).await?)
+    options.check().map(|()| options).map_err(invalid)
 }
 
-fn policy(request: &Request) -> Result<GroupPolicy, HttpProblem> {
+fn policy(request: &Request, base: GroupPolicy) -> Result<GroupPolicy, HttpProblem> {
     let parameters = request.query()?;
-    let backoff = parameters.duration("backoff")?.map_or_else(Backoff::default, Backoff::new);
+    let backoff =
+        parameters.duration("backoff")?.map_or(base.backoff, |it| base.backoff.initial(it));
     let backoff = backoff
         .factor(parameters.parsed("backoff_factor")?.unwrap_or(backoff.factor))
         .maximum(parameters.duration("backoff_max")?.unwrap_or(backoff.maximum))
         .jitter(parameters.parsed("backoff_jitter")?.unwrap_or(backoff.jitter));
-    let policy =
-        GroupPolicy::default().backoff(backoff).ordered_by_key(parameters.flag("ordered_by_key")?);
+    let is_ordered = base.ordered_by_key || parameters.flag("ordered_by_key")?;
+    let policy = base.backoff(backoff).ordered_by_key(is_ordered);
     let limits = "\"backoff\" must not exceed \"backoff_max\", which is at most 24h, \
                   \"backoff_factor\" 1 to 1000, and \"backoff_jitter\" 0 to 1";
     policy.check().map(|()| policy).map_err(|_| HttpProblem::invalid(limits))

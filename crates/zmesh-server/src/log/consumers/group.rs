@@ -153,7 +153,10 @@ impl GroupState {
     pub(super) fn keep_alive(&mut self, member: u64) -> Result<(), Refusal> {
         let before = self.members.get(&member).ok_or(Refusal::NotMember)?.time;
         self.cancel_timer(GroupTimer::Session(member), before);
-        let time = self.start_timer(GroupTimer::Session(member), self.options.session_timeout);
+        // The consumer learns of a lower timeout only with its next heartbeat.
+        let left = self.clock.as_ref().map_or(0, |clock| before.saturating_sub(clock.now + 1));
+        let timeout = self.options.session_timeout.max(Duration::from_millis(left));
+        let time = self.start_timer(GroupTimer::Session(member), timeout);
         self.members.entry(member).and_modify(|member| member.time = time);
         Ok(())
     }

@@ -1,5 +1,6 @@
 //! The consumer groups of one topic, as replicated state.
 
+use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,6 +28,10 @@ use crate::replica::InvalidSnapshot;
 pub struct Groups {
     /// Copy-on-write between clones.
     pub(super) groups: GroupMap,
+    /// The consumer groups that deliver nothing.
+    pub(super) paused: BTreeSet<String>,
+    /// The last [`GROUPS_MAX`] names that were deleted, oldest first.
+    pub(super) deleted: Vec<String>,
 }
 
 /// The circumstances in which a command is applied.
@@ -52,6 +57,22 @@ impl Groups {
     /// Whether there are no consumer groups.
     pub fn is_empty(&self) -> bool {
         self.groups.is_empty()
+    }
+
+    /// Whether there is nothing to store.
+    pub(in crate::log) fn is_blank(&self) -> bool {
+        self.groups.is_empty() && self.deleted.is_empty()
+    }
+
+    /// Keeps the polls of stateless consumers from recreating a consumer group.
+    pub(in crate::log) fn note_deleted(&mut self, name: &str) {
+        self.deleted.retain(|other| other != name);
+        self.deleted.push(name.to_owned());
+        self.deleted.drain(..self.deleted.len().saturating_sub(GROUPS_MAX));
+    }
+
+    pub(in crate::log) fn paused(&self) -> Vec<String> {
+        self.paused.iter().cloned().collect()
     }
 
     /// The number of consumers, and of the records that the consumer groups keep track of.
@@ -151,6 +172,7 @@ impl Groups {
 
     /// Deletes a consumer group that was [placed](Self::place) and not used since.
     pub(in crate::log) fn forget(&mut self, name: &str) {
+        self.paused.remove(name);
         self.groups.remove(name);
     }
 
@@ -262,7 +284,7 @@ impl Groups {
         member: u64,
         bounds: Bounds,
     ) -> Result<bool, Refusal> {
-        self.find(name)?.is_ready(member, bounds)
+        Ok(self.find(name)?.is_ready(member, bounds)? && !self.paused.contains(name))
     }
 
     /// Whether a consumer group has a timer, on the clock or on a wheel.
@@ -301,7 +323,7 @@ impl Groups {
 
     /// Encodes all consumer groups. Equal states produce equal bytes.
     pub fn encode(&self) -> Bytes {
-        snapshot::encode(&self.groups)
+        snapshot::encode_all(self)
     }
 
     /// Decodes the output of [`encode`](Self::encode).
@@ -310,7 +332,7 @@ impl Groups {
     ///
     /// [`InvalidSnapshot`]: the input is malformed or describes an inconsistent state.
     pub fn decode(bytes: &[u8]) -> Result<Self, InvalidSnapshot> {
-        snapshot::decode(bytes).map(|groups| Self { groups })
+        snapshot::decode_all(bytes)
     }
 
     fn change(
@@ -321,6 +343,9 @@ impl Groups {
         let (GroupContext { index, bounds, now }, name) = (context, command.group());
         let policy = GroupPolicy::default();
         match command {
+            ConsumerCommand::ConfigureGroup(it) => {
+                respond(it, || self.group(name, now)?.configure(it.options, it.policy))
+            }
             ConsumerCommand::CreateGroup(it) => {
                 respond(it, || self.create(context, name, it.start, it.options, policy))
             }
@@ -328,21 +353,22 @@ impl Groups {
                 respond(it, || self.create(context, name, it.start, it.options, it.policy))
             }
             ConsumerCommand::DeleteGroup(it) => respond(it, || {
-                self.groups.remove(name);
+                self.forget(name);
                 Ok(())
             }),
             ConsumerCommand::DropDead(it) => {
                 respond(it, || Ok(self.group(name, now)?.drop_dead(&it.offsets)))
             }
             ConsumerCommand::FetchRecords(it) => {
-                respond(it, || self.group(name, now)?.fetch(it.member, it.max, bounds))
+                let max = if self.paused.contains(name) { 0 } else { it.max };
+                respond(it, || self.group(name, now)?.fetch(it.member, max, bounds))
             }
-            ConsumerCommand::JoinGroup(it) => respond(it, || {
-                if !self.contains(name) {
-                    self.create(context, name, Start::First, GroupOptions::default(), policy)?;
+            ConsumerCommand::JoinGroup(it) => respond(it, || self.join(context, name, &it.name)),
+            ConsumerCommand::JoinUnlessDeleted(it) => respond(it, || {
+                if !self.contains(name) && self.deleted.contains(&it.group) {
+                    return Err(Refusal::NoGroup);
                 }
-                let group = self.group(name, now)?;
-                group.join(index, &it.name).map(|()| (index, group.options))
+                self.join(context, name, &it.name)
             }),
             ConsumerCommand::KeepMember(it) => {
                 respond(it, || self.group(name, now)?.keep_alive(it.member))
@@ -350,6 +376,12 @@ impl Groups {
             ConsumerCommand::LeaveGroup(it) => {
                 respond(it, || self.group(name, now).map(|group| group.leave(it.member)))
             }
+            ConsumerCommand::MoveGroup(it) => respond(it, || self.move_to(context, name, it.start)),
+            ConsumerCommand::PauseGroup(it) => respond(it, || self.pause(name, it.is_paused)),
+            ConsumerCommand::RenewMember(it) => respond(it, || {
+                let group = self.group(name, now)?;
+                group.keep_alive(it.member).map(|()| group.options)
+            }),
             ConsumerCommand::RequeueDead(it) => {
                 respond(it, || Ok(self.group(name, now)?.requeue(&it.offsets, bounds)))
             }
@@ -378,6 +410,40 @@ impl Groups {
                 Ok(())
             }),
         }
+    }
+
+    fn join(
+        &mut self,
+        context: GroupContext,
+        name: &str,
+        consumer: &str,
+    ) -> Result<(u64, GroupOptions), Refusal> {
+        if !self.contains(name) {
+            self.create(
+                context,
+                name,
+                Start::First,
+                GroupOptions::default(),
+                GroupPolicy::default(),
+            )?;
+        }
+        let group = self.group(name, context.now)?;
+        group.join(context.index, consumer).map(|()| (context.index, group.options))
+    }
+
+    fn move_to(&mut self, context: GroupContext, name: &str, start: Start) -> Result<(), Refusal> {
+        let GroupContext { index, bounds, now } = context;
+        let group = self.group(name, now)?;
+        group.trim(bounds.first);
+        *group = group.moved(index, start.resolve(bounds), bounds);
+        Ok(())
+    }
+
+    fn pause(&mut self, name: &str, is_paused: bool) -> Result<(), Refusal> {
+        self.find(name)?;
+        self.paused.remove(name);
+        self.paused.extend(is_paused.then(|| name.to_owned()));
+        Ok(())
     }
 
     fn create(

@@ -1,6 +1,7 @@
 //! The snapshot format of a topic's consumer groups.
 //!
 //! ```text
+//! marked     3 u8 | paused name list | deleted name list | groups      if either list has a name
 //! groups     version u8 | group list, by name
 //! group      name text | id u64 | options | next u64 | deliveries u64 | wheel | wheel | counts
 //!            | member list | in flight list | available list | delayed list | dead list
@@ -26,9 +27,10 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use super::Groups;
 use super::fields::GroupText;
 use super::group::{GroupMap, GroupState};
-use super::options::{GROUPS_MAX, MEMBERS_MAX, check_name};
+use super::options::{GROUPS_MAX, MEMBERS_MAX, PENDING_MAX, check_name};
 use super::order::KeyOrder;
 use super::policy::GroupPolicy;
 use super::wheel::Wheel;
@@ -40,7 +42,41 @@ const VERSION: u8 = 1;
 /// The version that adds the state of feature level 4.
 const POLICY_VERSION: u8 = 2;
 
-pub(super) fn encode(groups: &GroupMap) -> Bytes {
+/// The version that wraps one of the others, with the names of paused and deleted consumer groups.
+const MARKED_VERSION: u8 = 3;
+
+pub(super) fn encode_all(all: &Groups) -> Bytes {
+    let groups = encode(&all.groups);
+    if all.paused.is_empty() && all.deleted.is_empty() {
+        return groups;
+    }
+    let mut out = BytesMut::from(&[MARKED_VERSION][..]);
+    for names in [&all.paused(), &all.deleted] {
+        out.put_list(names, |out, name| GroupText::write(name, out));
+    }
+    out.extend_from_slice(&groups);
+    out.freeze()
+}
+
+pub(super) fn decode_all(bytes: &[u8]) -> Result<Groups, InvalidSnapshot> {
+    let Some(rest) = bytes.strip_prefix(&[MARKED_VERSION]) else {
+        return Ok(Groups { groups: decode(bytes)?, ..Groups::default() });
+    };
+    let invalid = || InvalidSnapshot::new("the paused or deleted consumer groups are invalid");
+    let mut input = Bytes::copy_from_slice(rest);
+    let mut names = || input.list(GroupText::read).map_err(|Malformed| invalid());
+    let (paused, deleted): (Vec<String>, Vec<String>) = (names()?, names()?);
+    let groups = decode(&input)?;
+    let is_valid = paused.len() + deleted.len() > 0
+        && paused.is_sorted_by(|one, other| one < other)
+        && paused.iter().all(|name| groups.contains_key(name))
+        && deleted.len() <= GROUPS_MAX;
+    is_valid
+        .then(|| Groups { groups, paused: paused.into_iter().collect(), deleted })
+        .ok_or_else(invalid)
+}
+
+fn encode(groups: &GroupMap) -> Bytes {
     let mut out = BytesMut::new();
     let version = version_of(groups);
     out.put_u8(version);
@@ -54,7 +90,7 @@ pub(super) fn encode(groups: &GroupMap) -> Bytes {
     out.freeze()
 }
 
-pub(super) fn decode(bytes: &[u8]) -> Result<GroupMap, InvalidSnapshot> {
+fn decode(bytes: &[u8]) -> Result<GroupMap, InvalidSnapshot> {
     let mut input = Bytes::copy_from_slice(bytes);
     let Ok(version @ (VERSION | POLICY_VERSION)) = input.u8() else {
         return Err(InvalidSnapshot::new("unknown consumer group format version"));
@@ -198,13 +234,14 @@ fn is_consistent(group: &GroupState) -> bool {
     let counters = [group.id, group.next, group.deliveries].into_iter().chain(wheels);
     let mut counters = counters.chain(group.counts.numbers());
     let far_from_overflow = counters.all(|counter| counter < u64::MAX / 2);
-    let pending_max = u64::from(options.pending_max);
+    // The limits may have been lowered below what the consumer group holds.
+    let pending_max = 2 * u64::from(PENDING_MAX);
 
     let names: BTreeSet<_> = members.values().map(|member| &member.name).collect();
     let are_members = members.len() <= MEMBERS_MAX
         && names.len() == members.len()
         && names.iter().all(|name| check_name(name).is_ok())
-        && members.values().all(|member| member.in_flight <= options.member_pending_max);
+        && members.values().all(|member| member.in_flight <= PENDING_MAX);
     let turns = (!in_flight.is_empty() || !delayed.is_empty(), !members.is_empty());
     let turns = if group.clock.is_some() { (false, false) } else { turns };
     options.check().is_ok()

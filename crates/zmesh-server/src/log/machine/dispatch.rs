@@ -24,6 +24,7 @@ impl LogMachine {
             return self.has_clock();
         }
         feature.is_enabled_at(effects.level())
+            && (feature != Feature::GroupChanges || self.has_clock())
     }
 
     pub(super) fn apply_command(

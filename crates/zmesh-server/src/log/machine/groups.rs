@@ -44,6 +44,7 @@ impl LogMachine {
         if is_new {
             self.insert(index, name, TopicOptions::default())?;
         }
+        let notes_deletions = self.has(Feature::GroupChanges, effects);
         let topic = Arc::make_mut(self.topics.get_mut(name).ok_or(Refusal::TopicUnknown)?);
         if Feature::StaleSettlements.is_enabled_at(effects.level())
             && let Some(response) = topic.groups.refuse_former(&command)
@@ -54,6 +55,9 @@ impl LogMachine {
         let context = GroupContext { index, bounds: topic.bounds(), now };
         let response = topic.groups.apply_in(context, &command, &mut alarms);
         self.consumer_groups = self.consumer_groups - before + topic.groups.len();
+        if notes_deletions && topic.groups.len() < before {
+            topic.groups.note_deleted(command.group());
+        }
         if makes_local(&command) && response.is_ok() {
             topic.copied.groups.remove(command.group());
         }
@@ -82,6 +86,7 @@ impl LogMachine {
             ConsumerQuery::ListGroups(it) => {
                 it.answer(|it| Ok(groups.statuses(&it.after, it.max, bounds)))
             }
+            ConsumerQuery::ListPaused(it) => it.answer(|_| Ok(groups.paused())),
             ConsumerQuery::ListPolicies(it) => it.answer(|_| Ok(groups.policies())),
             ConsumerQuery::NextPosition(it) => it.answer(|it| {
                 let position = groups.position_after(&String::from_utf8_lossy(&it.after));
@@ -146,16 +151,18 @@ impl LogMachine {
 
 /// Whether a consumer group stops following a mirror's source once it has accepted this command.
 fn makes_local(command: &ConsumerCommand) -> bool {
+    use ConsumerCommand::{ConfigureGroup, JoinUnlessDeleted, MoveGroup};
     use ConsumerCommand::{DeleteGroup, DropDead, JoinGroup, RequeueDead};
     use ConsumerCommand::{RetryRecords, SettleRecords, SkipRecords};
     matches!(command, DeleteGroup(_) | DropDead(_) | JoinGroup(_) | RequeueDead(_))
+        || matches!(command, ConfigureGroup(_) | JoinUnlessDeleted(_) | MoveGroup(_))
         || matches!(command, RetryRecords(_) | SettleRecords(_) | SkipRecords(_))
 }
 
 /// Whether a command creates its consumer group, and so its topic, if that is missing.
 pub(super) fn may_create(command: &ConsumerCommand) -> bool {
-    use ConsumerCommand::{CreateGroup, CreateWithPolicy, JoinGroup};
-    matches!(command, CreateGroup(_) | CreateWithPolicy(_) | JoinGroup(_))
+    use ConsumerCommand::{CreateGroup, CreateWithPolicy, JoinGroup, JoinUnlessDeleted};
+    matches!(command, CreateGroup(_) | CreateWithPolicy(_) | JoinGroup(_) | JoinUnlessDeleted(_))
 }
 
 fn encode(response: Result<Bytes, consumers::Refusal>) -> Bytes {

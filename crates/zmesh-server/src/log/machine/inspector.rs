@@ -102,18 +102,25 @@ fn check_group_command(
     bytes: &Bytes,
 ) -> Result<(), Denied> {
     match ConsumerCommand::parse(bytes, |_| true) {
-        Ok(ConsumerCommand::DeleteGroup(_)) => inspection.require(Manage, topic),
+        Ok(
+            ConsumerCommand::DeleteGroup(_)
+            | ConsumerCommand::MoveGroup(_)
+            | ConsumerCommand::PauseGroup(_),
+        ) => inspection.require(Manage, topic),
         Ok(ConsumerCommand::TurnWheel(_)) => upkeep(inspection),
         // The state machine refuses an invalid command with the reason.
         Err(_)
         | Ok(
-            ConsumerCommand::CreateGroup(_)
+            ConsumerCommand::ConfigureGroup(_)
+            | ConsumerCommand::CreateGroup(_)
             | ConsumerCommand::CreateWithPolicy(_)
             | ConsumerCommand::DropDead(_)
             | ConsumerCommand::FetchRecords(_)
             | ConsumerCommand::JoinGroup(_)
+            | ConsumerCommand::JoinUnlessDeleted(_)
             | ConsumerCommand::KeepMember(_)
             | ConsumerCommand::LeaveGroup(_)
+            | ConsumerCommand::RenewMember(_)
             | ConsumerCommand::RequeueDead(_)
             | ConsumerCommand::RetryRecords(_)
             | ConsumerCommand::SettleRecords(_)

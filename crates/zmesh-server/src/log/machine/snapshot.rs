@@ -100,7 +100,7 @@ fn put_topic(out: &mut BytesMut, name: &[u8], topic: &TopicState) {
         put_name(out, cursor);
         out.put_u64_le(*offset);
     }
-    let groups = if topic.groups.is_empty() { Bytes::new() } else { topic.groups.encode() };
+    let groups = if topic.groups.is_blank() { Bytes::new() } else { topic.groups.encode() };
     out.put_u64_le(groups.len() as u64);
     out.put_slice(&groups);
     let round = topic.round.map_or([0, 0], |round| [round.id, round.until]);
@@ -180,7 +180,7 @@ fn read_topic(
     let bytes = input.u64()?;
     if bytes > 0 {
         topic.groups = Groups::decode(&input.bytes(bytes)?)?;
-        require(!topic.groups.is_empty(), "the consumer group section is empty")?;
+        require(!topic.groups.is_blank(), "the consumer group section is empty")?;
     }
     topic.cleaned = input.u64()?;
     topic.round = read_round(input)?;

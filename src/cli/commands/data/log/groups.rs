@@ -6,14 +6,15 @@ use serde::Serialize;
 use serde_json::json;
 use zmesh::config::Period;
 use zmesh::log::Topic;
-use zmesh::log::groups::{Backoff, GroupPolicy, PolicyStatus};
-use zmesh::log::groups::{GroupError, GroupOptions, GroupStatus, MemberStatus, PENDING_MAX};
+use zmesh::log::groups::{Backoff, Bounds, Group, GroupPolicy, PolicyStatus, Start};
+use zmesh::log::groups::{GroupError, GroupOptions, GroupStatus, MemberStatus};
 
 use super::dead_letters::{self, OffsetArgs, Settle};
 use super::from::StartPosition;
-use super::{LogSession, count, out_of_limits};
+use super::group_options::GroupOptionArgs;
+use super::{LogSession, count};
 use crate::cli::output::TableRow;
-use crate::cli::output::failure::Failure;
+use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::{Connect, Context};
 
 /// Subcommands of `zmesh log groups`.
@@ -34,6 +35,14 @@ pub(crate) enum Command {
     Drop(OffsetArgs),
     /// Create a consumer group; succeeds if it already exists with the same options.
     Create(CreateArgs),
+    /// Change the given options while consumers run; the position and the dead letters stay.
+    Configure(ConfigureArgs),
+    /// Stop delivering records; consumers can still settle what they have.
+    Pause(GroupArgs),
+    /// Deliver records again after a pause.
+    Resume(GroupArgs),
+    /// Continue at another offset or time; every record from there on runs again.
+    Move(MoveArgs),
     /// Delete a consumer group but not its records; succeeds if it does not exist.
     Delete(GroupArgs),
 }
@@ -69,84 +78,57 @@ pub(crate) struct CreateArgs {
     /// as `10min`, or a bookmark.
     #[arg(long, value_name = "WHERE", default_value = "first", allow_hyphen_values = true)]
     from: StartPosition,
-    /// Time a consumer has to acknowledge a record before it is redelivered [default: 30s].
-    #[arg(long, value_name = "DURATION")]
-    ack_timeout: Option<Period>,
-    /// Inactivity after which a consumer is considered dead [default: 15s].
-    #[arg(long, value_name = "DURATION")]
-    session_timeout: Option<Period>,
-    /// Maximum deliveries of a record before it becomes a dead letter [default: 5].
-    #[arg(long, value_name = "N")]
-    tries_max: Option<u32>,
-    /// Maximum records that are in flight or awaiting redelivery [default: 4096].
-    #[arg(long, value_name = "N")]
-    pending_max: Option<u32>,
-    /// Maximum in-flight records per consumer [default: 256].
-    #[arg(long, value_name = "N")]
-    member_pending_max: Option<u32>,
-    /// Number of dead letters above which they count against --pending-max [default: 4096].
-    #[arg(long, value_name = "N")]
-    dead_max: Option<u32>,
+    /// Deliver the records of each key one at a time, in order; a dead letter blocks its key.
+    #[arg(long)]
+    ordered_by_key: bool,
     #[command(flatten)]
-    policy: PolicyArgs,
+    options: GroupOptionArgs,
     #[command(flatten)]
     connect: Connect,
 }
 
-/// The retry backoff and ordering of a new consumer group.
+/// Arguments of `zmesh log groups configure`.
 #[derive(Debug, clap::Args)]
-struct PolicyArgs {
-    /// Deliver the records of each key one at a time, in order; a dead letter blocks its key.
-    #[arg(long)]
-    ordered_by_key: bool,
-    /// Delay before the first retry of a failed delivery [default: 1s].
-    #[arg(long, value_name = "DURATION")]
-    backoff: Option<Period>,
-    /// Growth of the delay with each attempt [default: 2].
-    #[arg(long, value_name = "FACTOR")]
-    backoff_factor: Option<f64>,
-    /// Longest delay [default: 1min, or --backoff if that is longer].
-    #[arg(long, value_name = "DURATION")]
-    backoff_max: Option<Period>,
-    /// Largest fraction by which a delay is lengthened [default: 0.2].
-    #[arg(long, value_name = "FRACTION")]
-    backoff_jitter: Option<f64>,
+pub(crate) struct ConfigureArgs {
+    #[command(flatten)]
+    group: GroupArgs,
+    #[command(flatten)]
+    options: GroupOptionArgs,
 }
 
-impl PolicyArgs {
-    fn resolve(&self) -> Result<GroupPolicy, Failure> {
-        let policy = GroupPolicy::default().ordered_by_key(self.ordered_by_key);
-        let checked = |backoff: Backoff, option, limit| match policy.backoff(backoff).check() {
-            Ok(()) => Ok(backoff),
-            Err(_) => Err(out_of_limits(option, limit)),
-        };
-        let mut backoff = self.backoff.map_or_else(Backoff::default, |it| Backoff::new(it.0));
-        backoff = checked(backoff, "--backoff", "0s to 24h")?;
-        if let Some(factor) = self.backoff_factor {
-            backoff = checked(backoff.factor(factor), "--backoff-factor", "1 to 1000")?;
-        }
-        if let Some(maximum) = self.backoff_max {
-            backoff = checked(backoff.maximum(maximum.0), "--backoff-max", "--backoff to 24h")?;
-        }
-        if let Some(jitter) = self.backoff_jitter {
-            backoff = checked(backoff.jitter(jitter), "--backoff-jitter", "0 to 1")?;
-        }
-        Ok(policy.backoff(backoff))
+/// Arguments of `zmesh log groups move`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct MoveArgs {
+    #[command(flatten)]
+    group: GroupArgs,
+    /// New position: an offset, `first`, `end`, `-10` for the last ten, a timestamp, an age such as
+    /// `10min`, or a bookmark.
+    #[arg(long, value_name = "WHERE", allow_hyphen_values = true)]
+    to: StartPosition,
+    /// Move although jobs will run again or be skipped.
+    #[arg(long)]
+    yes: bool,
+}
+
+impl GroupArgs {
+    async fn open(&self) -> Result<(LogSession, Group), Failure> {
+        let session = LogSession::open(&self.connect).await?;
+        let group = session.log.topic(self.topic.clone()).group(self.group.clone());
+        Ok((session, group))
     }
 }
 
 /// Runs `zmesh log groups`.
 pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Failure> {
     match command {
+        Command::Configure(args) => configure(args, context).await,
         Command::Create(args) => create(args, context).await,
         Command::Dead(args) => {
-            let session = LogSession::open(&args.connect).await?;
-            let group = session.log.topic(args.topic.clone()).group(args.group.clone());
+            let (session, group) = args.open().await?;
             dead_letters::print(session.read(group.all_dead_letters()).await?, context)
         }
         Command::Delete(args) => {
-            let session = LogSession::open(&args.connect).await?;
-            let group = session.log.topic(args.topic.clone()).group(args.group.clone());
+            let (session, group) = args.open().await?;
             session.change(group.delete()).await?;
             print_done(&args.group, context)
         }
@@ -163,7 +145,18 @@ pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Fail
             });
             context.out.table_or_json(&rows.await?.into_iter().map(Row).collect::<Vec<_>>())
         }
+        Command::Move(args) => move_to(args, context).await,
+        Command::Pause(args) => {
+            let (session, group) = args.open().await?;
+            session.change(group.pause()).await?;
+            print_done(&args.group, context)
+        }
         Command::Requeue(args) => dead_letters::settle(args, Settle::Requeue, context).await,
+        Command::Resume(args) => {
+            let (session, group) = args.open().await?;
+            session.change(group.resume()).await?;
+            print_done(&args.group, context)
+        }
         Command::Show(args) => {
             let session = LogSession::open(&args.connect).await?;
             let topic = session.log.topic(args.topic.clone());
@@ -201,54 +194,8 @@ async fn count_lags(
 }
 
 async fn create(args: &CreateArgs, context: &Context) -> Result<(), Failure> {
-    let defaults = GroupOptions::default();
-    let counts = format!("1 to {PENDING_MAX}");
-    let limits = [
-        (
-            "--ack-timeout",
-            "1s to 24h",
-            args.ack_timeout.map(|it| GroupOptions { ack_timeout: it.0, ..defaults }),
-        ),
-        (
-            "--session-timeout",
-            "1s to 24h",
-            args.session_timeout.map(|it| GroupOptions { session_timeout: it.0, ..defaults }),
-        ),
-        (
-            "--tries-max",
-            "1 or more",
-            args.tries_max.map(|it| GroupOptions { tries_max: it, ..defaults }),
-        ),
-        (
-            "--pending-max",
-            &counts,
-            args.pending_max.map(|it| GroupOptions { pending_max: it, ..defaults }),
-        ),
-        (
-            "--member-pending-max",
-            &counts,
-            args.member_pending_max.map(|it| GroupOptions { member_pending_max: it, ..defaults }),
-        ),
-        (
-            "--dead-max",
-            "0 to 65536",
-            args.dead_max.map(|it| GroupOptions { dead_max: it, ..defaults }),
-        ),
-    ];
-    for (option, limit, candidate) in limits {
-        if candidate.is_some_and(|options| options.check().is_err()) {
-            return Err(out_of_limits(option, limit));
-        }
-    }
-    let options = GroupOptions {
-        ack_timeout: args.ack_timeout.map_or(defaults.ack_timeout, |period| period.0),
-        session_timeout: args.session_timeout.map_or(defaults.session_timeout, |period| period.0),
-        tries_max: args.tries_max.unwrap_or(defaults.tries_max),
-        pending_max: args.pending_max.unwrap_or(defaults.pending_max),
-        member_pending_max: args.member_pending_max.unwrap_or(defaults.member_pending_max),
-        dead_max: args.dead_max.unwrap_or(defaults.dead_max),
-    };
-    let policy = args.policy.resolve()?;
+    let options = args.options.options(GroupOptions::default())?;
+    let policy = args.options.policy(GroupPolicy::default().ordered_by_key(args.ordered_by_key))?;
     let session = LogSession::open(&args.connect).await?;
     let topic = session.log.topic(args.topic.clone());
     let group = topic.group(args.group.clone());
@@ -258,6 +205,42 @@ async fn create(args: &CreateArgs, context: &Context) -> Result<(), Failure> {
     };
     session.change(creating).await?;
     print_done(&args.group, context)
+}
+
+async fn configure(args: &ConfigureArgs, context: &Context) -> Result<(), Failure> {
+    let (session, group) = args.group.open().await?;
+    let current =
+        async { Ok::<_, GroupError>((group.status().await?, group.policy_status().await?)) };
+    let (session, (status, policy)) = session.check(current).await?;
+    let options = args.options.options(status.options)?;
+    let policy = args.options.policy(policy.policy)?;
+    session.change(group.configure(options, policy)).await?;
+    print_done(group.name(), context)
+}
+
+async fn move_to(args: &MoveArgs, context: &Context) -> Result<(), Failure> {
+    let (session, group) = args.group.open().await?;
+    let positions = async {
+        let (start, view) = (args.to.resolve(group.topic()).await?, group.topic().view().await?);
+        let offset = start.resolve(Bounds { first: view.first, next: view.next });
+        Ok::<_, GroupError>((offset, group.status().await?))
+    };
+    let (session, (offset, status)) = session.check(positions).await?;
+    let (repeated, skipped) =
+        (status.next.saturating_sub(offset), offset.saturating_sub(status.floor));
+    let effect = |verb: &str| {
+        format!("up to {repeated} jobs {verb} run again, and up to {skipped} {verb} be skipped")
+    };
+    if repeated + skipped > 0 && !args.yes {
+        let failure = Failure::new(Exit::Usage, format!("{}; nothing was done", effect("would")));
+        return Err(failure.next("use --yes if that is intended"));
+    }
+    session.change(group.move_to(Start::Offset(offset))).await?;
+    if context.out.is_json() {
+        context.out.json(&json!({ "group": group.name(), "next": offset, "repeated_max": repeated, "skipped_max": skipped }))
+    } else {
+        context.out.text(&format!("OK, continuing at offset {offset}: {}", effect("will")))
+    }
 }
 
 fn show(
@@ -274,7 +257,8 @@ fn show(
     }
     let GroupStatus { floor, next, lag, in_flight, available, delayed, dead, .. } = status;
     let (options, counts) = (&status.options, &status.counts);
-    let PolicyStatus { policy, blocked_keys, blocked_records, .. } = policy;
+    let PolicyStatus { policy, blocked_keys, blocked_records, is_paused, .. } = policy;
+    let paused = if *is_paused { " (paused)" } else { "" };
     let Backoff { initial, factor, maximum, jitter, .. } = policy.backoff;
     let order = if policy.ordered_by_key {
         format!("by key; dead letters block {blocked_keys} keys, {blocked_records} records")
@@ -282,7 +266,7 @@ fn show(
         "none".to_owned()
     };
     let mut text = format!(
-        "group      {}\n\
+        "group      {}{paused}\n\
          offsets    floor {floor}, next {next}, lag {lag}\n\
          pending    {in_flight} in flight, {available} available, {delayed} delayed, \
          of at most {}\n\

@@ -1,5 +1,6 @@
 //! Shell: Transactions that also append records and acknowledge deliveries.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -198,9 +199,20 @@ impl OutboxTxn {
         kv.require(Feature::Outbox).await?;
         let source = kv.client.node().unique_id();
         let outputs = [then.output(true).await?, otherwise.output(true).await?];
+        let repeated =
+            then.repeated(&outputs[0], 0).chain(otherwise.repeated(&outputs[1], then.claims.len()));
+        let repeated = Vec::from_iter(repeated);
         let mut command = TransactOutbox { source, checked: 0, edit, outputs };
         loop {
-            match kv.command(&command).await?.found {
+            let transacted = if repeated.is_empty() {
+                kv.command(&command).await?.found
+            } else {
+                Transacted::Processed {
+                    revision: kv.state().await?.revision,
+                    positions: repeated.clone(),
+                }
+            };
+            match transacted {
                 Transacted::Unchecked { revision } => {
                     command.checked = revision;
                     command.outputs = [then.output(false).await?, otherwise.output(false).await?];
@@ -255,6 +267,19 @@ impl Branch {
             Some((_, records)) => records.push(record),
             None => self.appends.push((topic.clone(), vec![record])),
         }
+    }
+
+    /// The positions of the deliveries whose record is here again, in a later delivery. The caller
+    /// has probably added the effects of both. Positions start at `first`.
+    fn repeated(&self, output: &Output, first: usize) -> impl Iterator<Item = u32> + use<> {
+        let jobs = output.jobs.iter().map(|job| (&job.group, job.epoch, job.offset));
+        let deliveries = jobs.zip(self.claims.iter().map(|claim| claim.delivery));
+        let mut latest = BTreeMap::new();
+        for (job, delivery) in deliveries.clone() {
+            latest.entry(job).and_modify(|it| *it = delivery.max(*it)).or_insert(delivery);
+        }
+        let earlier = (first..).zip(deliveries).filter(|(_, (job, it))| *it < latest[job]);
+        Vec::from_iter(earlier.filter_map(|(position, _)| u32::try_from(position).ok())).into_iter()
     }
 
     /// Encodes the records and identifies the deliveries, checking both with the log.

@@ -14,6 +14,8 @@ use crate::log::{Bookmark, Error, ReadLimits, Refusal};
 pub struct Claim {
     pub(super) group: Arc<Group>,
     pub(super) member: u64,
+    /// The number of the delivery, which is higher for a later one.
+    pub(crate) delivery: u64,
     pub(super) record: Claimed,
 }
 

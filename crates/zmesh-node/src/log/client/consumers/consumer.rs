@@ -33,6 +33,8 @@ pub(super) struct JoinedConsumer {
     pub(super) closed: Notify,
     /// The consumer id, which changes on every rejoin.
     pub(super) member: AtomicU64,
+    /// The options of the consumer group, as of the last heartbeat.
+    pub(super) options: Mutex<GroupOptions>,
     /// The terminal error that ended fetching.
     pub(super) failure: Mutex<Option<GroupError>>,
     /// Makes a stop of the node wait, from the drop of the handle until the consumer has left.
@@ -44,6 +46,10 @@ pub(super) struct JoinedConsumer {
 impl JoinedConsumer {
     pub(super) fn member(&self) -> u64 {
         self.member.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn options(&self) -> GroupOptions {
+        *self.options.lock()
     }
 
     /// Requests `records` records until the returned guard is dropped.

@@ -212,7 +212,12 @@ impl Delivery {
     pub fn claim(&self) -> Claim {
         let is_processed = Arc::clone(self.ticket.is_processed.get_or_init(Arc::default));
         let record = Claimed::Delivered { offset: self.offset, is_processed };
-        Claim { group: Arc::clone(&self.group), member: self.ticket.member, record }
+        Claim {
+            group: Arc::clone(&self.group),
+            member: self.ticket.member,
+            delivery: self.settlement().delivery,
+            record,
+        }
     }
 
     /// Returns the record to the consumer group without counting an attempt, for a binding that

@@ -51,6 +51,9 @@ pub enum GroupError {
     /// A replica runs an older release without backoff and ordering by key. Nothing was sent.
     #[error("a member runs an earlier release without backoff and ordering by key: upgrade it")]
     NoPolicy,
+    /// A replica runs an older release that cannot change a consumer group. Nothing was sent.
+    #[error("a member runs an earlier release that cannot change a consumer group: upgrade it")]
+    NoChanges,
 }
 
 impl GroupError {
@@ -64,7 +67,7 @@ impl GroupError {
         match self {
             Self::Left | Self::Replaced { .. } => ErrorCode::NotInGroup,
             Self::Log(error) => error.code(),
-            Self::NoPolicy => ErrorCode::Outdated,
+            Self::NoChanges | Self::NoPolicy => ErrorCode::Outdated,
             Self::Refused(refusal) => refusal.code(),
             Self::Removed { .. } => ErrorCode::OffsetTooOld,
             Self::Stale { .. } => ErrorCode::StaleDelivery,
@@ -77,6 +80,7 @@ impl GroupError {
         match self {
             Self::Log(error) => error.effect(),
             Self::Left
+            | Self::NoChanges
             | Self::NoPolicy
             | Self::Refused(_)
             | Self::Removed { .. }
@@ -91,6 +95,7 @@ impl GroupError {
         match self {
             Self::Log(error) => error.is_retryable(),
             Self::Left
+            | Self::NoChanges
             | Self::NoPolicy
             | Self::Refused(_)
             | Self::Removed { .. }

@@ -21,8 +21,8 @@ use super::recent::{DecodedPage, LIFETIME, RecentPages};
 use crate::error::ErrorCode;
 use crate::id::NodeId;
 use crate::log::bookmark::TopicOrigin;
-use crate::log::consumers::table::{FetchRecords, KeepMember, LeaveGroup};
-use crate::log::consumers::{Delivered, GroupOptions, Refusal, Settlement};
+use crate::log::consumers::table::{FetchRecords, KeepMember, LeaveGroup, RenewMember};
+use crate::log::consumers::{Delivered, Refusal, Settlement};
 use crate::log::{self, Error, ReadLimits, Stored};
 use crate::node::lifecycle::Phase;
 use crate::protocol::headers::Headers;
@@ -45,33 +45,46 @@ pub(super) fn start(
     consumer: Arc<JoinedConsumer>,
     group: Group,
     name: String,
-    options: GroupOptions,
     prefetch: u32,
     out: mpsc::Sender<Result<Delivery, GroupError>>,
 ) -> impl Future<Output = Result<(), GroupError>> + Send {
     let node = &consumer.node;
     let (settler, requests) = mpsc::unbounded_channel();
-    let alive = keep_alive(group.clone(), Arc::clone(&consumer), options);
+    let alive = keep_alive(group.clone(), Arc::clone(&consumer));
     let alive = node.spawn_task(alive).abort_handle();
     let settled = node.spawn_task(send_settlements(group.clone(), requests));
     let group = Arc::new(group);
-    FetchTask { group, name, options, prefetch, consumer, settler, settled, alive, out }.run()
+    FetchTask { group, name, prefetch, consumer, settler, settled, alive, out }.run()
 }
 
 /// Sends heartbeats, and notifies the fetch task if the consumer group no longer knows the
 /// consumer. Continues after a failed heartbeat.
-async fn keep_alive(group: Group, consumer: Arc<JoinedConsumer>, options: GroupOptions) {
+async fn keep_alive(group: Group, consumer: Arc<JoinedConsumer>) {
     loop {
-        tokio::time::sleep(options.session_timeout / HEARTBEATS_PER_TIMEOUT).await;
-        let (group_name, member) = (group.name().to_owned(), consumer.member());
-        let alive = KeepMember { group: group_name, member };
-        if let Err(error) = group.command(alive).await {
+        tokio::time::sleep(consumer.options().session_timeout / HEARTBEATS_PER_TIMEOUT).await;
+        let member = consumer.member();
+        if let Err(error) = heartbeat(&group, &consumer, member).await {
             tracing::debug!(group = group.name(), member, %error, "heartbeat failed");
             if is_unknown(&error) {
                 consumer.lost.notify_one();
             }
         }
     }
+}
+
+/// Sends one heartbeat, and takes over options that have changed.
+async fn heartbeat(
+    group: &Group,
+    consumer: &JoinedConsumer,
+    member: u64,
+) -> Result<(), GroupError> {
+    let name = group.name().to_owned();
+    if !group.has_changes().await? {
+        return group.command(KeepMember { group: name, member }).await;
+    }
+    let options = group.command(RenewMember { group: name, member }).await?;
+    *consumer.options.lock() = options;
+    Ok(())
 }
 
 /// The result of fetching.
@@ -97,7 +110,6 @@ struct Assigned {
 struct FetchTask {
     group: Arc<Group>,
     name: String,
-    options: GroupOptions,
     prefetch: u32,
     consumer: Arc<JoinedConsumer>,
     settler: Settler,
@@ -215,7 +227,7 @@ impl FetchTask {
         let group = self.group.name().to_owned();
         // This expiry errs on the early side: the consumer group starts the ack timeout later, when
         // it assigns the records.
-        let expires = self.consumer.node.clock().now() + self.options.ack_timeout;
+        let expires = self.consumer.node.clock().now() + self.consumer.options().ack_timeout;
         let answer = self.group.propose(FetchRecords { group, member, max }).await?;
         *index = answer.1.index;
         let (node, fetched) = (answer.0.clone(), decode::<FetchRecords>(answer)?);
@@ -366,7 +378,8 @@ impl FetchTask {
         if members.iter().any(|other| other.name == self.name) {
             return Err(GroupError::Replaced { name: self.name.clone() });
         }
-        let (member, _) = join(&self.group, &self.name).await?;
+        let (member, options) = join(&self.group, &self.name).await?;
+        *self.consumer.options.lock() = options;
         tracing::info!(group = self.group.name(), member = self.name, "rejoined consumer group");
         self.consumer.member.store(member, Ordering::Relaxed);
         Ok(())
@@ -389,7 +402,7 @@ impl FetchTask {
 
     /// Waits for outstanding deliveries to be settled, then leaves the consumer group.
     async fn leave(self, ended: Result<(), GroupError>) -> Result<(), GroupError> {
-        let Self { group, consumer, settler, settled, alive, out, options, .. } = self;
+        let Self { group, consumer, settler, settled, alive, out, .. } = self;
         if let Err(error) = &ended {
             tracing::debug!(group = group.name(), %error, "leaving consumer group");
             // The application's next call to `next` or `fetch` returns this error.
@@ -398,7 +411,7 @@ impl FetchTask {
         drop((settler, out));
         // A drain has its own limit, and the application may be extending its deliveries.
         let is_drained = consumer.node.has_reached(Phase::Leaving);
-        let limit = if is_drained { Duration::MAX } else { options.ack_timeout };
+        let limit = if is_drained { Duration::MAX } else { consumer.options().ack_timeout };
         let _late = tokio::time::timeout(limit, settled).await;
         alive.abort();
         let (group_name, member) = (group.name().to_owned(), consumer.member());

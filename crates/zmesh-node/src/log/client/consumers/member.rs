@@ -23,7 +23,7 @@ use super::error::GroupError;
 use super::fetching;
 use super::group::Group;
 use crate::error::Effect;
-use crate::log::consumers::BATCH_MAX;
+use crate::log::consumers::{BATCH_MAX, GroupOptions};
 use crate::node::lifecycle::{Item, Phase};
 
 /// Options for joining a consumer group, created by [`Group::member`].
@@ -81,7 +81,7 @@ impl MemberBuilder {
 
     /// Sets the number of records to prefetch [default: 0; at most 1,024]. Prefetching improves
     /// throughput for small records. However, prefetched records are reserved for this consumer
-    /// while others may be idle, and their [ack timeout](crate::log::consumers::GroupOptions::ack_timeout) is already
+    /// while others may be idle, and their [ack timeout](GroupOptions::ack_timeout) is already
     /// running; they are released when it expires.
     pub fn prefetch(mut self, records: u32) -> Self {
         self.prefetch = records.min(u32::try_from(BATCH_MAX).unwrap_or(u32::MAX));
@@ -118,6 +118,7 @@ impl MemberBuilder {
             lost: Notify::new(),
             closed: Notify::new(),
             member: AtomicU64::new(member),
+            options: Mutex::new(options),
             failure: Mutex::default(),
             release: Mutex::default(),
             left,
@@ -126,7 +127,7 @@ impl MemberBuilder {
         if node.has_reached(Phase::Leaving) {
             consumer.close();
         }
-        let task = fetching::start(Arc::clone(&consumer), group, name, options, prefetch, out);
+        let task = fetching::start(Arc::clone(&consumer), group, name, prefetch, out);
         node.spawn_task(async move { drop(leaves.send_replace(Some(task.await))) });
         Ok(Member {
             consumer,
@@ -175,6 +176,11 @@ impl Member {
         self.receive(max, max).await
     }
 
+    /// The options of the consumer group, as of the last heartbeat.
+    pub(super) fn options(&self) -> GroupOptions {
+        self.consumer.options()
+    }
+
     /// Like [`fetch`](Self::fetch), but asks the consumer group for `wanted` records, possibly none.
     pub(super) async fn receive(
         &mut self,
@@ -199,7 +205,7 @@ impl Member {
 
     /// Leaves the consumer group gracefully. Stops fetching and releases the records that the
     /// application has not received, without counting an attempt. Then waits up to the [ack
-    /// timeout](crate::log::consumers::GroupOptions::ack_timeout) for the remaining deliveries to be settled or dropped.
+    /// timeout](GroupOptions::ack_timeout) for the remaining deliveries to be settled or dropped.
     ///
     /// # Errors
     ///

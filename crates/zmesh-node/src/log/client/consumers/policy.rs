@@ -1,14 +1,14 @@
 //! Shell: Creates consumer groups with a policy, and reads their policies.
 
-use std::time::Duration;
-
 use zmesh_base::feature::Feature;
 
 use super::error::GroupError;
 use super::group::Group;
 use crate::codec::Row;
-use crate::log::consumers::table::{CreateGroup, CreateWithPolicy, ListPolicies, Policies};
-use crate::log::consumers::{GroupOptions, GroupPolicy, PolicyStatus, Refusal, Start, TIMEOUT_MAX};
+use crate::log::consumers::table::{
+    CreateGroup, CreateWithPolicy, ListPaused, ListPolicies, Policies,
+};
+use crate::log::consumers::{GroupOptions, GroupPolicy, PolicyStatus, Refusal, Start};
 use crate::log::table::QueryGroups;
 use crate::log::{Error, Topic, request};
 
@@ -31,10 +31,7 @@ impl Group {
         policy: GroupPolicy,
     ) -> Result<(), GroupError> {
         let group = self.name().to_owned();
-        let longest = |timeout| if timeout == Duration::MAX { TIMEOUT_MAX } else { timeout };
-        let (ack_timeout, session_timeout) =
-            (longest(options.ack_timeout), longest(options.session_timeout));
-        let options = GroupOptions { ack_timeout, session_timeout, ..options };
+        let options = options.normalized();
         if policy == GroupPolicy::default() {
             return self.command(CreateGroup { group, start, options }).await;
         }
@@ -59,7 +56,12 @@ impl Group {
         let Some(mut policies) = self.topic().policies().await? else {
             return self.status().await.map(|_| PolicyStatus::default());
         };
-        Ok(policies.remove(self.name()).ok_or(Refusal::NoGroup)?)
+        let mut status = policies.remove(self.name()).ok_or(Refusal::NoGroup)?;
+        if self.has_changes().await? {
+            let paused = self.topic().query_groups(ListPaused {}).await?;
+            status.is_paused = paused.iter().any(|name| name == self.name());
+        }
+        Ok(status)
     }
 }
 

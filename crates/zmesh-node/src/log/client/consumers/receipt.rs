@@ -13,7 +13,7 @@ use super::consumer::join;
 use super::delivery::Delivery;
 use super::error::GroupError;
 use super::group::{DeliveryReport, Group, decode};
-use crate::log::consumers::table::FetchRecords;
+use crate::log::consumers::table::{FetchRecords, JoinUnlessDeleted};
 use crate::log::consumers::{Delivered, Outcome, Refusal, Settlement, Verdict};
 use crate::log::{self, Bookmark, Error, ReadLimits, Stored};
 use crate::protocol::headers::Headers;
@@ -59,7 +59,7 @@ impl Group {
     ) -> Result<Vec<Fetched>, GroupError> {
         let (clock, group) = (Clock::start(), self.pinned().await?);
         let mut member = match group.member_named(name).await {
-            Err(GroupError::Refused(Refusal::NoGroup)) => join(&group, name).await?.0,
+            Err(GroupError::Refused(Refusal::NoGroup)) => group.join_unless_deleted(name).await?,
             member => member?,
         };
         loop {
@@ -125,8 +125,17 @@ impl Group {
     async fn member_named(&self, name: &str) -> Result<u64, GroupError> {
         match self.members().await?.iter().find(|member| member.name == name) {
             Some(member) => Ok(member.id),
-            None => Ok(join(self, name).await?.0),
+            None => self.join_unless_deleted(name).await,
         }
+    }
+
+    /// A consumer group that a poll recreated would deliver the whole topic again.
+    async fn join_unless_deleted(&self, name: &str) -> Result<u64, GroupError> {
+        if !self.has_changes().await? {
+            return Ok(join(self, name).await?.0);
+        }
+        let (group, name) = (self.name().to_owned(), name.to_owned());
+        Ok(self.command(JoinUnlessDeleted { group, name }).await?.0)
     }
 
     async fn read(&self, member: u64, given: &[Delivered]) -> Result<Vec<Fetched>, GroupError> {
@@ -194,6 +203,7 @@ impl Receipt {
         Claim {
             group: group.clone().into(),
             member: self.member,
+            delivery: self.delivery,
             record: Claimed::Receipt(self.record),
         }
     }

@@ -146,7 +146,6 @@ fn inconsistent_snapshot_is_rejected() {
         |group| group.available.get_mut(&2).unwrap().tries = 2,
         |group| group.in_flight.get_mut(&3).unwrap().tried.tries = 0,
         |group| group.delivery_wheel.is_turning = false,
-        |group| group.options.pending_max = 1,
         |group| group.deliveries = u64::MAX,
     ]
     .into_iter()

@@ -55,6 +55,17 @@ pub(super) struct WorkerPool {
     extensions: JoinSet<Option<()>>,
 }
 
+fn lease_of(options: GroupOptions) -> Duration {
+    options.ack_timeout.min(options.session_timeout)
+}
+
+/// The times at which to extend the running jobs, beginning now.
+fn extensions(lease: Duration) -> tokio::time::Interval {
+    let mut interval = tokio::time::interval(lease / EXTENSIONS);
+    interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    interval
+}
+
 impl WorkerPool {
     pub(super) fn new(
         group: Group,
@@ -65,7 +76,7 @@ impl WorkerPool {
         let node = group.topic().log().node.clone();
         // The other half is being acknowledged while a batch is fetched.
         let prefetch = limits.prefetch.min(options.member_pending_max as usize / 2);
-        let (clock, lease) = (node.clock(), options.ack_timeout.min(options.session_timeout));
+        let (clock, lease) = (node.clock(), lease_of(options));
         Self {
             node,
             clock,
@@ -89,11 +100,15 @@ impl WorkerPool {
         member: &mut Member,
         mut mode: watch::Receiver<PoolMode>,
     ) -> Result<(), GroupError> {
-        let mut extend = tokio::time::interval(self.lease / EXTENSIONS);
-        extend.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut extend = extensions(self.lease);
         // Set when the consumer receives no more records.
         let mut ended = None;
         loop {
+            let lease = lease_of(member.options());
+            if lease != self.lease {
+                (self.lease, self.queue.lock().lease) = (lease, lease);
+                extend = extensions(lease);
+            }
             let (demand, release) = {
                 let mut queue = self.queue.lock();
                 let release = queue.release_overdue(self.clock.now());

@@ -37,7 +37,7 @@ pub(super) struct JobQueue {
     clock: Clock,
     limits: JobLimits,
     /// How long a record stays assigned to this consumer without an extension, at most.
-    lease: Duration,
+    pub(super) lease: Duration,
     prefetch: Prefetch,
     /// The deliveries that wait for a handler, with the time at which each is released.
     waiting: VecDeque<(Time, Delivery)>,

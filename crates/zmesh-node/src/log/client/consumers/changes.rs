@@ -1,0 +1,113 @@
+//! Shell: Configures, pauses and moves a consumer group while its consumers run.
+
+use zmesh_base::feature::Feature;
+
+use super::error::GroupError;
+use super::group::Group;
+use crate::codec::{Malformed, Row};
+use crate::log::Error;
+use crate::log::consumers::table::{ConfigureGroup, ConsumerCommand, MoveGroup, PauseGroup};
+use crate::log::consumers::{GroupOptions, GroupPolicy, Refusal, Start};
+
+impl Group {
+    /// Replaces the options and the backoff. The position, the dead letters and what was processed
+    /// stay. Running consumers follow with their next heartbeat.
+    ///
+    /// # Errors
+    ///
+    /// [`GroupError`]; [`Refusal::Differs`] if the ordering is not the same, and
+    /// [`GroupError::NoChanges`] if a member runs an earlier release.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future does not cancel the operation, which may still take effect.
+    pub async fn configure(
+        &self,
+        options: GroupOptions,
+        policy: GroupPolicy,
+    ) -> Result<(), GroupError> {
+        let options = options.normalized();
+        // The encoding would hide fractions of a millisecond.
+        policy.check()?;
+        self.change(ConfigureGroup { group: self.name().to_owned(), options, policy }).await
+    }
+
+    /// Like [`create_with`](Self::create_with), but [configures](Self::configure) a consumer group
+    /// that exists with other options. A program that calls this can be deployed with new ones.
+    ///
+    /// # Errors
+    ///
+    /// As [`configure`](Self::configure).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future does not cancel the operation, which may still take effect.
+    pub async fn create_or_configure(
+        &self,
+        start: Start,
+        options: GroupOptions,
+        policy: GroupPolicy,
+    ) -> Result<(), GroupError> {
+        match self.create_with(start, options, policy).await {
+            Err(GroupError::Refused(Refusal::Differs)) => self.configure(options, policy).await,
+            created => created,
+        }
+    }
+
+    /// Stops deliveries until the consumer group is [resumed](Self::resume). Consumers stay, and
+    /// can settle what they have.
+    ///
+    /// # Errors
+    ///
+    /// [`GroupError`]; [`GroupError::NoChanges`] if a member runs an earlier release.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future does not cancel the operation, which may still take effect.
+    pub async fn pause(&self) -> Result<(), GroupError> {
+        self.change(PauseGroup { group: self.name().to_owned(), is_paused: true }).await
+    }
+
+    /// Ends a [pause](Self::pause).
+    ///
+    /// # Errors
+    ///
+    /// [`GroupError`]; [`GroupError::NoChanges`] if a member runs an earlier release.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future does not cancel the operation, which may still take effect.
+    pub async fn resume(&self) -> Result<(), GroupError> {
+        self.change(PauseGroup { group: self.name().to_owned(), is_paused: false }).await
+    }
+
+    /// Continues at another position. **Every record from there on is delivered and runs again**,
+    /// even if a transaction has processed it. Unfinished records before it are skipped, and dead
+    /// letters before it stay. Deliveries in flight become stale, and the consumers rejoin.
+    ///
+    /// # Errors
+    ///
+    /// [`GroupError`]; [`GroupError::NoChanges`] if a member runs an earlier release.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future does not cancel the operation, which may still take effect.
+    pub async fn move_to(&self, start: Start) -> Result<(), GroupError> {
+        self.change(MoveGroup { group: self.name().to_owned(), start }).await
+    }
+
+    /// Whether all members support these changes.
+    pub(super) async fn has_changes(&self) -> Result<bool, Error> {
+        Ok(Feature::GroupChanges.is_enabled_at(self.topic().client().await?.agreed_level()))
+    }
+
+    async fn change<R>(&self, row: R) -> Result<R::Response, GroupError>
+    where
+        R: Row<Table = ConsumerCommand, Error = Malformed>,
+    {
+        if !self.topic().gains(Feature::GroupChanges).await? {
+            return Err(GroupError::NoChanges);
+        }
+        self.command(row).await
+    }
+}
