@@ -56,6 +56,18 @@ const GROUP_OPTIONS: &[&str] = &[
     "backoff_jitter",
 ];
 
+/// The parameters that change one.
+const GROUP_CHANGES: &[&str] = &[
+    "from",
+    "timeout",
+    "tries",
+    "paused",
+    "backoff",
+    "backoff_factor",
+    "backoff_max",
+    "backoff_jitter",
+];
+
 /// Returns the contract of each method of a route.
 fn contracts(route: HttpRoute<'_>) -> Vec<Contract> {
     let [get, put, post, delete] =
@@ -75,7 +87,9 @@ fn contracts(route: HttpRoute<'_>) -> Vec<Contract> {
         }
         HttpRoute::Deliveries { .. } => vec![post(&["member", "limit", "wait"])],
         HttpRoute::Delivery { .. } => vec![post(&["verdict", "after"])],
-        HttpRoute::Group { .. } => vec![get(&[]), put(GROUP_OPTIONS), delete(&[])],
+        HttpRoute::Group { .. } => {
+            vec![get(&[]), put(GROUP_OPTIONS), post(GROUP_CHANGES), delete(&[])]
+        }
         HttpRoute::Feed { .. } => {
             vec![get(&[]), put(&["prefix", "topic", "current_keys"]), delete(&[])]
         }

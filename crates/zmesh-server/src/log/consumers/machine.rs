@@ -323,7 +323,7 @@ impl Groups {
 
     /// Encodes all consumer groups. Equal states produce equal bytes.
     pub fn encode(&self) -> Bytes {
-        snapshot::encode_all(self)
+        snapshot::encode_all(&self.groups, &[self.paused(), self.deleted.clone()])
     }
 
     /// Decodes the output of [`encode`](Self::encode).
@@ -332,7 +332,8 @@ impl Groups {
     ///
     /// [`InvalidSnapshot`]: the input is malformed or describes an inconsistent state.
     pub fn decode(bytes: &[u8]) -> Result<Self, InvalidSnapshot> {
-        snapshot::decode_all(bytes)
+        let (groups, [paused, deleted]) = snapshot::decode_all(bytes)?;
+        Ok(Self { groups, paused: paused.into_iter().collect(), deleted })
     }
 
     fn change(
@@ -340,7 +341,7 @@ impl Groups {
         context: GroupContext,
         command: &ConsumerCommand,
     ) -> Result<Bytes, Refusal> {
-        let (GroupContext { index, bounds, now }, name) = (context, command.group());
+        let (GroupContext { bounds, now, .. }, name) = (context, command.group());
         let policy = GroupPolicy::default();
         match command {
             ConsumerCommand::ConfigureGroup(it) => {

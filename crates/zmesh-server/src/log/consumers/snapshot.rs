@@ -27,7 +27,6 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::Groups;
 use super::fields::GroupText;
 use super::group::{GroupMap, GroupState};
 use super::options::{GROUPS_MAX, MEMBERS_MAX, PENDING_MAX, check_name};
@@ -45,22 +44,25 @@ const POLICY_VERSION: u8 = 2;
 /// The version that wraps one of the others, with the names of paused and deleted consumer groups.
 const MARKED_VERSION: u8 = 3;
 
-pub(super) fn encode_all(all: &Groups) -> Bytes {
-    let groups = encode(&all.groups);
-    if all.paused.is_empty() && all.deleted.is_empty() {
+/// The names of the paused consumer groups, and of the deleted ones.
+type MarkedNames = [Vec<String>; 2];
+
+pub(super) fn encode_all(groups: &GroupMap, marked: &MarkedNames) -> Bytes {
+    let groups = encode(groups);
+    if marked.iter().all(Vec::is_empty) {
         return groups;
     }
     let mut out = BytesMut::from(&[MARKED_VERSION][..]);
-    for names in [&all.paused(), &all.deleted] {
+    for names in marked {
         out.put_list(names, |out, name| GroupText::write(name, out));
     }
     out.extend_from_slice(&groups);
     out.freeze()
 }
 
-pub(super) fn decode_all(bytes: &[u8]) -> Result<Groups, InvalidSnapshot> {
+pub(super) fn decode_all(bytes: &[u8]) -> Result<(GroupMap, MarkedNames), InvalidSnapshot> {
     let Some(rest) = bytes.strip_prefix(&[MARKED_VERSION]) else {
-        return Ok(Groups { groups: decode(bytes)?, ..Groups::default() });
+        return Ok((decode(bytes)?, MarkedNames::default()));
     };
     let invalid = || InvalidSnapshot::new("the paused or deleted consumer groups are invalid");
     let mut input = Bytes::copy_from_slice(rest);
@@ -71,9 +73,7 @@ pub(super) fn decode_all(bytes: &[u8]) -> Result<Groups, InvalidSnapshot> {
         && paused.is_sorted_by(|one, other| one < other)
         && paused.iter().all(|name| groups.contains_key(name))
         && deleted.len() <= GROUPS_MAX;
-    is_valid
-        .then(|| Groups { groups, paused: paused.into_iter().collect(), deleted })
-        .ok_or_else(invalid)
+    is_valid.then_some((groups, [paused, deleted])).ok_or_else(invalid)
 }
 
 fn encode(groups: &GroupMap) -> Bytes {
