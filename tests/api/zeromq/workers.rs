@@ -63,6 +63,20 @@ impl Worker {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn worker_that_is_busy_elsewhere_leaves_calls_to_a_free_one() {
+    let port = Port::start();
+    // It does not read its socket, as during a call from another node.
+    let _busy = Worker::join(&port, zmq::REP, "a").await;
+    let (free, client) = (Worker::join(&port, zmq::REP, "a").await, port.socket(zmq::REQ));
+    tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+    for _ in 0..4 {
+        client.send("a|1");
+        free.reply(free.next().await.0, "2");
+        assert_eq!(client.receive(), "OK|2");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn rust_calls_a_rep_worker_with_values() {
     let port = Port::start();
     let worker = Worker::join(&port, zmq::REP, "math.*").await;

@@ -5,6 +5,9 @@
 //! missed a deadline. Only the program can answer it, whereas libzmq answers ZMTP pings even if
 //! the program hangs. A busy worker is asked between calls, so that it can leave.
 //!
+//! A socket that is connected to several nodes may be busy with a call of another. So a worker that
+//! has been silent is also asked before it gets a call, which leaves that call to a free one.
+//!
 //! Pure: time enters as `now`. Invariant: a worker is assigned nothing while it owes that answer,
 //! and never more than its concurrency.
 
@@ -24,6 +27,8 @@ pub(super) const QUESTION: Bytes = Bytes::from_static(b"zmesh.subjects");
 pub(super) const HEARTBEAT: Duration = Duration::from_secs(5);
 /// The age of an answer at which a reply to a call makes the port ask again.
 const BUSY_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a reply shows that a worker is free.
+const FREE_FOR: Duration = Duration::from_millis(100);
 const CONCURRENCY_MAX: usize = 1_024;
 const PATTERNS_MAX: usize = 64;
 /// The part of a worker's error message that the caller gets.
@@ -38,6 +43,8 @@ pub(super) struct Assignments<T> {
     question: Question,
     /// When the question was last answered.
     answered: Time,
+    /// When the worker last replied at all.
+    replied: Time,
     last_id: u64,
 }
 
@@ -77,7 +84,7 @@ impl<T> Assignments<T> {
     /// requests of its previous connection.
     pub(super) fn new(now: Time, last_id: u64) -> Self {
         let (in_flight, question) = (BTreeMap::new(), Question::Due(now));
-        Self { concurrency: 0, in_flight, question, answered: now, last_id }
+        Self { concurrency: 0, in_flight, question, answered: now, replied: now, last_id }
     }
 
     /// Records a request, and returns its id.
@@ -90,6 +97,7 @@ impl<T> Assignments<T> {
 
     /// Records a reply. Returns `None` if nobody waits for it.
     pub(super) fn answer(&mut self, now: Time, id: u64) -> Option<AnsweredItem<T>> {
+        self.replied = now;
         match self.question {
             Question::Open { id: asked, .. } | Question::Overdue { id: asked } if asked == id => {
                 (self.question, self.answered) = (Question::Due(now + HEARTBEAT), now);
@@ -138,15 +146,25 @@ impl<T> Assignments<T> {
         matches!(self.question, Question::Due(_)) && self.in_flight.len() < self.concurrency
     }
 
+    /// Whether a worker that takes one call at a time may have got one elsewhere.
+    pub(super) fn may_be_busy(&self, now: Time) -> bool {
+        self.concurrency == 1 && now >= self.replied + FREE_FOR
+    }
+
+    /// Asks a worker that [may be busy](Self::may_be_busy), and returns the id of the question.
+    pub(super) fn probe(&mut self, now: Time) -> u64 {
+        let id = self.next_id();
+        self.question = Question::Open { id, until: now + HEARTBEAT };
+        id
+    }
+
     pub(super) fn is_idle(&self) -> bool {
         self.in_flight.is_empty()
     }
 
     /// Opens the question. The time to answer it begins at `from`.
     fn ask(&mut self, from: Time) -> DeadlineAction {
-        let id = self.next_id();
-        self.question = Question::Open { id, until: from + HEARTBEAT };
-        DeadlineAction::Ask(id)
+        DeadlineAction::Ask(self.probe(from))
     }
 
     fn first_deadline(&self) -> Option<Time> {

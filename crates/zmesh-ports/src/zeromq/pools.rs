@@ -30,7 +30,13 @@ pub(super) struct Pools(Mutex<BTreeMap<String, Weak<PatternPool>>>);
 pub(super) struct PatternPool {
     submitter: Submitter,
     /// Idle workers wait for this lock in order, which makes them take turns.
-    waiting: tokio::sync::Mutex<mpsc::Receiver<QueuePlace>>,
+    waiting: tokio::sync::Mutex<WaitingCalls>,
+}
+
+struct WaitingCalls {
+    /// A call that a worker has seen and left.
+    first: Option<QueuePlace>,
+    queue: mpsc::Receiver<QueuePlace>,
 }
 
 /// Adds calls to a [`PatternPool`], without keeping it alive.
@@ -67,7 +73,10 @@ impl Pools {
             pools.retain(|_, pool| pool.strong_count() > 0);
             let (queue, waiting) = mpsc::channel(WAITING_MAX);
             let submitter = Submitter { queue, given_up: Arc::default() };
-            let pool = Arc::new(PatternPool { submitter, waiting: waiting.into() });
+            let pool = Arc::new(PatternPool {
+                submitter,
+                waiting: WaitingCalls { first: None, queue: waiting }.into(),
+            });
             pools.insert(pattern.to_owned(), Arc::downgrade(&pool));
             pool
         })
@@ -79,16 +88,24 @@ impl PatternPool {
         self.submitter.clone()
     }
 
-    /// Waits for the next call whose caller still waits. Cancel safe.
-    pub(super) async fn take(&self) -> (PoolJob, Reply) {
+    /// Waits for the next call whose caller still waits. If the worker `may_be_busy` by then, returns
+    /// `None` and leaves the call to others. Cancel safe.
+    pub(super) async fn take(&self, may_be_busy: impl Fn() -> bool) -> Option<(PoolJob, Reply)> {
         let mut waiting = self.waiting.lock().await;
         loop {
-            if waiting.is_empty() {
-                *self.submitter.given_up.lock() = None;
+            let WaitingCalls { queue, first } = &mut *waiting;
+            if first.is_none() {
+                if queue.is_empty() {
+                    *self.submitter.given_up.lock() = None;
+                }
+                *first = queue.recv().await;
             }
-            let QueuePlace { job, reply } = waiting.recv().await.expect("the pool holds a sender");
+            if first.as_ref().is_some_and(|it| it.job.strong_count() > 0) && may_be_busy() {
+                return None;
+            }
+            let QueuePlace { job, reply } = first.take().expect("the pool holds a sender");
             if let Some(job) = job.upgrade().and_then(|job| job.lock().take()) {
-                return (job, reply);
+                return Some((job, reply));
             }
         }
     }

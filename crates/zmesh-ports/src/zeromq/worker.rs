@@ -90,8 +90,15 @@ pub(super) async fn serve(
                 (worker.served, worker.is_stopping) = (Vec::new(), true);
             }
             () = expired => worker.expire(peer)?,
-            (job, reply) = take(&worker.served), if worker.assignments.has_capacity() => {
-                worker.send(peer, job, reply);
+            taken = take(&worker.served, || worker.assignments.may_be_busy(clock.now())),
+                if worker.assignments.has_capacity() =>
+            {
+                if let Some((job, reply)) = taken {
+                    worker.send(peer, job, reply);
+                } else {
+                    let id = worker.assignments.probe(clock.now());
+                    peer.put(&request_frames(id, QUESTION, Bytes::new()))?;
+                }
             }
         }
     }
@@ -174,8 +181,11 @@ impl ZmqWorker<'_> {
 }
 
 /// Waits for a call in any of the pools. Cancel safe.
-async fn take(served: &[ServedPattern]) -> (PoolJob, Reply) {
-    let mut takes: Vec<_> = served.iter().map(|it| Box::pin(it.pool.take())).collect();
+async fn take(
+    served: &[ServedPattern],
+    may_be_busy: impl Fn() -> bool,
+) -> Option<(PoolJob, Reply)> {
+    let mut takes: Vec<_> = served.iter().map(|it| Box::pin(it.pool.take(&may_be_busy))).collect();
     poll_fn(|cx| {
         let mut polled = takes.iter_mut().map(|take| take.as_mut().poll(cx));
         polled.find(Poll::is_ready).unwrap_or(Poll::Pending)
