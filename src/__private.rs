@@ -1,7 +1,6 @@
 //! What the binary, the tests, the benches and the Python binding need. This is no API: any release
 //! may change it.
 
-pub use zmesh_node::__private::unrelayed_via;
 pub use zmesh_transport::__private::KEY_NOT_ALLOWED;
 
 #[cfg(feature = "server")]

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
-use zmesh::__private::unrelayed_via;
 use zmesh::ErrorCode;
 use zmesh::publish::{Loss, OnSlow, PublishError, Subscription};
 
@@ -19,20 +18,18 @@ use crate::source::{Items, Source};
 /// The most bytes that a subscription queues.
 const QUEUE_BYTES_MAX: usize = 64 << 20;
 
-/// Publishes a message. A node that `only_dials` fails without a peer, and asks one to publish for it
-/// while the mesh has nodes of an earlier release.
+/// Publishes directly, or through the peer `via`. That is empty if the node needs one and has none.
 #[pyfunction]
 pub(crate) fn publish(
     node: &Node,
     subject: &str,
     payload: &Bound<'_, PyAny>,
     headers: Option<Pairs>,
-    only_dials: bool,
+    via: Option<&str>,
     timeout: Seconds,
 ) -> PyResult<Operation> {
     let (from, value) = (messages::sender(node, headers)?, Value::new(payload));
-    let (is_linked, via) = if only_dials { unrelayed_via(&from) } else { (true, None) };
-    if !is_linked {
+    if via == Some("") {
         let message = "no peer can publish for this node";
         Err(Failure::new(ErrorCode::NodeNotFound, message).unlinked(&from))?;
     }
@@ -40,7 +37,7 @@ pub(crate) fn publish(
         Some(raw) => from.publish_raw(subject, raw),
         None => from.publish(subject, &value),
     };
-    let publish = via.iter().fold(publish, |publish, via| publish.via(via.as_str()));
+    let publish = via.into_iter().fold(publish, zmesh::publish::Publish::via);
     Ok(Operation::new(node.inner.engine(), async move {
         Ok(match tokio::time::timeout(timeout.0, publish).await {
             Ok(Ok(subscribers)) => Ok(subscribers),

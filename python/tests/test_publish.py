@@ -84,7 +84,7 @@ def test_slow_subscriber_policies_apply(shop: zmesh.Node, office: zmesh.Node) ->
 def test_publishers_wait_for_blocking_subscribers(
     cluster: Cluster, node: zmesh.Node, bind: str | None
 ) -> None:
-    """A node without an address reaches the subscriber through a relay."""
+    """A node without an address relays its messages through a cluster member."""
     with cluster.node(bind=bind, timeout=30) as source:
         for name in ["n1", "n2", "n3", *([source.id] if bind else [])]:
             node.wait_for(name, timeout=30)
@@ -95,7 +95,7 @@ def test_publishers_wait_for_blocking_subscribers(
         sending.join()
 
 
-def test_frozen_peer_does_not_delay_messages_for_others(shop: zmesh.Node) -> None:
+def test_frozen_peer_fails_only_one_publication(shop: zmesh.Node) -> None:
     script = (
         f"import zmesh; node = zmesh.Node('a', bind='tcp://127.0.0.1:0', connect='{shop.address}'); input()"
     )
@@ -108,6 +108,8 @@ def test_frozen_peer_does_not_delay_messages_for_others(shop: zmesh.Node) -> Non
                 office.wait_for(name, timeout=30)
             orders = shop.subscribe("orders", timeout=30)
             frozen.send_signal(signal.SIGSTOP)
+            with pytest.raises(zmesh.DeadlineExceeded):
+                office.publish("orders", 0, timeout=0.2)
             assert (office.publish("orders", 1), next(orders).payload) == (1, 1)
         finally:
             frozen.kill()

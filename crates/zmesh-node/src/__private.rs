@@ -54,9 +54,3 @@ pub async fn confirm(
 pub fn listening(options: crate::call::OfferOptions) -> crate::call::OfferOptions {
     options.listening()
 }
-
-/// Whether a node has anybody to publish to, and the peer through which it reaches the subscribers of
-/// earlier releases that only dial, if there may be any.
-pub fn unrelayed_via(node: &crate::node::Node) -> (bool, Option<crate::id::NodeId>) {
-    crate::publish::unrelayed_via(node)
-}

@@ -24,7 +24,7 @@ from ._runtime import Loop, Runtime
 from ._settings import Allow, AllowList, Settings, token_from_environment
 from ._store import Store
 from ._subscription import OnSlow, Options, Subscription
-from .errors import Unreachable, error_of
+from .errors import DeadlineExceeded, Unreachable, error_of
 from .keys import Keys
 
 DEFAULT_ADDRESSES = ("tcp://127.0.0.1:7700", "tcp://127.0.0.1:7701", "tcp://127.0.0.1:7702")
@@ -133,7 +133,7 @@ class Node:
         self._handlers = self._new_handlers(workers)
         self._starting_until = time.monotonic() + _STARTING if addresses or hubs or join_token else 0.0
         self._has_first_links = self._is_draining = False
-        self._only_dials = not (bind or hubs)
+        self._relay: str | None = None if bind or hubs else ""
         self.store = Store(self)
         """The key-value store."""
         self.log = Log(self)
@@ -456,14 +456,24 @@ class Node:
     ) -> int:
         """Publishes a message to the subscribers of its subject, and returns their number.
 
+        A node without ``bind`` relays through one of its peers, so it also reaches other nodes without
+        ``bind``.
+
         >>> await node.publish("orders.eu.created", {"id": 7})
         2
         """
         await self._started()
+        via = None if self._relay is None else self._relaying_peer()
         timeout = self.timeout if timeout is None else timeout
-        return await self._runtime.wait(
-            _native.publish(self._native, subject, payload, headers, self._only_dials, timeout)
-        )
+        try:
+            return await self._runtime.wait(
+                _native.publish(self._native, subject, payload, headers, via, timeout)
+            )
+        except DeadlineExceeded:
+            # A frozen peer stays connected until the ghost timeout.
+            if via and via == self._relay:
+                self._relay = self._able_peer(besides=via) or via
+            raise
 
     def subscribe(
         self,
@@ -492,6 +502,16 @@ class Node:
         if not (0 < limit < 1 << 32 and 0 <= wait <= 86_400 and len(group.encode()) <= 255):
             raise ValueError("limit must be at least 1, wait 0 to 86400 seconds, and group at most 255 bytes")
         return Subscription(self, Options(pattern, group, echo, on_slow, wait, int(limit)), timeout)
+
+    def _relaying_peer(self) -> str:
+        """Returns the relay peer, or "". It stays the same while it responds, to preserve order."""
+        if not self._relay or self._native.peer(self._relay) is None:
+            self._relay = self._able_peer()
+        return self._relay
+
+    def _able_peer(self, besides: str = "") -> str:
+        able = (it.id for it in self.peers() if "_publish" in it.labels and "_draining" not in it.labels)
+        return next((peer for peer in able if peer != besides), "")
 
     async def _started(self) -> None:
         """Waits for the first links, so that the first messages reach their subscribers."""
