@@ -123,6 +123,21 @@ async fn token_does_not_grant_a_name_from_the_allow_list_file() {
 }
 
 #[tokio::test]
+async fn clients_reach_a_service_that_is_not_discoverable_through_a_member() {
+    let member = Member::start(Kind::Native, AllowList::default()).await;
+    let (of_service, _) = member.token("mailer", |_| {}).await;
+    let (of_client, _) = member.token("shop", |_| {}).await;
+    let mailer = Node::builder("mailer-1").bind("tcp://127.0.0.1:0").join_token(of_service);
+    let mailer = mailer.start().unwrap();
+    assert_can_write(&mailer).await;
+    let mut orders = mailer.subscribe("orders").await.unwrap();
+    let shop = Node::builder("shop-1").join_token(of_client).start().unwrap();
+    until("the subscription", async || shop.subscribers().pop()).await;
+    assert_eq!((shop.publish("orders", &1).await.unwrap(), shop.peer("mailer-1")), (1, None));
+    assert_eq!(orders.next().await.unwrap().unwrap().from, *shop.id());
+}
+
+#[tokio::test]
 async fn clients_reach_a_discoverable_service() {
     let member = Member::start(Kind::Native, AllowList::default()).await;
     let (of_service, _) = member.token("adder", |terms| terms.discoverable = true).await;

@@ -314,3 +314,13 @@ fn subscription_outlives_the_callers_runtime_and_ends_with_the_nodes() {
         assert_eq!(timeout(DEADLINE, news.next()).await, Ok(Ok(None)));
     });
 }
+
+#[tokio::test(start_paused = true)]
+async fn first_publication_reaches_the_nodes_that_the_seed_lists() {
+    let world = World::new();
+    let (mailer, _) = world.start("mailer", |it| it.bind("inproc://mailer").connect(HUB)).await;
+    let _orders = mailer.subscribe("orders").await.unwrap();
+    let shop = builder(&world.network, "shop").0.connect(HUB).start().unwrap();
+    shop.wait_for_peers(&Filter::any(), 1, DEADLINE).await.unwrap();
+    assert_eq!(shop.publish("orders", &1).await.unwrap(), 1);
+}

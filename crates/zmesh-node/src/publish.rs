@@ -72,7 +72,6 @@ pub use kept::History;
 pub use message::{Loss, Message, PatternId};
 pub use publisher::{SUBSCRIPTIONS_MAX, SUBSCRIPTIONS_SERVED_MAX, SubscriberView};
 pub use sending::Publish;
-pub(crate) use service::unrelayed_via;
 pub(crate) use start::start_service;
 pub use subscription::{GROUP_BYTES_MAX, Subscribe, Subscription};
 

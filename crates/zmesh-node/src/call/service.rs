@@ -30,6 +30,8 @@ use crate::time::{Time, earliest};
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the first calls of a node wait for more lists although they have found a server.
 const FIRST_LISTS_WAIT: Duration = Duration::from_millis(250);
+/// How often they check whether the node's first links are up.
+const LINKS_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The call service of one node.
 pub(super) struct Service {
@@ -126,10 +128,14 @@ impl Service {
     ) -> FoundServer {
         let mut state = self.following(node);
         let first_lists = state.follows_since.map(|since| since + FIRST_LISTS_WAIT);
-        if let Some(until) = first_lists.filter(|until| may_wait && now < *until)
-            && state.directory.awaits_until(now).is_some()
-        {
-            return FoundServer::Later(until);
+        if let Some(until) = first_lists.filter(|until| may_wait && now < *until) {
+            if node.awaits_relay().is_some() {
+                return FoundServer::Later(until.min(now + LINKS_POLL_INTERVAL));
+            }
+            state.refresh(node, now);
+            if state.directory.awaits_until(now).is_some() {
+                return FoundServer::Later(until);
+            }
         }
         // The task keeps the directory current. A server that has just left fails without effect.
         let chosen = match state.directory.choose(query) {

@@ -23,8 +23,8 @@ pub(crate) const POLICY_WORD: &str = "policy";
 const RELAYS_WORD: &str = "relays";
 /// The label of a node that offers routes between those that only dial.
 pub(crate) const RELAYS_LABEL: &str = "_site.relays";
-/// The label of a node with a subscriber that only dials, and to which relays offer no route.
-pub(crate) const UNRELAYED_LABEL: &str = "_site.unrelayed";
+/// The label of a node that follows relays although it listens. Keys of any role may announce it.
+pub(crate) const RELAYED_LABEL: &str = "_publish.relayed";
 /// The label that a relay adds to such a route: the identity that it has verified, if any.
 pub(crate) const IDENTITY_LABEL: &str = "_site.identity";
 /// The label that a node announces when it dials another site. Keys of any role may announce it.

@@ -41,6 +41,8 @@ pub const SUBSCRIPTIONS_SERVED_MAX: usize = 500_000;
 const DISCONNECTED_TTL: Duration = Duration::from_secs(300);
 /// How long messages wait for the subscriptions of a newly linked node.
 const INTEREST_WAIT: Duration = Duration::from_secs(1);
+/// The most by which a node with many subscriptions can multiply that.
+const INTEREST_WAITS_MAX: u32 = 32;
 
 /// Identifies a subscription by node and id.
 type Key = (NodeId, u64);
@@ -70,9 +72,15 @@ pub(super) struct Publisher {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct LinkedNode {
     pub(super) incarnation: Incarnation,
-    /// Whether the node has, or once had, subscriptions.
-    pub(super) subscribes: bool,
+    /// How many times [`INTEREST_WAIT`] its subscriptions may take; 0 if it never had any.
+    pub(super) subscribes: u32,
     pub(super) distance: Distance,
+}
+
+impl LinkedNode {
+    fn interest_wait(&self) -> Duration {
+        INTEREST_WAIT * self.subscribes.clamp(1, INTEREST_WAITS_MAX)
+    }
 }
 
 #[derive(Debug)]
@@ -210,7 +218,7 @@ impl Publisher {
                     peer.distance = link.distance;
                     // The node's subscriptions may have changed while it was disconnected.
                     if peer.disconnected.take().is_some() {
-                        self.expected.insert(node.clone(), now + INTEREST_WAIT);
+                        self.expected.insert(node.clone(), now + link.interest_wait());
                     }
                 }
                 Some(_another) => gone.push(node.clone()),
@@ -223,9 +231,9 @@ impl Publisher {
             }
         }
         gone.iter().for_each(|node| self.forget(node));
-        for (node, _) in linked.iter().filter(|(_, link)| link.subscribes) {
+        for (node, link) in linked.iter().filter(|(_, link)| link.subscribes > 0) {
             if !self.peers.contains_key(node) {
-                self.expected.entry(node.clone()).or_insert(now + INTEREST_WAIT);
+                self.expected.entry(node.clone()).or_insert_with(|| now + link.interest_wait());
             }
         }
     }

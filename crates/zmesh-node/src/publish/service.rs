@@ -26,7 +26,7 @@ use crate::id::{Incarnation, NodeId};
 use crate::node::distance::{Distance, Reach};
 use crate::node::{
     Burst, HandlerError, Node, OwnRights, PUBLISH_LABEL, Principal, RequiredLabel,
-    SUBSCRIBES_LABEL, TickError, UNRELAYED_LABEL, follows_relays,
+    SUBSCRIBES_LABEL, TickError, follows_relays,
 };
 use crate::protocol::envelope::Subject;
 use crate::protocol::headers::Headers;
@@ -85,8 +85,6 @@ struct LinkedNodes {
     announced: BTreeMap<NodeId, RequiredLabel>,
     /// The nodes that follow relays, which those of earlier releases do not.
     current: Vec<NodeId>,
-    /// A peer that may have subscribers which no relay offers a route to.
-    unrelayed_via: Option<NodeId>,
     own: OwnRights,
     /// Until when further nodes may become reachable through a relay.
     awaits_relay: Option<Time>,
@@ -129,7 +127,11 @@ impl Service {
         let mut publishing = self.publishing.lock();
         let now = self.clock.now();
         self.refresh(node, now, &mut publishing);
-        let routes = publishing.links.awaits_relay.filter(|until| now < *until);
+        let routes = publishing
+            .links
+            .awaits_relay
+            .filter(|until| now < *until)
+            .and_then(|_| node.awaits_relay());
         let until = routes
             .map(|_| now + ROUTES_POLL_INTERVAL)
             .or_else(|| publishing.table.expects_until(now));
@@ -338,9 +340,7 @@ impl Service {
         }
         let (mut found, restricted) = LinkedNodes::of(node, now);
         let (incarnation, distance) = (self.incarnation, Distance::default());
-        found
-            .nodes
-            .insert(self.own.clone(), LinkedNode { incarnation, subscribes: false, distance });
+        found.nodes.insert(self.own.clone(), LinkedNode { incarnation, subscribes: 0, distance });
         table.linked(now, &found.nodes);
         table.restrict(restricted);
         table.take_denials().iter().for_each(|denied| node.guard().denied(denied));
@@ -368,14 +368,6 @@ impl Service {
         self.changed.notify_waiters();
         answer.map_err(|refusal| HandlerError::refused(refusal.to_string()))
     }
-}
-
-/// See [`crate::__private::unrelayed_via`].
-pub(crate) fn unrelayed_via(node: &Node) -> (bool, Option<NodeId>) {
-    let service = Service::of(node);
-    let mut publishing = service.publishing.lock();
-    service.refresh(node, service.clock.now(), &mut publishing);
-    (!publishing.links.announced.is_empty(), publishing.links.unrelayed_via.clone())
 }
 
 impl Publishing {
@@ -415,20 +407,15 @@ impl LinkedNodes {
     fn of(node: &Node, now: Time) -> (Self, BTreeMap<NodeId, Principal>) {
         let mut restricted = BTreeMap::new();
         let (mut nodes, mut announced) = (BTreeMap::new(), BTreeMap::new());
-        let (mut current, mut unrelayed) = (Vec::new(), Vec::new());
-        let revision = node.for_each_reachable(|peer, labels, reach, sender| {
-            let Reach { distance, is_draining, .. } = reach;
+        let mut current = Vec::new();
+        let revision = node.for_each_reachable(|peer, labels, Reach { distance, .. }, sender| {
             restricted.extend(sender.map(|sender| (peer.clone(), sender)));
             let Some(value) = labels.get(PUBLISH_LABEL) else { return };
             // Later builds may append fields.
             let incarnation = value.split(' ').next().unwrap_or_default();
             let Ok(incarnation) = u64::from_str_radix(incarnation, 16) else { return };
-            let is_current = follows_relays(labels);
-            current.extend(is_current.then(|| peer.clone()));
-            if !is_draining && (!is_current || labels.contains_key(UNRELAYED_LABEL)) {
-                unrelayed.push(peer.clone());
-            }
-            let subscribes = labels.contains_key(SUBSCRIBES_LABEL);
+            current.extend(follows_relays(labels).then(|| peer.clone()));
+            let subscribes = labels.get(SUBSCRIBES_LABEL).map_or(0, |it| it.parse().unwrap_or(1));
             let incarnation = Incarnation(incarnation);
             nodes.insert(peer.clone(), LinkedNode { incarnation, subscribes, distance });
             let label = PUBLISH_LABEL.into();
@@ -440,7 +427,6 @@ impl LinkedNodes {
             nodes,
             announced,
             current,
-            unrelayed_via: unrelayed.into_iter().find(|peer| node.peer(peer.as_str()).is_some()),
             own: node.own_rights(),
             awaits_relay: node.awaits_relay(),
         };

@@ -296,6 +296,10 @@ impl Subscriber {
             .fold(self.retired, ReceivedTotals::plus)
     }
 
+    pub(super) fn pattern_count(&self) -> usize {
+        self.patterns.len()
+    }
+
     // ---- messages --------------------------------------------------------------------------
 
     /// Delivers the messages that have passed `screening`; returns the subscriptions that got them.

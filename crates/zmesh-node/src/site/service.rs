@@ -28,9 +28,8 @@ use crate::keys::Role;
 use crate::node::lifecycle::{Draining, Participant, Stage};
 use crate::node::route::Candidate;
 use crate::node::{
-    Call, Events, HandlerError, IDENTITY_LABEL, Node, RELAYS_LABEL, RegisterError, RequestError,
-    SUBSCRIBES_LABEL, SiteSettings, UNRELAYED_LABEL, UPLINK_LABEL, VISITOR_LABEL, follows_relays,
-    for_other_sites,
+    Call, Events, HandlerError, IDENTITY_LABEL, Node, RELAYED_LABEL, RELAYS_LABEL, RegisterError,
+    RequestError, SiteSettings, UPLINK_LABEL, VISITOR_LABEL, follows_relays, for_other_sites,
 };
 use crate::protocol::system::{LABELS_MAX, Labels};
 use crate::time::{Clock, Time};
@@ -222,7 +221,10 @@ impl Service {
             node.set_remote(remote);
             self.changed.notify_waiters();
         }
-        announce(node, LEADS_LABEL, state.table.leads_outside().then(|| "1".to_owned()));
+        let leads = state.table.leads_outside();
+        if !leads || node.labels().len() < LABELS_MAX {
+            node.set_system_label(LEADS_LABEL, leads.then(|| "1".to_owned()));
+        }
         if self.address.is_some() {
             let labels = node.labels();
             let own =
@@ -233,10 +235,15 @@ impl Service {
             let relayed = state.linked.iter().filter(|link| link.is_relayed());
             let label = relays::label(relayed.map(|link| &link.node));
             let label = label.filter(|_| relays::is_relay(own, others));
-            announce(node, RELAYS_LABEL, label);
-            let has_unrelayed = state.linked.iter().any(SiteLink::is_unrelayed_subscriber);
-            announce(node, UNRELAYED_LABEL, has_unrelayed.then(|| "1".to_owned()));
-        } else {
+            if label.is_none() || labels.len() < LABELS_MAX || labels.contains_key(RELAYS_LABEL) {
+                node.set_system_label(RELAYS_LABEL, label);
+            }
+        }
+        let is_hidden = node.is_hidden_service();
+        if is_hidden && node.labels().len() < LABELS_MAX {
+            node.set_system_label(RELAYED_LABEL, Some("1".to_owned()));
+        }
+        if self.address.is_none() || is_hidden {
             state.choose_relays(node);
         }
         for (neighbour, incarnation) in state.take_unpolled() {
@@ -461,20 +468,7 @@ impl Participant for Service {
     }
 }
 
-/// Sets or removes a label, unless the node has no room for it.
-fn announce(node: &Node, name: &str, value: Option<String>) {
-    let has_room = |labels: Labels| labels.len() < LABELS_MAX || labels.contains_key(name);
-    if value.is_none() || has_room(node.labels()) {
-        node.set_system_label(name, value);
-    }
-}
-
 impl SiteLink {
-    fn is_unrelayed_subscriber(&self) -> bool {
-        let only_dials = self.address.is_none() && !self.wants_hub;
-        only_dials && !self.is_relayed() && self.labels.contains_key(SUBSCRIBES_LABEL)
-    }
-
     /// Whether the peer is offered to the others that only dial.
     fn is_relayed(&self) -> bool {
         !self.is_visitor && self.labels.contains_key(IDENTITY_LABEL)

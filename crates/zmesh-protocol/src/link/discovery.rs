@@ -190,6 +190,12 @@ impl Discovery {
         targets.map(|(address, _)| address.clone()).collect()
     }
 
+    /// Whether an address that gossip has named leads to no linked node.
+    pub fn has_unlinked_finds(&self) -> bool {
+        let is_open = |it: &DialTarget| !matches!(it.state, State::Linked | State::Ourselves);
+        self.targets.values().any(|it| !it.seed && is_open(it) && !it.is_reached(&self.linked))
+    }
+
     fn add_seed(&mut self, now: Time, address: Address) {
         self.avoided.remove(&address);
         let ourselves = self.is_ours(&address);

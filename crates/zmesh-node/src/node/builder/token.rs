@@ -3,7 +3,7 @@
 use zmesh_protocol::join::{Contact, Token};
 
 use super::Builder;
-use crate::keys::KeyPair;
+use crate::keys::{KeyPair, Role};
 use crate::node::core::Core;
 use crate::node::error::StartError;
 use crate::time::Time;
@@ -58,6 +58,9 @@ impl Builder {
     pub(super) fn await_admission<T>(&self, now: Time, core: &mut Core<T>) {
         if let Some(token) = &self.token {
             core.introduce(now, &Contact::allow_list(token.members()));
+            if token.role() == Role::Client {
+                core.hide_service();
+            }
             core.hold_dialing(now, token.is_redeemable());
         }
     }

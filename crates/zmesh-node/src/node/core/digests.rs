@@ -18,6 +18,7 @@ impl<T> Core<T> {
         let listens = is_seed || self.discovery.known(peer).is_some();
         self.gossip.joined(now, peer, is_trusted && listens);
         if is_seed {
+            self.isolation.awaits_list |= is_trusted && self.settings.gossip;
             let digest = self.digest_for(peer);
             // A node that dials nobody else is always new to them.
             let count = if self.settings.gossip { digest.count } else { 0 };
@@ -47,12 +48,11 @@ impl<T> Core<T> {
         if !((is_wanted || theirs.is_to_seed) && self.gossip.grant_list(now, &peer)) {
             return;
         }
-        if is_wanted {
-            let mut peers = Vec::from_iter(self.known_except(&peer).cloned());
-            self.rng.shuffle(&mut peers);
-            peers.truncate(KNOWN_PEERS_MAX);
-            self.send_system(now, route, &System::Peers(KnownPeers { peers }));
-        }
+        // A new node waits for the answer of its seed, even if that is empty.
+        let mut peers = Vec::from_iter(self.known_except(&peer).filter(|_| is_wanted).cloned());
+        self.rng.shuffle(&mut peers);
+        peers.truncate(KNOWN_PEERS_MAX);
+        self.send_system(now, route, &System::Peers(KnownPeers { peers }));
         if theirs.is_to_seed {
             self.announce(now, &peer, theirs.count <= ours.count / 2);
         }

@@ -18,6 +18,7 @@ use super::state::requests::{OpenRequest, RequestOrigin};
 use super::{Core, Inbound, Message, Output, ReplyTo};
 use crate::error::{Effect, ErrorCode};
 use crate::id::{NodeId, RequestId};
+use crate::keys::Role;
 use crate::node::error::{HandlerError, InvalidMessage, RequestError};
 use crate::node::event::Event;
 use crate::node::peers::{Remote, RemoteChange};
@@ -412,7 +413,12 @@ impl<T> Core<T> {
 
     /// Whether a linked node may relay messages from and to another node.
     pub(crate) fn may_speak_for(&self, neighbour: &NodeId, from: &NodeId) -> bool {
-        neighbour == from || self.authority.trust().may_speak_for(neighbour, from)
+        // A service with a token trusts the members alike, whether or not it listens.
+        let is_member = |(_, route)| self.role(route) == Role::Peer;
+        neighbour == from
+            || self.authority.trust().may_speak_for(neighbour, from)
+            || self.is_hidden_service()
+                && self.peers.route(neighbour.as_str()).is_some_and(is_member)
     }
 
     /// Whether `node` is linked directly, or the current allow-list still permits its relay to

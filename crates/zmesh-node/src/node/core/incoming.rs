@@ -181,6 +181,7 @@ impl<T> Core<T> {
             return;
         };
         if let System::Peers(known) = &mut message {
+            self.isolation.awaits_list = false;
             self.authority.add_discoverable(known, &envelope.payload, &self.discovery);
         }
         let Some(message) = self.check_name_conflict(now, route, message, handshake) else {

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use super::Core;
 use crate::id::NodeId;
-use crate::node::peers::{Linked, RELAYS_LABEL, follows_relays};
+use crate::node::event::unlinked::Unlinked;
+use crate::node::peers::{Linked, RELAYED_LABEL, RELAYS_LABEL, follows_relays};
 use crate::node::permissions::Behalf;
 use crate::protocol::headers::Headers;
 use crate::time::Time;
@@ -17,9 +18,19 @@ use crate::transport::Route;
 const ROUTES_WAIT: Duration = Duration::from_secs(1);
 
 impl<T> Core<T> {
-    /// Until when to wait for the routes of a linked relay.
+    /// Until when a node that only dials waits for the nodes that its seed lists, and for the routes
+    /// of a linked relay.
     pub(crate) fn awaits_relay(&self, now: Time) -> Option<Time> {
         let identity = &self.settings.identity;
+        let listing = self.isolation.listing_until(now).filter(|_| identity.address.is_none());
+        let is_listing = || {
+            self.isolation.awaits_list
+                || self.discovery.has_unlinked_finds()
+                || self.unlinked(now).iter().any(Unlinked::is_untried)
+        };
+        if listing.is_some() && is_listing() {
+            return listing;
+        }
         let until = self.isolation.last_joined() + ROUTES_WAIT;
         if identity.address.is_some() || self.peers.has_relayed_routes() || until <= now {
             return None;
@@ -28,14 +39,26 @@ impl<T> Core<T> {
         relays.any(|relayed| relayed != identity.node.as_str()).then_some(until)
     }
 
+    /// Makes a client with a token use relays even if it listens.
+    pub(crate) fn hide_service(&mut self) {
+        self.authority.is_hidden_service = self.settings.identity.address.is_some();
+    }
+
+    pub(crate) fn is_hidden_service(&self) -> bool {
+        self.authority.is_hidden_service
+    }
+
     pub(crate) fn set_relayed_routes(&mut self, are_known: bool) {
         self.peers.set_relayed_routes(are_known);
     }
 
-    /// The identity of a linked node as the value of a label, if it only dials and follows relays.
+    /// The identity of a linked node as the value of a label, if it needs relays and follows them.
     pub(crate) fn follower_identity(&self, link: &Linked<'_>) -> Option<String> {
-        let is_follower = link.address.is_none() && follows_relays(link.labels);
-        let (_, route) = self.peers.route(link.node.as_str()).filter(|_| is_follower)?;
+        let (_, route) = self.peers.route(link.node.as_str())?;
+        let may_be_hidden = link.address.is_none() || link.labels.contains_key(RELAYED_LABEL);
+        if !may_be_hidden || !follows_relays(link.labels) {
+            return None;
+        }
         let sender = self.sender(route, None, &mut Headers::new());
         (!self.is_outside(route)).then(|| sender.identities().map_or("", Behalf::as_str).to_owned())
     }

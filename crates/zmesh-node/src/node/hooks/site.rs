@@ -77,6 +77,11 @@ impl Node {
         self.handle.shared.with(|core, now| core.awaits_relay(now))
     }
 
+    /// Whether this node needs relays although it listens.
+    pub(crate) fn is_hidden_service(&self) -> bool {
+        self.handle.shared.read(|core| core.is_hidden_service())
+    }
+
     pub(crate) fn set_relayed_routes(&self, are_known: bool) {
         self.handle.shared.with(|core, _| core.set_relayed_routes(are_known));
     }

@@ -13,7 +13,7 @@ fn node(name: &str) -> NodeId {
 fn link(incarnation: u64) -> LinkedNode {
     LinkedNode {
         incarnation: Incarnation(incarnation),
-        subscribes: true,
+        subscribes: 1,
         distance: Distance::default(),
     }
 }
@@ -141,7 +141,7 @@ fn subscriber_without_a_link_is_remembered_for_a_while() {
 #[test]
 fn messages_wait_for_the_subscriptions_of_a_new_node() {
     let mut publisher = Publisher::default();
-    let silent = LinkedNode { subscribes: false, ..link(1) };
+    let silent = LinkedNode { subscribes: 0, ..link(1) };
     let linked = [(node("a"), link(1)), (node("b"), silent)].into();
     publisher.linked(secs(0), &linked);
     assert_eq!(publisher.expects_until(secs(0)), Some(secs(1)));
@@ -302,4 +302,11 @@ fn invalid_interest_is_refused_as_a_whole() {
     assert_eq!(text, "subjects that start with '_' are reserved for the system");
     let (text, served, peers) = refused(vec![wanted(1, "y"), wanted(2, "a..b")]);
     assert_eq!((text.as_str(), served, peers), ("a subject may not have an empty word", 1, 1));
+}
+
+#[test]
+fn long_list_of_subscriptions_is_awaited_longer() {
+    let (mut publisher, gateway) = (Publisher::new(1), NodeId::new("gateway").unwrap());
+    publisher.linked(Time::ZERO, &[(gateway, LinkedNode { subscribes: 16, ..link(1) })].into());
+    assert_eq!(publisher.expects_until(Time::ZERO), Some(Time::ZERO + 16 * INTEREST_WAIT));
 }

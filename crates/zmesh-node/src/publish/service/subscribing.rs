@@ -45,6 +45,8 @@ pub(super) struct Subscribing {
     /// When the task's timer fires.
     wakes_at: Option<Time>,
     has_stopped: bool,
+    /// The value of [`SUBSCRIBES_LABEL`], or 0 for its first.
+    announced_size: usize,
 }
 
 impl Subscribing {
@@ -67,7 +69,8 @@ impl Service {
         }
         // Without this label, publishers that join later may publish before they know the
         // subscriptions.
-        if node.labels().len() < LABELS_MAX {
+        let labels = node.labels();
+        if labels.len() < LABELS_MAX && !labels.contains_key(SUBSCRIBES_LABEL) {
             node.set_system_label(SUBSCRIBES_LABEL, Some("1".to_owned()));
         }
         let mut subscribing = self.subscribing.lock();
@@ -278,7 +281,14 @@ impl Service {
         drop(publishing);
         subscribing.table.linked(now, &links.nodes);
         subscribing.table.handle_timeout(now);
+        // Each change of the label is sent on every link, so it only doubles.
+        let size =
+            (subscribing.table.pattern_count() / PATTERNS_PER_TIMEOUT + 1).next_power_of_two();
+        let is_new_size = std::mem::replace(&mut subscribing.announced_size, size).max(1) != size;
         drop(subscribing);
+        if is_new_size && node.labels().contains_key(SUBSCRIBES_LABEL) {
+            node.set_system_label(SUBSCRIBES_LABEL, Some(size.to_string()));
+        }
         loop {
             let update = self.subscribing.lock().table.poll_update(now);
             let Some(update) = update else { break };

@@ -31,7 +31,7 @@ fn options(pattern: &str) -> Options {
 
 fn linked(name: &str, incarnation: u64) -> BTreeMap<NodeId, LinkedNode> {
     let (incarnation, distance) = (Incarnation(incarnation), Distance::default());
-    [(node(name), LinkedNode { incarnation, subscribes: false, distance })].into()
+    [(node(name), LinkedNode { incarnation, subscribes: 0, distance })].into()
 }
 
 /// A subscriber that is linked to the publisher `p`.

@@ -34,6 +34,8 @@ pub(crate) struct Authority {
     own: Arc<AllowList>,
     /// The members that this node knows from its join token.
     introduced: AllowList,
+    /// Whether this node listens as a client with a token. Only the members are sure to know it.
+    pub(crate) is_hidden_service: bool,
     /// Whether this node admits newcomers.
     accepts_applications: bool,
     /// Whether this node dials nothing, because its key would be refused.
@@ -53,6 +55,7 @@ impl Authority {
             trust,
             policy: Arc::default(),
             introduced: AllowList::default(),
+            is_hidden_service: false,
             accepts_applications: false,
             is_held: false,
             application_rates: BTreeMap::new(),

@@ -28,17 +28,24 @@ pub(crate) struct Isolation {
     joined: Time,
     first_joined: Option<Time>,
     warned: Option<Time>,
+    /// Whether a seed has been asked for its list of nodes, and none has arrived since.
+    pub(crate) awaits_list: bool,
 }
 
 impl Isolation {
     pub(crate) const fn new(now: Time) -> Self {
-        Self { started: now, joined: now, first_joined: None, warned: None }
+        Self { started: now, joined: now, first_joined: None, warned: None, awaits_list: false }
     }
 
     /// Records that a peer has joined, which restarts the grace period.
     pub(crate) fn joined(&mut self, now: Time) {
         self.joined = now;
         self.first_joined.get_or_insert(now);
+    }
+
+    /// Until when the nodes that the first peer lists may be waited for.
+    pub(crate) fn listing_until(&self, now: Time) -> Option<Time> {
+        self.first_joined.map(|first| first + GOSSIP_WITHIN).filter(|until| now < *until)
     }
 
     pub(crate) fn last_joined(&self) -> Time {
