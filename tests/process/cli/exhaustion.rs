@@ -356,6 +356,12 @@ async fn member_whose_disk_the_store_has_outgrown_catches_up_once_the_keys_are_d
 #[tokio::test]
 #[ignore = "full tier: fills a disk beside two other members"]
 async fn member_whose_disk_a_topic_has_outgrown_catches_up_once_that_is_trimmed() {
+    for has_new_leader in [false, true] {
+        outgrow_and_trim(has_new_leader).await;
+    }
+}
+
+async fn outgrow_and_trim(has_new_leader: bool) {
     let mut cluster = Processes::describe(3, &["--log-groups", "1", "--segment-bytes", "8MiB"]);
     let Some(_disk) = SmallDisk::mount(cluster.data_dir(2), "120m") else { return };
     for number in 0..3 {
@@ -371,6 +377,11 @@ async fn member_whose_disk_a_topic_has_outgrown_catches_up_once_that_is_trimmed(
     }
     for _ in 0..10 {
         append().await;
+    }
+    // A new leader does not know where the member's log ends.
+    for number in (0..2).filter(|_| has_new_leader) {
+        cluster.kill(number).await;
+        cluster.spawn(number).await;
     }
     topic.trim(records - 60).await.unwrap();
     let is_reset = || std::fs::read_to_string(cluster.log(2)).unwrap().contains("from a snapshot");

@@ -211,6 +211,11 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             DiskUse::Rewrites if is_low && usable < bytes + COMMAND_BYTES => {
                 Err(ReplicaError::NoSpace)
             }
+            DiskUse::Retains
+                if is_low && !self.space.is_full() && usable < bytes + COMMAND_BYTES =>
+            {
+                Err(ReplicaError::NoSpace)
+            }
             DiskUse::Frees | DiskUse::Retains | DiskUse::Rewrites | DiskUse::Transient | _ => {
                 self.check_quorum_space()
             }
@@ -228,7 +233,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.space.holds_records && self.space.remainder() > COMMAND_BYTES
     }
 
-    fn quorum_has_spare(&self, is_low: bool) -> bool {
+    /// Whether enough voters have space for records, given whether the local disk `is_low`.
+    pub(super) fn quorum_has_spare(&self, is_low: bool) -> bool {
         let has_spare = |raft_id| {
             if raft_id == self.raft_id() {
                 return !is_low;

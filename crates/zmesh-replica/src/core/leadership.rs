@@ -143,6 +143,9 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             "files of this replica are damaged"
         } else if self.space.is_full() && self.quorum_has_space() {
             "the disk is full, and other members have free space"
+        } else if self.space.refuses_records() && self.quorum_has_spare(true) {
+            // Unlike a follower, a leader cannot drop an entry that turns out not to fit.
+            "only the reserve of the disk is left, and other members have free space"
         } else if self.leadership.slow_disk.is_slow(self.now) {
             "the disk is much slower than those of the others"
         } else if self.stamping.is_outvoted(None) {
@@ -163,7 +166,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             return;
         }
         let eligible = nodes.iter().filter_map(|node| self.may_transfer_to(node).ok());
-        let eligible = eligible.filter(|to| self.consensus.has_room(*to) != Some(false));
+        let eligible = eligible.filter(|to| !self.consensus.is_low(*to));
         let eligible = eligible.filter(|to| !self.stamping.is_outvoted(Some(*to)));
         if let Some(successor) = eligible.min_by_key(|to| self.lag(*to)) {
             tracing::info!("transferring leadership to a member in the preferred leader zone");
@@ -200,7 +203,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         let others = others.filter_map(|other| {
             let has_space = self.consensus.has_room(other) == Some(true);
             let is_skewed = self.stamping.is_outvoted(Some(other));
-            Some((!has_space, is_skewed, self.lag(other)?, other))
+            Some((!has_space, self.consensus.is_low(other), is_skewed, self.lag(other)?, other))
         });
         if let Some((.., successor)) = others.min() {
             self.begin_transfer(successor);

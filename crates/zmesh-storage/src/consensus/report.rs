@@ -8,6 +8,7 @@
 
 use std::time::Duration;
 
+use raft::ProgressState;
 use raft::prelude::{Entry, Message};
 
 use super::{Consensus, Log, Role};
@@ -102,8 +103,13 @@ impl<L: Log> Consensus<L> {
     pub fn stranded_index(&self) -> Option<u64> {
         let is_stranded = |it: &Report| !it.has_room && it.held_mib > self.room.held_mib + 1;
         let stranded = self.reports.iter().filter(|(_, report)| is_stranded(report));
-        let matched = stranded.filter_map(|(id, _)| Some(self.node.raft.prs().get(*id)?.matched));
-        matched.filter(|index| self.role() == Role::Leader && *index < self.commit()).max()
+        let progress = stranded.filter_map(|(id, _)| self.node.raft.prs().get(*id));
+        // A follower that has taken no entry from this leader has matched none.
+        let last = progress.map(|it| match it.state {
+            ProgressState::Probe => it.next_idx.saturating_sub(1),
+            ProgressState::Replicate | ProgressState::Snapshot => it.matched,
+        });
+        last.filter(|index| self.role() == Role::Leader && *index < self.commit()).max()
     }
 
     /// The size of the leader's last entries if they were dropped for lack of space, or zero.
