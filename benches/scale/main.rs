@@ -13,7 +13,7 @@
 //! with many scheduled records. Snapshots and the WAL use the default settings.
 //!
 //! ```text
-//! cargo bench --bench scale                                a few minutes
+//! cargo bench --bench scale                                most of an hour
 //! cargo bench --bench scale -- peers --transport libzmq    one part; over libzmq
 //! cargo bench --bench scale -- --json                      one JSON object per line
 //! cargo bench --bench scale -- peers --plot peers.svg      as a chart
