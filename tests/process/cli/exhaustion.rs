@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use zmesh::kv::{Kv, Limits, Operation};
 use zmesh::log::{Log, Record, TopicOptions};
+use zmesh::replica::Acks;
 use zmesh::replica::session::IdempotencyKey;
 use zmesh::{ErrorCode, Node};
 use zmesh_testkit::processes::Processes;
@@ -323,6 +324,11 @@ async fn lagging_member_with_a_full_disk_catches_up_once_the_topics_are_trimmed(
 
     for topic in &topics {
         topic.trim(36).await.unwrap();
+    }
+    // If the member has got some of the records that stay, relocating those needs a quorum.
+    let (record, all) = ([Record::new("x")], Acks::All { min_insync: 3 });
+    for topic in &topics {
+        until("the member is in sync", async || topic.append_with(&record, all).await.ok()).await;
     }
     cluster.kill(1).await;
     append_to_all(1).await;
