@@ -28,8 +28,9 @@ impl Environment {
         let needed: BTreeSet<_> = peers.map(programs).filter(|names| !names.is_empty()).collect();
         let find = |names: &[&'static str]| {
             let found = names.iter().find_map(|name| Some((*name, version(name)?)));
+            let found = found.filter(|(_, version)| !is_outdated_nats(version));
             if found.is_none() {
-                eprintln!("{} is not installed; skipping what needs it", names[0]);
+                eprintln!("{} is not installed, or too old; skipping what needs it", names[0]);
             }
             found
         };
@@ -163,6 +164,12 @@ impl System {
             }
         }
     }
+}
+
+/// Whether this is a `nats-server` before 2.10, such as Debian 12 has, which cannot sync every write.
+fn is_outdated_nats(version: &str) -> bool {
+    let minor = version.strip_prefix("nats-server: v2.").and_then(|rest| rest.split('.').next());
+    minor.is_some_and(|minor| minor.len() == 1)
 }
 
 /// One logical client, which runs operations sequentially.
