@@ -179,8 +179,10 @@ impl Mesh {
 
     /// Waits until every node reaches every other.
     async fn until_whole(&self) {
+        // Unlike `Filter::any`, this also counts the nodes behind a relay.
+        let all = Filter::has("_publish");
         for (node, _) in &self.nodes {
-            node.wait_for_peers(&Filter::any(), self.nodes.len() - 1, DEADLINE).await.unwrap();
+            node.wait_for_peers(&all, self.nodes.len() - 1, DEADLINE).await.unwrap();
         }
     }
 

@@ -38,6 +38,8 @@ async fn publication_reaches_a_subscriber_that_only_dials() {
     let mut orders = mailer.subscribe("orders.>").await.unwrap();
     let shop = dialing(Node::builder("shop"), &relay).await;
     reaches(&mailer, &shop).await;
+    let counted = mailer.wait_for_peers(&Filter::any(), 2, std::time::Duration::ZERO).await;
+    assert!(counted.is_err(), "another client does not count as a peer");
     until("the subscription", async || shop.subscribers().pop()).await;
     assert_eq!(shop.publish("orders.new", "a book").await.unwrap(), 1);
     let order = timeout(DEADLINE, orders.next()).await.unwrap().unwrap().unwrap();

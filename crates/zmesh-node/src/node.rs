@@ -381,6 +381,9 @@ impl Node {
 
     /// Waits until at least `wanted` matching peers have joined, and returns all matching peers.
     ///
+    /// [`Filter::any`] does not count the nodes of this site that are reached through a relay, so
+    /// that a client which waits for three members is not misled by other clients.
+    ///
     /// # Errors
     ///
     /// [`WaitError::Timeout`] after `timeout`, [`WaitError::Stopped`] if the node stops meanwhile.
@@ -396,11 +399,18 @@ impl Node {
     ) -> Result<Vec<NodeId>, WaitError> {
         // Subscribe before the first check, so that no join is missed.
         let mut events = self.handle.shared.events.subscribe();
-        let joined = || self.handle.shared.with(|core, _| core.matching(filter));
+        let joined = || {
+            self.handle.shared.with(|core, _| {
+                let peers = core.matching(filter);
+                let counts =
+                    |it: &&NodeId| !filter.is_any() || core.peers().relayed_identity(it).is_none();
+                (peers.iter().filter(counts).count(), peers)
+            })
+        };
         let wait = async {
             loop {
-                let peers = joined();
-                if peers.len() >= wanted {
+                let (count, peers) = joined();
+                if count >= wanted {
                     return Ok(peers);
                 }
                 if self.is_stopped() {
@@ -414,7 +424,7 @@ impl Node {
                 }
             }
         };
-        let late = |_| Err(WaitError::Timeout { joined: joined().len(), wanted, after: timeout });
+        let late = |_| Err(WaitError::Timeout { joined: joined().0, wanted, after: timeout });
         tokio::time::timeout(timeout, wait).await.unwrap_or_else(late)
     }
 

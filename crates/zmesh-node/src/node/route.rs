@@ -82,6 +82,11 @@ impl Filter {
         Self::all_of(Vec::new())
     }
 
+    /// Whether this is [`Filter::any`].
+    pub(crate) fn is_any(&self) -> bool {
+        matches!(&*self.0, Expression::And(all) if all.is_empty())
+    }
+
     /// Matches peers whose label is `value`.
     pub fn label(name: &str, value: &str) -> Self {
         Self::test(name, Test::OneOf(vec![value.to_owned()]))
