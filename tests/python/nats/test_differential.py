@@ -24,7 +24,7 @@ from nats.aio.msg import Msg
 
 NODES = range(3)
 # How long a message or an answer may take before it counts as missing.
-PATIENCE = 10
+TIMEOUT = 10
 
 
 class Missed(NamedTuple):
@@ -170,7 +170,7 @@ class World:
 
         async def request(client: Client, data: bytes) -> bool:
             with contextlib.suppress(nats.errors.Error):
-                return (await client.request("jobs", data, timeout=PATIENCE)).data == data
+                return (await client.request("jobs", data, timeout=TIMEOUT)).data == data
             return False
 
         for _ in range(steps):
@@ -186,7 +186,7 @@ class World:
         """Waits for what is owed, and counts what is missing."""
         self.failed += (await asyncio.gather(*self.requests)).count(False)
         self.requests.clear()
-        await eventually(lambda: all(it.owed <= it.got for it in self.services), PATIENCE)
+        await eventually(lambda: all(it.owed <= it.got for it in self.services), TIMEOUT)
         for service in self.services:
             self.lost += len(service.owed - service.got)
             service.owed.clear()

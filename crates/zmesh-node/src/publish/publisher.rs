@@ -41,7 +41,8 @@ pub const SUBSCRIPTIONS_SERVED_MAX: usize = 500_000;
 const DISCONNECTED_TTL: Duration = Duration::from_secs(300);
 /// How long messages wait for the subscriptions of a newly linked node.
 const INTEREST_WAIT: Duration = Duration::from_secs(1);
-/// The most by which a node with many subscriptions can multiply that.
+/// The most by which a node can multiply that: what it announces with [`SUBSCRIPTIONS_MAX`]. The
+/// number comes from a peer, so it needs a bound.
 const INTEREST_WAITS_MAX: u32 = 32;
 
 /// Identifies a subscription by node and id.

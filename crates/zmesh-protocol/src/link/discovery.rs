@@ -42,7 +42,8 @@ const GOSSIP_DEBOUNCE: Duration = Duration::from_millis(100);
 /// all dial simultaneously.
 const DIAL_JITTER: Duration = Duration::from_millis(200);
 /// The most handshakes that gossip keeps under way, so that a busy node dials more slowly. One that
-/// takes longer than the wait stops counting, because its address may be dead.
+/// takes longer than the wait stops counting, because its address may be dead. This paces the
+/// CPU time of handshakes and refuses nothing: further addresses are dialed as these end.
 const HANDSHAKES_MAX: usize = 32;
 const HANDSHAKE_WAIT: Duration = Duration::from_millis(500);
 /// How long to wait for a lost node to return at the same address before trying another address.
