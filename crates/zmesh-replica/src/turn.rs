@@ -190,8 +190,11 @@ impl TurnWork {
         if !std::mem::replace(&mut self.has_checked_space, true) {
             // Always reserve space for a snapshot, which allows the log to be compacted.
             store.leave_free(core.snapshot_reserve());
-            let awaited = unwritten.map_or_else(|| core.awaited_bytes(), Persist::stored_bytes);
-            store.wal().expect_batch(awaited);
+            let blocked = unwritten.map(Persist::stored_bytes);
+            let mut wal = store.wal();
+            wal.expect_batch(blocked.unwrap_or_else(|| core.awaited_bytes()));
+            wal.insist_on(core.essential_bytes(blocked));
+            drop(wal);
             if store.needs_space() {
                 return Some(NextWork::OnDisk(DiskTask::CheckSpace));
             }

@@ -312,7 +312,7 @@ impl Wal {
         };
         let bytes = self.check_batch(first, entries)?;
         if self.free_bytes() < bytes {
-            self.rotate(bytes)?;
+            self.rotate(bytes, self.smallest_segment())?;
         }
         self.finish_segment()?;
         let seed = self.active.seed;
@@ -573,11 +573,12 @@ impl Wal {
         self.offset += bytes;
     }
 
-    /// Seals the active segment and starts a new one with at least `bytes` of free space.
-    fn rotate(&mut self, bytes: u64) -> Result<(), WalError> {
+    /// Seals the active segment and starts a new one with at least `bytes` of free space, and no
+    /// smaller than `smallest`.
+    fn rotate(&mut self, bytes: u64, smallest: u64) -> Result<(), WalError> {
         self.sync()?;
         self.finish_segment()?;
-        let segment = self.create_segment(self.table.last(), bytes, self.smallest_segment())?;
+        let segment = self.create_segment(self.table.last(), bytes, smallest)?;
         if segment.name.sequence.is_multiple_of(checkpoint::INTERVAL) {
             checkpoint::write(&*self.disk, &segment, &self.table);
         }

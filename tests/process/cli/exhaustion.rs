@@ -268,6 +268,10 @@ async fn deleted_keys_give_their_space_to_topics() {
         count += 1;
     }
     member.fill_disk(&["events"]).await;
+    // These deletions free nothing, and take more space than the last segment has.
+    for number in 0..600 {
+        kv.clear(format!("absent/{number:04000}")).await.unwrap();
+    }
     for number in 0..count {
         kv.clear(format!("k/{number}")).await.unwrap();
     }

@@ -5,7 +5,8 @@
 //!
 //! 1. Retained records stop when only the node's reserve is left.
 //! 2. Other commands stop when no further segment can be allocated: the disk is full.
-//! 3. Commands that free space go on in the remainder of the last segment.
+//! 3. Commands that free space go on in the remainder of the last segment. When that is used up and
+//!    no snapshot can free space, they get a further segment from the reserve.
 //!
 //! A write needs space on a quorum. A leader whose own disk is full asks the followers for theirs,
 //! and holds writes back while leadership may still move to one that has space.
@@ -26,7 +27,7 @@ use crate::time::Time;
 use crate::wal::WalSpace;
 
 /// With less than this beyond the reserve, the largest command may be refused.
-const LOW_BYTES: u64 = crate::limit::VALUE_BYTES as u64 + (1 << 20);
+pub(super) const LOW_BYTES: u64 = crate::limit::VALUE_BYTES as u64 + (1 << 20);
 /// The part of the remainder that is kept for elections, and the part that ticks leave for commands.
 const ELECTION_BYTES: u64 = 16 << 10;
 const COMMAND_BYTES: u64 = 48 << 10;
@@ -79,7 +80,9 @@ impl FreeSpace {
 
     /// The space beyond the reserve, if it is known.
     fn spare(&self) -> Option<u64> {
-        Some(self.wal.free?.saturating_add(self.wal.remainder).saturating_sub(self.reserve))
+        let WalSpace { free, remainder, allocatable, .. } = self.wal;
+        let unreserved = free?.saturating_add(remainder).saturating_sub(self.reserve);
+        Some(unreserved.min(allocatable.saturating_add(remainder)))
     }
 
     /// The bytes of entries that a full disk still accepts.
@@ -90,7 +93,8 @@ impl FreeSpace {
     /// The bytes of entries that are sure to fit. Space for more is allocated before they are
     /// accepted.
     fn allowance(&self) -> u64 {
-        let spare = self.wal.free.map_or(u64::MAX, |free| free.saturating_sub(self.reserve));
+        let WalSpace { free, allocatable, .. } = self.wal;
+        let spare = free.map_or(u64::MAX, |it| it.saturating_sub(self.reserve).min(allocatable));
         self.remainder() + if self.is_full { 0 } else { spare / SHARED_PARTS }
     }
 
@@ -158,6 +162,19 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         }
     }
 
+    /// The space that the WAL must allocate even from the reserve, given the size of a write that is
+    /// `blocked`. While a snapshot can free space instead, that is none.
+    pub(crate) fn essential_bytes(&self, blocked: Option<u64>) -> u64 {
+        if !self.accounting.is_enabled() || !self.snapshots.cannot_free(self.applier.index()) {
+            return 0;
+        }
+        match blocked {
+            Some(bytes) => bytes + ELECTION_BYTES + COMMAND_BYTES,
+            None if self.is_leader() => ELECTION_BYTES + COMMAND_BYTES / 2,
+            None => 0,
+        }
+    }
+
     /// Whether any member should give disk space back, even if that takes a lot of rewriting.
     pub(crate) fn is_short_of_disk(&self) -> bool {
         self.space.is_node_low || self.consensus.is_any_low()
@@ -199,7 +216,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     /// Refuses a command for which too few disks have space.
     pub(super) fn check_space(&self, command: &Bytes) -> Result<(), ReplicaError> {
         let bytes = (self.proposals.bytes() + command.len()) as u64;
-        let is_low = self.space.spare().is_some_and(|spare| spare < bytes);
+        let is_low = self.space.spare().is_some_and(|spare| spare < bytes + COMMAND_BYTES);
         if !(is_low || self.space.is_full() || self.consensus.is_any_low()) {
             return Ok(());
         }

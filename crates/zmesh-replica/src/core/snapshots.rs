@@ -14,6 +14,7 @@ use std::io::Read;
 use std::time::Duration;
 
 use super::Core;
+use super::free_space::LOW_BYTES;
 use super::transfer::{FileWork, PeerFrame, TransferEnd, Transfers};
 use crate::consensus::membership::Bootstrap;
 use crate::consensus::{Consensus, Log, Role, Snapshot};
@@ -43,7 +44,7 @@ const SPARE_PARTS: u64 = 64;
 const INTERVAL_BYTES_MIN: u64 = 1 << 20;
 /// While there is space, such an early snapshot must cover this many times its own size.
 const EARLY_FACTOR: u64 = 8;
-/// Without spare space, a snapshot is due once the state has lost one of this many parts.
+/// With little spare space, a snapshot is due once the state has lost one of this many parts.
 const SHRUNK_PARTS: u64 = 8;
 
 /// What the disk asks of the snapshots.
@@ -63,8 +64,9 @@ pub(super) struct DiskPressure {
 }
 
 impl DiskPressure {
+    /// Whether some write may be refused for lack of space.
     fn is_urgent(&self) -> bool {
-        self.spare == Some(0) || self.is_follower_full
+        self.spare.is_some_and(|spare| spare < LOW_BYTES) || self.is_follower_full
     }
 }
 
@@ -204,6 +206,11 @@ impl SnapshotKeeper {
             sending: self.transfers.sending(),
             receiving: self.transfers.receiving(),
         }
+    }
+
+    /// Whether no snapshot can free the log up to `index`: one covers it already, or none fits.
+    pub(super) fn cannot_free(&self, index: u64) -> bool {
+        self.was_refused || self.newest.as_ref().is_some_and(|newest| newest.point.index >= index)
     }
 
     /// Whether a snapshot is due at the applied index `applied`.

@@ -24,6 +24,10 @@ const SMALLEST_SHARE: u64 = 8;
 /// A segment takes at most one of this many parts of the space beyond a shared reserve. Only whole
 /// segments are freed, so the last ones before a full disk must be small.
 const UNRESERVED_PARTS: u64 = 8;
+/// A segment that takes space which was to be left free gets one of this many parts of that, or the
+/// minimum. The margin that other segments leave then covers it.
+const OVERDRAFT_PARTS: u64 = 64;
+const OVERDRAFT_BYTES_MIN: u64 = 256 << 10;
 /// The minimum for a reset, which must fit into what a full disk has left, because it frees the rest.
 const RESET_BYTES: u64 = 64 << 10;
 
@@ -50,6 +54,8 @@ pub(super) struct SpaceGauge {
     reserve: u64,
     /// The size of a batch that waits for space.
     expected: u64,
+    /// The space that the active segment must offer, whatever is to be left free.
+    essential: u64,
 }
 
 impl Wal {
@@ -77,6 +83,12 @@ impl Wal {
         self.gauge.expected = bytes;
     }
 
+    /// Makes [`find_room`](Self::find_room) provide this much even if that takes space which is to be
+    /// [left free](Self::leave_free). The disk then still counts as full.
+    pub const fn insist_on(&mut self, bytes: u64) {
+        self.gauge.essential = bytes;
+    }
+
     /// Whether the last attempt to allocate space succeeded. If not, the rest of the active segment
     /// remains available for writes that cannot be rejected.
     pub const fn has_room(&self) -> bool {
@@ -101,12 +113,23 @@ impl Wal {
             self.measure_free_space();
         }
         if self.needs_segment() {
-            match self.rotate(self.gauge.expected) {
-                Ok(()) | Err(WalError::NoSpace { .. }) => {}
-                Err(error) => return Err(error),
-            }
+            self.try_rotate(self.gauge.expected, self.smallest_segment())?;
+        }
+        if !self.has_space && self.free_bytes() < self.gauge.essential {
+            let left_free = std::mem::take(&mut self.free_bytes_min);
+            let bytes = (left_free / OVERDRAFT_PARTS).max(OVERDRAFT_BYTES_MIN);
+            self.try_rotate(self.gauge.essential, bytes.min(self.smallest_segment()))?;
+            (self.free_bytes_min, self.has_space) = (left_free, false);
         }
         Ok(self.has_space)
+    }
+
+    /// Starts a new segment unless the disk is full.
+    fn try_rotate(&mut self, bytes: u64, smallest: u64) -> Result<(), WalError> {
+        match self.rotate(bytes, smallest) {
+            Err(WalError::NoSpace { .. }) => Ok(()),
+            result => result,
+        }
     }
 
     /// Leaves this many bytes of the disk free when allocating a segment, if the disk reports its
