@@ -53,6 +53,12 @@ async def ignore(_: Exception) -> None:
     pass
 
 
+async def request(client: Client, data: bytes) -> bool:
+    with contextlib.suppress(nats.errors.Error):
+        return (await client.request("jobs", data, timeout=TIMEOUT)).data == data
+    return False
+
+
 class Servers:
     """Three servers, which reach each other through proxies if there is a delay."""
 
@@ -167,12 +173,6 @@ class World:
 
     async def traffic(self, steps: int, *, avoid: int | None = None, size: int = 0) -> None:
         """Publishes and requests at each step, without waiting for the result."""
-
-        async def request(client: Client, data: bytes) -> bool:
-            with contextlib.suppress(nats.errors.Error):
-                return (await client.request("jobs", data, timeout=TIMEOUT)).data == data
-            return False
-
         for _ in range(steps):
             client = self.rng.choice([it for it in self.services if it.node != avoid]).client
             self.sent += 1
@@ -216,6 +216,33 @@ async def rolling_restart(world: World) -> None:
         world.servers.start(node)
         await world.add(node)
         await world.traffic(50)
+
+
+async def moving_worker(world: World) -> None:
+    """The only worker stays in the traffic while its node stops, and reconnects."""
+    urls = [f"nats://127.0.0.1:{port}" for port in world.servers.clients]
+
+    async def connect(node: int) -> Client:
+        order = urls[node:] + urls[:node]
+        return await nats.connect(order, dont_randomize=True, reconnect_time_wait=0.1, error_cb=ignore)
+
+    async def answer(message: Msg) -> None:
+        await asyncio.sleep(0.005)
+        await message.respond(message.data)
+
+    for service in world.services:
+        await service.client.close()
+    stopped, callers = world.rng.choice(NODES), [Service(node, await connect(node)) for node in NODES]
+    worker = await connect(stopped)
+    await worker.subscribe("jobs", queue="workers", cb=answer)
+    for caller in callers:
+        while not await request(caller.client, b"ready"):
+            await asyncio.sleep(0.05)
+    world.services = [it for it in callers if it.node != stopped]
+    stopping = asyncio.create_task(world.servers.stop(stopped, signal.SIGTERM))
+    await world.traffic(200)
+    await stopping
+    world.services = []
 
 
 async def reconnects(world: World) -> None:
@@ -272,7 +299,7 @@ async def run(program: str, scenario: Scenario, seed: int) -> Missed:
 
 
 @pytest.mark.parametrize("seed", [1, 2])
-@pytest.mark.parametrize("scenario", [pause, kill, rolling_restart, reconnects, slow_client, delay])
+@pytest.mark.parametrize("scenario", [pause, kill, rolling_restart, moving_worker, reconnects, slow_client, delay])
 def test_zmesh_misses_no_more_than_nats_server(scenario: Scenario, seed: int) -> None:
     ours, theirs = (asyncio.run(run(program, scenario, seed)) for program in (ZMESH, "nats-server"))
     print(f"{scenario.__name__} {seed}: zmesh {ours}, nats-server {theirs}")

@@ -46,6 +46,8 @@ pub struct Bridge {
     protocol: &'static str,
     /// The id of the subscription.
     id: u64,
+    /// The pattern of this node's mailbox, until that is closed.
+    mailbox: Mutex<Option<PatternId>>,
     /// The ids of all patterns, and whether each is a queue group member that has not left.
     patterns: Mutex<BTreeMap<u64, bool>>,
 }
@@ -74,9 +76,16 @@ impl Bridge {
         let service = Service::of(node);
         let id = service.subscribe(node, options)?;
         let patterns = Mutex::new(BTreeMap::from([(id, false)]));
-        let bridge = Self { node: node.clone(), service, protocol, id, patterns };
-        bridge.add(&mailbox(protocol, Some(node.id())), None)?;
+        let bridge =
+            Self { node: node.clone(), service, protocol, id, mailbox: Mutex::default(), patterns };
+        *bridge.mailbox.lock() = Some(bridge.add(&mailbox(protocol, Some(node.id())), None)?.0);
         Ok(bridge)
+    }
+
+    /// Withdraws this node's mailbox, so that senders fall back to the shared one.
+    pub fn close_mailbox(&self) {
+        let mailbox = self.mailbox.lock().take();
+        mailbox.map(|pattern| self.withdraw(pattern));
     }
 
     /// Adds a pattern, or one member of a queue group. It is in effect once the returned revision

@@ -216,6 +216,7 @@ async fn serve(router: Weak<Router>, id: InterestId, call: Call) -> Result<Answe
     let gone = || HandlerError::declined("the NATS client has unsubscribed");
     let failed = |problem: Problem| HandlerError::new(problem.code, problem.message);
     let (router, Call { peer, format, payload, .. }) = (router.upgrade().ok_or_else(gone)?, call);
+    router.handed_over(id).await;
     let subject = decoded(peer.subject());
     let subject = subject.as_deref().unwrap_or_else(|| peer.subject().as_bytes());
     let (member, group) = router.with(|hub| {

@@ -166,6 +166,7 @@ impl SessionHub {
 
     /// Ends the subscriptions of a client, and fails the calls that wait for it.
     pub(super) fn dismiss(&mut self, client: ClientId) {
+        self.outboxes.get(client).into_iter().for_each(|it| it.is_dismissed = true);
         self.table.unsubscribe_all(client, |_| true);
         self.awaited.abandon(Some(client));
     }

@@ -58,6 +58,8 @@ pub(super) struct NodeOutbox {
     writing: usize,
     waker: Option<Waker>,
     is_evicted: bool,
+    /// Whether the connection is closing, so that messages must go elsewhere.
+    pub(super) is_dismissed: bool,
     /// Whether a publisher has waited in vain since the last exchange.
     is_stalled: bool,
     pub(super) supports_headers: bool,
@@ -131,7 +133,7 @@ impl Outboxes {
         self.congested = None;
         let (mut frames, clock) = (std::mem::take(&mut self.frames), self.caller.clock());
         deliver(&mut |client, sid| {
-            let Some(outbox) = self.get(client) else { return false };
+            let Some(outbox) = self.get(client).filter(|it| !it.is_dismissed) else { return false };
             if outbox.permit.as_mut().is_some_and(|it| !it.accepts(message, is_call)) {
                 return false;
             }

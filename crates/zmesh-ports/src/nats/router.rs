@@ -5,9 +5,12 @@
 //!
 //! Lock order: hub, bridge.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+mod handover;
+
+use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
 use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,7 +23,7 @@ use super::decoder::Message;
 use super::hub::{HubOutcome, QueueChooser, SessionHub};
 use super::inboxes::is_inbox;
 use super::outboxes::Pause;
-use super::table::{Audience, ClientId, InterestId, SubjectInterest};
+use super::table::{Audience, ClientId, InterestId};
 use super::{frame, headers};
 use crate::call::Offer;
 use crate::error::Effect;
@@ -29,6 +32,7 @@ use crate::port::output::Output;
 use crate::port::problem::Problem;
 use crate::port::subject::{escape, escape_pattern};
 use crate::publish::{self, Bridge, Loss, PatternId, Revision};
+pub(super) use handover::Membership;
 
 /// How long a publisher waits for a congested client. It waits again only after the client has
 /// caught up with its previous output.
@@ -55,6 +59,8 @@ pub(super) struct Router {
     strays: Mutex<(VecDeque<StrayMessage>, usize)>,
     /// Notified when there is such a message.
     strayed: Notify,
+    /// Whether the mesh may know queue group members that the hub no longer has.
+    stands_in: AtomicBool,
 }
 
 struct State {
@@ -62,6 +68,8 @@ struct State {
     announced: BTreeMap<InterestId, Announced>,
     /// The interests whose withdrawal is not confirmed yet.
     withdrawn: Vec<(InterestId, PatternId)>,
+    /// The interests that stay announced although their queue group member has left.
+    held: BTreeMap<InterestId, Announced>,
     /// The revision of the latest announcement or withdrawal.
     revision: Revision,
 }
@@ -90,8 +98,8 @@ pub(super) enum Destinations {
 
 impl Router {
     pub(super) fn new(node: &Node, bridge: Bridge, hub: SessionHub) -> Self {
-        let (announced, withdrawn, revision) = Default::default();
-        let state = Mutex::new(State { hub, announced, withdrawn, revision });
+        let (announced, withdrawn, held, revision) = Default::default();
+        let state = Mutex::new(State { hub, announced, withdrawn, held, revision });
         Self {
             node: node.clone(),
             bridge,
@@ -100,6 +108,7 @@ impl Router {
             relieved: Notify::new(),
             strays: Mutex::default(),
             strayed: Notify::new(),
+            stands_in: AtomicBool::new(false),
         }
     }
 
@@ -180,7 +189,8 @@ impl Router {
     pub(super) fn reach(&self, subject: &[u8]) -> Destinations {
         if is_inbox(subject) {
             Destinations::Inbox
-        } else if self.bridge.has_others(&escape(subject)) {
+        } else if self.stands_in.load(Ordering::Relaxed) || self.bridge.has_others(&escape(subject))
+        {
             Destinations::Mesh
         } else {
             Destinations::Port
@@ -284,34 +294,24 @@ impl Router {
     pub(super) async fn pass_on_strays(&self) {
         loop {
             self.strayed.notified().await;
-            let (strays, _) = std::mem::take(&mut *self.strays.lock());
-            for StrayMessage { message, group } in strays {
-                let Some(group) = group else {
-                    let _has_stopped = self.bridge.send(None, message.payload).await;
-                    continue;
-                };
-                if !self.bridge.pass_on(message, &group).await {
-                    self.with(|hub| hub.outboxes.totals.dropped += 1);
-                }
-            }
+            self.pass_on_queued().await;
         }
     }
 
-    /// Takes a client out of those queue groups that have a member at another node.
-    pub(super) fn leave_shared_groups(&self, client: ClientId) {
-        let memberships = self.with(|hub| {
-            let interests = hub.table.interests_of(client).filter_map(|id| hub.table.interest(id));
-            BTreeSet::from_iter(
-                interests.filter_map(|it| Some((it.pattern.clone(), it.group.clone()?))),
-            )
-        });
-        for (pattern, group) in memberships {
-            let name = String::from_utf8_lossy(&group);
-            if self.bridge.has_member_elsewhere(&escape_pattern(&pattern), &name) {
-                let is_it = |it: &SubjectInterest| {
-                    it.pattern == pattern && it.group.as_ref() == Some(&group)
-                };
-                self.with(|hub| hub.table.unsubscribe_all(client, is_it));
+    async fn pass_on_queued(&self) {
+        let (strays, _) = std::mem::take(&mut *self.strays.lock());
+        for stray in strays {
+            let Some(group) = &stray.group else {
+                let _has_stopped = self.bridge.send(None, stray.message.payload).await;
+                continue;
+            };
+            if !self.bridge.pass_on(stray.message.clone(), group).await {
+                let State { hub, held, .. } = &mut *self.state.lock();
+                if held.values().any(|it| it.pattern == stray.message.pattern) {
+                    self.queue_stray(hub, stray);
+                } else {
+                    hub.outboxes.totals.dropped += 1;
+                }
             }
         }
     }
@@ -350,11 +350,15 @@ impl Router {
     }
 
     fn keep_stray(&self, hub: &mut SessionHub, stray: StrayMessage) {
+        self.queue_stray(hub, stray);
+        self.strayed.notify_one();
+    }
+
+    fn queue_stray(&self, hub: &mut SessionHub, stray: StrayMessage) {
         let (strays, bytes) = &mut *self.strays.lock();
         if *bytes < STRAY_BYTES_MAX {
             *bytes += STRAY_BYTES + stray.message.payload.len();
             strays.push_back(stray);
-            self.strayed.notify_one();
         } else {
             hub.outboxes.totals.dropped += 1;
         }
@@ -445,7 +449,9 @@ impl Router {
         let mut offers = Vec::new();
         while let Some(id) = state.hub.table.retired.pop() {
             let Some(Announced { pattern, offer }) = state.announced.remove(&id) else {
-                state.hub.table.forget(id);
+                if !state.held.contains_key(&id) {
+                    state.hub.table.forget(id);
+                }
                 continue;
             };
             state.revision = self.bridge.withdraw(pattern);

@@ -23,7 +23,7 @@ use super::hub::{HubOutcome, QueueChooser};
 use super::inboxes::is_inbox;
 use super::info::{Connect, Notice};
 use super::outboxes::Pause;
-use super::router::Destinations;
+use super::router::{Destinations, Membership};
 use super::shared::Shared;
 use super::table::{self, Audience, ClientId};
 use super::trie::{is_pattern, is_subject, is_wildcard, words};
@@ -48,7 +48,9 @@ const PING_INTERVAL: Duration = Duration::from_secs(120);
 const PINGS_UNANSWERED_MAX: u8 = 2;
 /// How long a stopping port serves an idle client, for the messages that are on their way to it.
 const LAME_DUCK: Duration = Duration::from_millis(800);
-/// The interval at which it then checks whether the client's requests in flight have ended.
+/// How long a stopping port reads on, for what a client has sent before it saw the connection end.
+const LINGER: Duration = Duration::from_millis(250);
+/// The interval at which a stopping port checks whether a silent client's requests have ended.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// How long the `PING` of a queue group member waits for an `UNSUB` behind it, and the least time
 /// between two such waits, so that a client which flushes often is not slowed down.
@@ -88,8 +90,10 @@ pub(super) struct Session<'a> {
     calls: ClientCalls,
     /// When a `PING` may next wait for an `UNSUB`. `None` until the client joins a queue group.
     next_drain_wait: Option<Time>,
-    /// When the requests in flight are cut off. `None` until the port stops.
-    cut_off_at: Option<Time>,
+    /// When the port began to stop.
+    stop_began: Option<Time>,
+    /// The queue groups that a stopping port stands in for until the client has reconnected.
+    held: Vec<Membership>,
 }
 
 /// Why a connection closes: the error for the client, if any.
@@ -149,20 +153,38 @@ impl<'a> Session<'a> {
             pings: 0,
             calls: ClientCalls::new(),
             next_drain_wait: None,
-            cut_off_at: None,
+            stop_began: None,
+            held: Vec::new(),
         }
     }
 
     /// Serves the client until the connection should close.
     pub(super) async fn run(mut self, stop: watch::Receiver<()>) {
         let Err(CloseReason(error)) = self.serve(stop).await;
-        self.port.router.with(|hub| hub.dismiss(self.client));
+        let router = &self.port.router;
+        if self.is_stopping() {
+            self.held.extend(router.hold_groups(self.client));
+        }
+        router.with(|hub| hub.dismiss(self.client));
         if let Some(error) = &error {
             tracing::debug!(error, "NATS: closing a connection");
             self.send(&frame::error(error));
         }
-        if error.is_some() || self.is_stopping() {
-            let _gone = self.flush().await;
+        let is_open = (error.is_some() || self.is_stopping()) && self.flush().await.is_ok();
+        if is_open && error.is_none() {
+            let _gone_or_late = timeout(LINGER, self.read_on()).await;
+        }
+        if self.is_stopping() {
+            router.hand_over(&self.held).await;
+        }
+    }
+
+    /// Ends the connection for the client, and runs the operations that are still on their way.
+    async fn read_on(&mut self) -> Result<Infallible, CloseReason> {
+        self.socket.half_close().await?;
+        loop {
+            let wants = self.run_received().await?;
+            self.socket.fill(wants).await?;
         }
     }
 
@@ -171,6 +193,7 @@ impl<'a> Session<'a> {
         let (mut stopped, mut timer) = (pin!(stop.changed()), pin!(sleep(CONNECT_TIMEOUT)));
         loop {
             let wants = self.run_received().await?;
+            self.continue_stop()?;
             let delay = tokio::select! {
                 biased;
                 _ = &mut stopped, if !self.is_stopping() => self.begin_stop(),
@@ -447,13 +470,13 @@ impl<'a> Session<'a> {
     }
 
     fn is_stopping(&self) -> bool {
-        self.cut_off_at.is_some()
+        self.stop_began.is_some()
     }
 
     /// Enters lame duck mode. Returns the least time until the connection closes.
     fn begin_stop(&mut self) -> Duration {
-        self.cut_off_at = Some(self.caller.clock().now() + GRACE);
-        self.port.router.leave_shared_groups(self.client);
+        self.stop_began = Some(self.caller.clock().now());
+        self.port.router.begin_handover(self.client);
         let accepts_info = self
             .port
             .router
@@ -461,30 +484,36 @@ impl<'a> Session<'a> {
         if accepts_info {
             self.inform();
         }
-        if self.credentials.is_some() { LAME_DUCK } else { Duration::ZERO }
+        LAME_DUCK
     }
 
-    /// Closes the connection once no request is in flight. Returns the time until the next check.
-    fn continue_stop(&self, cut_off_at: Time) -> Result<Duration, CloseReason> {
+    /// Closes the connection to a stopping port once no request is in flight.
+    fn continue_stop(&mut self) -> Result<(), CloseReason> {
+        let Some(began) = self.stop_began else { return Ok(()) };
         let now = self.caller.clock().now();
-        if now >= cut_off_at {
+        if now < began + LAME_DUCK && self.credentials.is_some() {
+            return Ok(());
+        }
+        let is_late = now >= began + GRACE;
+        if is_late {
             self.calls.cut_off();
         }
-        let is_answered = self.port.router.with(|hub| {
-            hub.table.unsubscribe_all(self.client, |interest| interest.group.is_some());
-            hub.outboxes.get(self.client).is_none_or(|it| it.unanswered.is_empty(now))
-        });
-        if self.calls.is_empty() && (is_answered || now >= cut_off_at) {
+        self.held.extend(self.port.router.hold_groups(self.client));
+        let is_answered = self
+            .port
+            .router
+            .with(|hub| hub.outboxes.get(self.client).is_none_or(|it| it.unanswered.is_empty(now)));
+        if self.calls.is_empty() && (is_answered || is_late) {
             Err(CloseReason(None))
         } else {
-            Ok(IDLE_CHECK_INTERVAL)
+            Ok(())
         }
     }
 
     /// Handles the timer, and returns the time until it fires again.
     fn time_out(&mut self) -> Result<Duration, CloseReason> {
-        if let Some(cut_off_at) = self.cut_off_at {
-            return self.continue_stop(cut_off_at);
+        if self.is_stopping() {
+            return Ok(IDLE_CHECK_INTERVAL);
         }
         match self.credentials {
             None if self.caller.needs_token() => {

@@ -8,7 +8,7 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Poll, Waker, ready};
 
 use bytes::BytesMut;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout_at;
 
 use super::backlog::InputBacklog;
@@ -32,12 +32,14 @@ pub(crate) struct Socket<'a, S = ClientStream> {
     output: Output,
     /// The deadline for receiving the rest of a partial request.
     deadline: Option<Time>,
+    /// Whether the sending side is closed, so that replies are discarded.
+    is_half_closed: bool,
 }
 
 impl<'a, S: AsyncRead + AsyncWrite + Unpin> Socket<'a, S> {
     pub(crate) fn new(stream: &'a mut S, caller: &'a Caller) -> Self {
         let (input, backlog, output) = Default::default();
-        Self { stream, caller, input, backlog, output, deadline: None }
+        Self { stream, caller, input, backlog, output, deadline: None, is_half_closed: false }
     }
 
     /// Returns the received bytes. A decoder removes only complete requests from them.
@@ -134,6 +136,12 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Socket<'a, S> {
         flushed
     }
 
+    /// Closes the sending side. The client sees the end, and what it has sent by then can be read.
+    pub(crate) async fn half_close(&mut self) -> Result<(), Ended> {
+        self.is_half_closed = true;
+        self.stream.shutdown().await.map_err(|_| Ended::Gone)
+    }
+
     async fn read(&mut self, wants: usize) -> Result<(), Ended> {
         self.backlog.overflow().map_or(Ok(()), Err)?;
         let has_more = loop {
@@ -159,6 +167,10 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Socket<'a, S> {
     }
 
     fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.is_half_closed {
+            self.output.advance(self.output.len());
+            return Poll::Ready(Ok(()));
+        }
         while self.output.len() > 0 {
             let stream = Pin::new(&mut *self.stream);
             let sent = ready!(match self.output.contiguous() {
