@@ -272,6 +272,9 @@ async fn deleted_keys_give_their_space_to_topics() {
     for number in 0..600 {
         kv.clear(format!("absent/{number:04000}")).await.unwrap();
     }
+    // This one is larger than what is kept for them.
+    let long = (0..100).map(|number| Operation::clear(format!("absent/{number:04000}")));
+    long.fold(kv.txn(), |txn, clear| txn.then(clear)).await.unwrap();
     for number in 0..count {
         kv.clear(format!("k/{number}")).await.unwrap();
     }

@@ -103,7 +103,9 @@ pub enum ReplicaError {
         missing: Vec<NodeId>,
     },
     /// The disk has no space for more entries. Nothing was proposed; reads and deletes still work.
-    #[error("no space left for the log: trim or delete topics, delete keys, or enlarge the disk")]
+    #[error(
+        "no space left for the log: trim topics, delete keys and compact their history, or enlarge the disk"
+    )]
     NoSpace,
     /// Another replica is the leader. The operation was not proposed here, or a new leader
     /// overwrote its entry, so it can never take effect.

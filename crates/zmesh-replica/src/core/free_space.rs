@@ -13,6 +13,7 @@
 //!
 //! Pure. A core without an account knows only the second stage.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -61,6 +62,8 @@ pub(super) struct FreeSpace {
     was_low: bool,
     /// When the free space was last measured.
     measured: Option<Time>,
+    /// The size of a command that would free space and did not fit, until the remainder has grown.
+    refused_bytes: AtomicU64,
 }
 
 impl FreeSpace {
@@ -128,7 +131,9 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             return (0, false);
         }
         let space = &mut self.space;
-        space.wal = wal;
+        if wal.remainder > std::mem::replace(&mut space.wal, wal).remainder {
+            *space.refused_bytes.get_mut() = 0;
+        }
         let is_low = space.refuses_records();
         match (std::mem::replace(&mut space.was_low, is_low), is_low) {
             (false, true) => tracing::warn!(
@@ -170,7 +175,10 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         }
         match blocked {
             Some(bytes) => bytes + ELECTION_BYTES + COMMAND_BYTES,
-            None if self.is_leader() => ELECTION_BYTES + COMMAND_BYTES / 2,
+            None if self.is_leader() => {
+                let refused = self.space.refused_bytes.load(Ordering::Relaxed);
+                ELECTION_BYTES + COMMAND_BYTES / 2 + refused
+            }
             None => 0,
         }
     }
@@ -241,8 +249,13 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
 
     /// Whether a command is proposed although disks are full.
     pub(super) fn may_use_remainder(&self, command: &Bytes) -> bool {
-        self.proposals.bytes().max(command.len()) as u64 <= self.space.remainder()
-            && self.machine.disk_use(command) == DiskUse::Frees
+        let bytes = self.proposals.bytes().max(command.len()) as u64;
+        let (frees, fits) =
+            (self.machine.disk_use(command) == DiskUse::Frees, bytes <= self.space.remainder());
+        if frees && !fits {
+            self.space.refused_bytes.fetch_max(bytes, Ordering::Relaxed);
+        }
+        frees && fits
     }
 
     /// Whether ticks go on although disks are full, because they enforce the retention of records.
