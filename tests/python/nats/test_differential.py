@@ -299,7 +299,9 @@ async def run(program: str, scenario: Scenario, seed: int) -> Missed:
 
 
 @pytest.mark.parametrize("seed", [1, 2])
-@pytest.mark.parametrize("scenario", [pause, kill, rolling_restart, moving_worker, reconnects, slow_client, delay])
+@pytest.mark.parametrize(
+    "scenario", [pause, kill, rolling_restart, moving_worker, reconnects, slow_client, delay]
+)
 def test_zmesh_misses_no_more_than_nats_server(scenario: Scenario, seed: int) -> None:
     ours, theirs = (asyncio.run(run(program, scenario, seed)) for program in (ZMESH, "nats-server"))
     print(f"{scenario.__name__} {seed}: zmesh {ours}, nats-server {theirs}")

@@ -32,7 +32,7 @@ use crate::port::output::Output;
 use crate::port::problem::Problem;
 use crate::port::subject::{escape, escape_pattern};
 use crate::publish::{self, Bridge, Loss, PatternId, Revision};
-pub(super) use handover::Membership;
+pub(super) use handover::{Membership, RECONNECT_TIMEOUT};
 
 /// How long a publisher waits for a congested client. It waits again only after the client has
 /// caught up with its previous output.
@@ -61,6 +61,7 @@ pub(super) struct Router {
     strayed: Notify,
     /// Whether the mesh may know queue group members that the hub no longer has.
     stands_in: AtomicBool,
+    has_settled: AtomicBool,
 }
 
 struct State {
@@ -109,6 +110,7 @@ impl Router {
             strays: Mutex::default(),
             strayed: Notify::new(),
             stands_in: AtomicBool::new(false),
+            has_settled: AtomicBool::new(false),
         }
     }
 
@@ -183,6 +185,11 @@ impl Router {
             self.node.learn_subjects()
         );
         self.deliver_queued(DRAIN_MAX).await;
+        self.has_settled.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn has_settled(&self) -> bool {
+        self.has_settled.load(Ordering::Relaxed)
     }
 
     /// Finds out where the messages of a valid subject have to go.

@@ -23,7 +23,7 @@ use super::hub::{HubOutcome, QueueChooser};
 use super::inboxes::is_inbox;
 use super::info::{Connect, Notice};
 use super::outboxes::Pause;
-use super::router::{Destinations, Membership};
+use super::router::{Destinations, Membership, RECONNECT_TIMEOUT};
 use super::shared::Shared;
 use super::table::{self, Audience, ClientId};
 use super::trie::{is_pattern, is_subject, is_wildcard, words};
@@ -78,7 +78,7 @@ pub(super) struct Session<'a> {
     first_urls: Option<Vec<String>>,
     /// The memory of the subscriptions.
     charge: Charge,
-    /// Whether the router has to settle: at first, and after the subscriptions have changed.
+    /// Whether the router has to settle: once, and after the subscriptions have changed.
     has_changes: bool,
     /// Whether the client may publish: the node has had its links, and knew the served subjects.
     is_linked: bool,
@@ -146,7 +146,7 @@ impl<'a> Session<'a> {
             changes: caller.changes(),
             first_urls: Some(notice.urls.to_vec()),
             charge: Charge::default(),
-            has_changes: true,
+            has_changes: !port.router.has_settled(),
             is_linked: false,
             has_queued: false,
             last: (Vec::new(), None),
@@ -494,11 +494,13 @@ impl<'a> Session<'a> {
         if now < began + LAME_DUCK && self.credentials.is_some() {
             return Ok(());
         }
-        let is_late = now >= began + GRACE;
+        self.held.extend(self.port.router.hold_groups(self.client));
+        // The last member of a queue group may never be idle, and needs time to reconnect.
+        let grace = if self.held.is_empty() { GRACE } else { GRACE - RECONNECT_TIMEOUT };
+        let is_late = now >= began + grace;
         if is_late {
             self.calls.cut_off();
         }
-        self.held.extend(self.port.router.hold_groups(self.client));
         let is_answered = self
             .port
             .router
@@ -577,6 +579,7 @@ impl<'a> Session<'a> {
 
 impl Drop for Session<'_> {
     fn drop(&mut self) {
+        self.port.router.release(&self.held);
         self.port.router.disconnect(self.client);
     }
 }

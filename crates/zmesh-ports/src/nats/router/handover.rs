@@ -15,7 +15,7 @@ use crate::nats::table::{ClientId, InterestId, SubjectInterest};
 use crate::port::subject::escape_pattern;
 
 /// How long a disconnected client has to join its groups again. Clients try the next server at once.
-const RECONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+pub(in crate::nats) const RECONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The interval at which that is checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -55,6 +55,13 @@ impl Router {
     pub(in crate::nats) async fn hand_over(&self, held: &[Membership]) {
         let _late =
             timeout(RECONNECT_TIMEOUT, until(|| held.iter().all(|it| self.is_shared(it)))).await;
+        self.release(held);
+        self.settle().await;
+        self.pass_on_queued().await;
+    }
+
+    /// Stops standing in for these groups.
+    pub(in crate::nats) fn release(&self, held: &[Membership]) {
         for Membership { id, .. } in held {
             let state = &mut *self.state.lock();
             if let Some(announced) = state.held.remove(id) {
@@ -63,8 +70,6 @@ impl Router {
             }
         }
         self.with(|_withdraws| {});
-        self.settle().await;
-        self.pass_on_queued().await;
     }
 
     /// Waits while the port stands in for an interest, so that a declined call finds its successor.
