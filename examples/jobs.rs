@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use zmesh::json;
 use zmesh::log::groups::{Backoff, GroupOptions, GroupPolicy, Job, JobError};
-use zmesh::log::{Record, Start};
+use zmesh::log::{QueueOptions, Record, Start};
 use zmesh::testing::TestCluster;
 
 #[derive(Deserialize, Serialize)]
@@ -43,6 +43,8 @@ async fn handle(job: Job, done: mpsc::Sender<(Step, u32)>) -> Result<(), JobErro
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let cluster = TestCluster::builder(3).log_groups(1).start().await?;
     let orders = cluster.log().with_timeout(Duration::from_secs(20)).topic("orders");
+    // The topic keeps a job until it is processed, and no longer.
+    orders.configure_queue(QueueOptions::JOBS).await?;
     let group = orders.group("shop");
     let backoff = Backoff::new(Duration::from_millis(100));
     let policy = GroupPolicy::default().ordered_by_key(true).backoff(backoff);

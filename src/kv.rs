@@ -56,7 +56,9 @@ pub use zmesh_node::kv::{
     OPERATIONS_MAX, Operation, PAGE_BYTES_MAX, PAGE_LIMIT_MAX, Page, Position, Query, Response,
     Selection, Settled, State, StepResult, Transaction, Unmet, Usage, VALUE_BYTES_MAX,
 };
-pub use zmesh_node::kv::{Backlog, Committed, CreateFeed, Feed, OutboxTxn, PendingRecord};
+pub use zmesh_node::kv::{
+    Backlog, Committed, CreateFeed, DeliveryTime, Feed, OutboxTxn, PendingRecord,
+};
 #[cfg(feature = "replica")]
 pub use zmesh_server::kv::{
     KvMachine, LEASE_KEYS_MAX, LEASE_TTL_MAX, LEASE_TTL_MIN, LEASES_MAX, script,

@@ -81,6 +81,7 @@ pub use zmesh_node::log::{
 };
 pub use zmesh_node::log::{Bookmark, InvalidBookmark};
 pub use zmesh_node::log::{GROUPS_LABEL, GROUPS_MAX, group_of, service};
+pub use zmesh_node::log::{HolderKind, QueueHolder, QueueOptions, QueueStatus};
 pub use zmesh_node::log::{NAME_BYTES_MAX, is_name};
 pub use zmesh_node::log::{PAGE_ROWS_MAX, Query, Read};
 pub use zmesh_node::log::{SCHEDULE_DELAY_MAX, SCHEDULED_HEADER, SCHEDULED_MAX};

@@ -3,6 +3,7 @@
 mod copies;
 mod feeds;
 mod operations;
+mod queues;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -19,7 +19,7 @@ use zmesh::keys::Role;
 use zmesh::kv::{Kv, Limits, Operation};
 use zmesh::link::greeting::Heartbeat;
 use zmesh::log::groups::{Backoff, GroupOptions, GroupPolicy, Start};
-use zmesh::log::{Log, Record, TopicOptions};
+use zmesh::log::{Log, QueueOptions, Record, TopicOptions};
 use zmesh::node::Builder;
 use zmesh::replica::session::IdempotencyKey;
 use zmesh::replica::{ClientError, Options, ReplicaSettings, StatePart};
@@ -175,6 +175,25 @@ impl Year {
         jobs.append(job(format!("blocked-{day}"))).await.unwrap();
     }
 
+    /// Transactions work off a queue that has no limit, beside a key that the first job has blocked.
+    async fn queue_is_worked_off(&self, day: u32) {
+        let (queue, policy) =
+            (self.log().topic("queue"), GroupPolicy::default().ordered_by_key(true));
+        queue.configure_queue(QueueOptions::JOBS).await.unwrap();
+        let (group, kv) = (queue.group("workers"), self.kv());
+        group.create_with(Start::First, GroupOptions::default(), policy).await.unwrap();
+        let mut worker = group.member(format!("w{day}")).join().await.unwrap();
+        if day == 1 {
+            queue.append_batch(vec![Record::with_key("blocked", "x"); 2]).await.unwrap();
+            worker.next().await.unwrap().bury().await.unwrap();
+        }
+        for step in 0..2 {
+            queue.append(Record::with_key(format!("{day}/{step}"), vec![0; 30_000])).await.unwrap();
+            let job = worker.next().await.unwrap();
+            kv.txn().then(Operation::add("worked off", 1)).then_ack(&job).await.unwrap();
+        }
+    }
+
     /// A service gets tokens that expire on the next day.
     async fn tokens_are_issued(&self, day: u32) {
         let (access, name) =
@@ -245,6 +264,7 @@ async fn every_part_of_the_state_reaches_a_plateau() {
     for day in 1..=days {
         year.service_lives_and_dies(day).await;
         year.queues_work(day).await;
+        year.queue_is_worked_off(day).await;
         year.tokens_are_issued(day).await;
         join_all((0..jobs).map(|number| year.brief_job_runs(day, number))).await;
         match day % COMPARED_DAYS {

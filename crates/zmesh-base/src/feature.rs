@@ -92,6 +92,10 @@ features! {
     RestoreWrites = 5,
     /// Configuring, pausing and moving consumer groups, and remembering the deleted ones.
     GroupChanges = 5,
+    /// Topics that keep their records until they are consumed, or reject appends when full.
+    Queues = 5,
+    /// Transactions that schedule records, and that keep the order of a key's jobs.
+    JobTransactions = 5,
 }
 
 impl Feature {

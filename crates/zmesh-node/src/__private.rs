@@ -14,6 +14,30 @@ pub fn restoring(kv: &crate::kv::Kv) -> crate::kv::Kv {
     kv.restoring()
 }
 
+/// Waits a moment for the members of the store to agree on a feature.
+///
+/// # Errors
+///
+/// They do not.
+pub async fn require(
+    kv: &crate::kv::Kv,
+    feature: zmesh_base::feature::Feature,
+) -> Result<(), crate::kv::Error> {
+    kv.require(feature).await
+}
+
+/// The changes of rows, including those that are no keys.
+///
+/// # Errors
+///
+/// As any read of the store.
+pub async fn row_events(
+    kv: &crate::kv::Kv,
+    query: crate::kv::EventQuery,
+) -> Result<crate::kv::Events, crate::kv::Error> {
+    kv.row_events(query).await
+}
+
 /// Waits until a node that has just started has the links that it can expect.
 pub async fn linked(node: &crate::node::Node) {
     node.linked().await;

@@ -9,6 +9,7 @@ mod error;
 pub mod name;
 pub mod options;
 pub mod placement;
+mod queue;
 pub mod record;
 #[allow(missing_docs, clippy::missing_errors_doc, reason = "not exported by `zmesh`")]
 pub mod relayed;
@@ -56,6 +57,7 @@ pub use error::Error;
 pub use name::{NAME_BYTES_MAX, is_name};
 pub use options::{AGE_MAX, AGE_MIN, Compaction, InvalidOptions, TopicOptions};
 pub use placement::{GROUPS_LABEL, GROUPS_MAX, group_of, service};
+pub use queue::{HolderKind, QueueHolder, QueueOptions, QueueStatus};
 pub use record::{
     BATCH_BYTES_MAX, BATCH_RECORDS_MAX, InvalidRecord, KEY_BYTES_MAX, RECORD_BYTES_MAX, Record,
     WithHeaders,

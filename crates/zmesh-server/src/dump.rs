@@ -36,10 +36,13 @@ pub use writer::Writer;
 
 /// The format version of a dump that consists of [`Item`]s. Every release reads it.
 pub const VERSION: u32 = 1;
-/// The newest format version that can be read. It adds lines for collections, expiry times,
-/// consumer groups, scheduled records and the access policy, and [`Export`] writes it only if it
-/// needs them and the cluster has feature level 4.
-pub const VERSION_MAX: u32 = 2;
+/// The version that adds lines for collections, expiry times, consumer groups, scheduled records and
+/// the access policy. It needs feature level 4.
+const TYPED_VERSION: u32 = 2;
+/// The newest format version that can be read. It adds queues, paused consumer groups and the records
+/// that transactions have scheduled, and needs feature level 5. [`Export`] writes the oldest version
+/// that has what it needs.
+pub const VERSION_MAX: u32 = 3;
 
 /// The first line of a dump.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]

@@ -4,11 +4,13 @@
 
 pub mod backup;
 pub mod dump;
+mod feed_repair;
 pub mod host;
 pub mod kv;
 pub mod log;
 pub mod mirror;
 pub mod mutant;
+mod policy_copy;
 mod relay;
 mod restriction;
 pub mod serve;

@@ -3,7 +3,7 @@
 //! A [`Mirror`] copies from a source cluster to a target cluster as fast as both allow, and resumes
 //! after any interruption. Records keep their offsets and timestamps. The copy is read-only for
 //! other clients until [`promote`] turns it into an ordinary topic or ordinary keys.
-//! docs/operating/mirrors.md describes what is preserved.
+//! A [`ClusterMirror`] copies all of a cluster. docs/operating/mirrors.md describes what is preserved.
 //!
 //! Invariant: the position is written atomically with the copied data, so a crash at any point
 //! neither loses nor duplicates anything.
@@ -13,7 +13,7 @@
 use std::convert::Infallible;
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use crate::error::{Effect, ErrorCode};
@@ -24,23 +24,32 @@ use crate::node::Node;
 mod aside;
 mod checkpoint;
 mod checks;
+mod cluster;
 mod compare;
+mod held;
+mod json;
 mod keys;
+mod notes;
 mod outbox;
 mod positions;
 mod promotion;
 mod replaced;
 mod revisions;
+mod standby;
 mod status;
 mod steps;
+mod takeover;
 mod target;
 mod tombstones;
 mod topic;
 mod upstream;
 
 use checks::Clusters;
+pub use cluster::{ClusterMirror, ClusterPromotion, promote_all};
+pub(crate) use held::WaitingEntry;
 pub use promotion::{Promotion, Undone, end, force_undo, promote, undo};
 pub use revisions::get;
+pub(crate) use standby::Standby;
 pub use status::{Report, State, Status, known, reports, status};
 
 /// The TTL of the mirror's lock. After this long without a renewal, another process may take over.
@@ -49,6 +58,8 @@ const LOCK_TTL: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How often a mirror reports its lag.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
+/// The least time between two rounds of the topics of a whole cluster, which bounds their queries.
+const TOPIC_PACE: Duration = Duration::from_millis(20);
 /// The timeout for one operation.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -109,6 +120,8 @@ pub struct Mirror {
     replaces: Arc<AtomicBool>,
     /// The target cluster's time at which the monotonic clock of its node read zero.
     started_at: Arc<AtomicU64>,
+    /// In a part of a [`ClusterMirror`], the number of its topics.
+    cluster: Option<Arc<AtomicUsize>>,
 }
 
 /// The error that stopped a mirror. The data already copied remains.
@@ -125,6 +138,9 @@ pub enum MirrorError {
     /// The target has data under this name that did not come from the mirror.
     #[error("the target already has its own {0}")]
     InUse(What),
+    /// Reading or applying the access policy failed.
+    #[error(transparent)]
+    Policy(#[from] zmesh_node::access::Error),
     /// A store operation failed.
     #[error(transparent)]
     Kv(#[from] kv::Error),
@@ -209,17 +225,24 @@ impl MirrorError {
             | Self::NoSpace { .. }
             | Self::OtherSource { .. }
             | Self::Overlaps(_)
+            | Self::Policy(_)
             | Self::Promoted { .. }
             | Self::Reversed(_)
             | Self::SameCluster(_)
             | Self::SourceMissing(_)
             | Self::SourceEmpty(_)
             | Self::Unconfirmed(_) => false,
-            Self::Kv(error) => error.is_retryable() || error.effect() == Effect::Unknown,
+            // A replica that has stopped may be started again.
+            Self::Kv(error) => {
+                error.is_retryable()
+                    || error.effect() == Effect::Unknown
+                    || error.code() == ErrorCode::NoReplica
+            }
             // Whether a changed source may be copied is decided when the copy restarts.
             Self::Log(error) => {
                 error.is_retryable()
                     || error.effect() == Effect::Unknown
+                    || error.code() == ErrorCode::NoReplica
                     || is_source_replaced(error.code())
             }
             // Members take a moment to agree on their feature level.
@@ -233,7 +256,14 @@ impl Mirror {
     /// `target`.
     pub fn new(source: &Node, target: &Node, what: What) -> Self {
         let (source, target) = (source.clone(), target.clone());
-        Self { source, target, what, replaces: Arc::default(), started_at: Arc::default() }
+        Self {
+            source,
+            target,
+            what,
+            replaces: Arc::default(),
+            started_at: Arc::default(),
+            cluster: None,
+        }
     }
 
     /// Replaces the target's data under this name if it was not copied from the current source.
@@ -335,9 +365,13 @@ impl Mirror {
     /// Follows the target's clock and the mirrors upstream. Fails if they have come to form a loop.
     async fn observe(&self, store: &Kv) -> Result<Infallible, MirrorError> {
         loop {
-            tokio::time::sleep(REPORT_INTERVAL).await;
+            tokio::time::sleep(self.pace(REPORT_INTERVAL)).await;
             let observed = async {
                 self.set_clock(store).await?;
+                // In a whole cluster, the keys show a loop.
+                if self.cluster.is_some() && matches!(self.what, What::Topic(_)) {
+                    return Ok(());
+                }
                 let clusters = Clusters::of_mirror(self).await?;
                 clusters.check_distinct(self)?;
                 upstream::trace(self, clusters.source, clusters.target).await
@@ -353,6 +387,13 @@ impl Mirror {
         let now = status::time_of(store).await?;
         self.started_at.store(now.saturating_sub(self.uptime_ms()), Ordering::Relaxed);
         Ok(())
+    }
+
+    /// Stretches an interval if many topics are mirrored together.
+    fn pace(&self, interval: Duration) -> Duration {
+        let topics = self.cluster.as_ref().map_or(0, |count| count.load(Ordering::Relaxed));
+        let topics = if matches!(self.what, What::Topic(_)) { topics } else { 0 };
+        interval.max(TOPIC_PACE.saturating_mul(u32::try_from(topics).unwrap_or(u32::MAX)))
     }
 
     fn uptime_ms(&self) -> u64 {
@@ -378,6 +419,11 @@ impl Mirror {
     fn now(&self) -> u64 {
         self.started_at.load(Ordering::Relaxed).saturating_add(self.uptime_ms())
     }
+}
+
+/// Whether a topic is mirrored with its cluster. The others describe that cluster alone.
+fn is_of_cluster(topic: &str) -> bool {
+    topic != zmesh_node::access::AUDIT_TOPIC && !aside::is_aside(topic)
 }
 
 /// Returns whether the source has compacted the changes that are needed next.

@@ -78,7 +78,7 @@ async fn blocked_key_makes_a_restore_repeat_no_record() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn promotion_applies_no_job_twice_and_reports_missing_records() {
+async fn promotion_applies_no_job_twice_and_supplies_or_reports_missing_records() {
     let (source, target) = (Site::start().await, Site::start().await);
     let group = source.jobs(&["a"; 3]).await;
     source.process(&join(&group, "ada").await.next().await.unwrap()).await.unwrap();
@@ -99,8 +99,8 @@ async fn promotion_applies_no_job_twice_and_reports_missing_records() {
     running[..2].iter().for_each(|task| task.abort());
     let late = source.log.topic("late").existing();
     source.kv.txn().then_append(&late, Record::new("waits")).await.unwrap();
-    let revision = source.process(&join(&group, "bob").await.next().await.unwrap()).await;
-    let (revision, wanted) = (revision.unwrap().revision, source.kv.get("count").await.unwrap());
+    source.process(&join(&group, "bob").await.next().await.unwrap()).await.unwrap();
+    let wanted = source.kv.get("count").await.unwrap();
     until("the keys", async || {
         let count = target.kv.get("count").await.unwrap()?;
         (count.value == wanted.as_ref()?.value).then_some(())
@@ -113,10 +113,11 @@ async fn promotion_applies_no_job_twice_and_reports_missing_records() {
     for what in &all {
         promotions.push(mirror::promote(&target.node, what).await.unwrap().unwrap());
     }
-    assert!(promotions[1].unmatched["receipts"].contains(&revision), "{promotions:?}");
+    assert!(promotions[1].is_consistent(), "{promotions:?}");
     assert_eq!(promotions[2].waiting_records, 1);
     target.work().await;
     assert_eq!(target.count().await, 3);
+    assert_eq!(target.values("receipts").await, ["0", "1", "2"]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -14,6 +14,7 @@
 
 mod audit;
 mod books;
+mod failover;
 mod staff;
 
 use zmesh_testkit::plan::Plan;

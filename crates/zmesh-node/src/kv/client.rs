@@ -39,7 +39,7 @@ use requests::Respondent;
 
 pub use get_many::GetMany;
 pub use lock::{Fence, Guard, KeptLease};
-pub use outbox::{Committed, CreateFeed, OutboxCommand, OutboxTxn, PendingRecord};
+pub use outbox::{Committed, CreateFeed, DeliveryTime, OutboxCommand, OutboxTxn, PendingRecord};
 pub use read::{Get, List, Pages, Stale};
 pub use revision::{InvalidRevision, Revision};
 pub use snapshot::StoreSnapshot;
@@ -515,7 +515,7 @@ impl Kv {
     }
 
     /// Waits briefly for the members to agree on a feature.
-    async fn require(&self, feature: Feature) -> Result<(), Error> {
+    pub(crate) async fn require(&self, feature: Feature) -> Result<(), Error> {
         if self.client.is_connected_at(feature.level()) {
             return Ok(());
         }

@@ -18,8 +18,8 @@ use super::command::ceiling::Ceiling;
 use super::command::edit::KvEdit;
 use super::command::encodings::{AtMost, CheckedOnRead, Json, OptionalCeiling};
 use super::command::outbox::{
-    BacklogList, Feed, GroupId, Lane, LanePage, OutboxResponse, Output, Transacted, check_group,
-    check_name, check_outputs, check_reason,
+    BacklogList, DelayedParcel, Feed, GroupId, Lane, LanePage, OUTPUTS_MAX, OutboxResponse, Output,
+    Transacted, check_group, check_name, check_outputs, check_reason,
 };
 use super::command::policy::PolicyCommand;
 use super::command::replies::{Granted, KvDone, LeaseList, Lookup, Pinned};
@@ -27,7 +27,7 @@ use super::command::{
     EventQuery, Events, Eviction, InvalidCommand, Limits, PAGE_LIMIT_MAX, Page, Response,
     Selection, Settled, State, Transaction, Usage, check_key, check_pair,
 };
-use crate::codec::{Feature, Key, List, Malformed, Plain, Rest, Tagged, Value};
+use crate::codec::{Feature, Key, List, Malformed, Name, Plain, Rest, Tagged, Value};
 use crate::log::ValidName;
 use crate::log::relayed::{Parcel, Run};
 
@@ -134,6 +134,22 @@ zmesh_protocol::table! {
     #[wire(check = |it: &Self| check_group(&it.group))]
     [20, 2] Outbox => AddProcessed { group: GroupId, runs: Vec<Run> } -> OutboxResponse;
 
+    /// A [`TransactOutbox`] that also schedules records, and whose jobs of ordered consumer groups
+    /// come with their [revocations](crate::log::consumers::table::JobCheck::revocations).
+    #[wire(check = TransactJobs::check_limits)]
+    [26] JobTransactions => TransactJobs {
+        revocations: Vec<(GroupId, u64)> as List<(Plain, Plain)>,
+        delayed: [Vec<DelayedParcel>; 2], base: TransactOutbox
+    } -> Transacted;
+    /// Like [`RestoreParcel`], for records that are due at a time since the Unix epoch.
+    #[wire(check = |it: &Self| it.restore.check())]
+    [27, 0] JobTransactions => RestoreDelayed { due: u64, restore: RestoreParcel } -> OutboxResponse;
+    /// Removes some of the records that transactions have scheduled for a topic.
+    #[wire(check = |it: &Self| check_name(&it.topic))]
+    [27, 1] JobTransactions => DiscardDelayed {
+        #[wire(invalid = Malformed)] topic: Bytes as ValidName
+    } -> OutboxResponse;
+
     /// Changes the access policy, and returns its revision.
     [24] AccessPolicy => ChangePolicy {
         command: PolicyCommand as Json
@@ -199,6 +215,9 @@ zmesh_protocol::table! {
     /// Lists the feeds.
     [19] Outbox => ListFeeds {} -> Vec<Feed> as Tagged<17, Tagged<2>>;
 
+    /// Lists the topics for which transactions have scheduled records, with their number.
+    [27] JobTransactions => CountDelayed {} -> Vec<(String, u64)> as Tagged<27, List<(Name, Plain)>>;
+
     /// Gets the access policy.
     [24] AccessPolicy => GetPolicy {} -> Definition as Tagged<25, Json>;
     /// A restriction and another query, which the server separates first.
@@ -251,6 +270,16 @@ impl StoreQuery {
             None if bytes.is_empty() => Err(InvalidCommand::Truncated),
             Some(Err(_)) | None => Err(InvalidCommand::Unknown),
         }
+    }
+}
+
+impl TransactJobs {
+    fn check_limits(&self) -> Result<(), InvalidCommand> {
+        if self.delayed.iter().any(|it| it.len() > OUTPUTS_MAX) {
+            return Err(InvalidCommand::Outputs);
+        }
+        self.delayed.iter().flatten().try_for_each(|it| check_name(&it.parcel.topic))?;
+        crate::codec::Wire::check(&self.base)
     }
 }
 

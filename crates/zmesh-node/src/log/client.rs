@@ -26,6 +26,7 @@ mod known_topic;
 mod lag;
 mod legacy;
 mod lookup;
+mod queue;
 mod relayed;
 mod schedule;
 mod tail;

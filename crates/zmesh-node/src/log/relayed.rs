@@ -101,6 +101,19 @@ pub struct Intake {
     pub view: Option<TopicView>,
 }
 
+/// Where a topic has put the entries of a source.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Wire)]
+pub struct Placements {
+    /// The sequence number of the last entry that was appended, or 0.
+    pub through: u128,
+    /// The end offset of the topic.
+    pub end: u64,
+    /// The recent appends in order: the sequence number of the last entry before each, and the
+    /// offset of its first record. The records of one append are consecutive.
+    #[wire(with = List<(Plain, Plain)>)]
+    pub appends: Vec<(u128, u64)>,
+}
+
 /// The sequence number of an outbox entry. Revisions increase even across a recovery or a restore,
 /// so sequence numbers are never reused.
 pub fn sequence(revision: u64, ordinal: u64) -> u128 {

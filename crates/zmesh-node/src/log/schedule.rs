@@ -2,7 +2,7 @@
 //!
 //! Times are wall-clock times. Pure; decoding never panics.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 
@@ -34,6 +34,21 @@ pub enum Due {
     /// At this time since the Unix epoch.
     #[wire(tag = 0)]
     At(u64),
+}
+
+impl Due {
+    pub(crate) fn after(delay: Duration) -> Self {
+        Self::After(millis(delay))
+    }
+
+    pub(crate) fn at(time: SystemTime) -> Self {
+        Self::At(millis(time.duration_since(UNIX_EPOCH).unwrap_or_default()))
+    }
+}
+
+/// Rounds up, so that a record is never early.
+fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
 }
 
 /// The id of the first scheduled record, and when all are due.

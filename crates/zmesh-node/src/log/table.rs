@@ -16,7 +16,8 @@ use super::command::valid_name::{NamePrefix, ValidName};
 use super::command::{Append, Expected, InvalidCommand, TOPIC_ID_BYTES};
 use super::name::NAME_BYTES_MAX;
 use super::options::TopicOptions;
-use super::relayed::{Intake, Lineage, OrUnknown, ProcessedJobs, RelayedOffset, Run};
+use super::queue::{QueueOptions, QueueStatus};
+use super::relayed::{Intake, Lineage, OrUnknown, Placements, ProcessedJobs, RelayedOffset, Run};
 use super::schedule::{Due, FirstScheduled, IDS_MAX, Listing, are_items};
 use crate::codec::{Feature, List, Name, Padded, Plain, Reader, Repeated, Rest};
 use crate::codec::{Row, Tagged, Trailing, Value, Wire};
@@ -116,6 +117,14 @@ zmesh_protocol::table! {
 
     /// Moves a page of a topic's index into or out of memory.
     [23] IndexPaging => MoveIndexPage { paging: Bytes as Rest } -> () as AsDone;
+
+    /// Replaces the queue options of a topic.
+    [26] Queues => ConfigureQueue { topic: ValidName, must_exist: bool, options: QueueOptions }
+        -> QueueStatus as Tagged<26>;
+    /// Keeps the consumed records of a queue from an offset on, for a mirror or a dump. A duration
+    /// of 0 ends that.
+    [27] Queues => HoldRecords { topic: ValidName, name: ValidName, offset: u64, duration_ms: u64 }
+        -> () as AsDone;
 }
 
 zmesh_protocol::table! {
@@ -194,6 +203,13 @@ zmesh_protocol::table! {
     [24] UncountedState => GetDiskReport {} -> DiskReport as Tagged<24>;
     /// The parts to relocate, so that no record is in an entry below `end`.
     [25] UncountedState => NextRelocationBelow { end: u64 } -> Bytes as AsProposal;
+    /// The state of a topic as a queue.
+    [26] Queues => GetQueue { topic: ValidName } -> QueueStatus as Tagged<26>;
+    /// The first queue after a name that keeps finished records behind an unfinished one.
+    [27] Queues => NextPinnedQueue { after: NamePrefix } -> Bytes as Tagged<27, Rest>;
+    /// Where a topic has put a store's entries after a sequence number.
+    [28] Queues => ListPlacements { topic: ValidName, source: u64, after: u128 }
+        -> Placements as Tagged<28>;
     /// A [`ListTopics`] or [`CountScheduled`], limited to the topics that its caller may see.
     [30] Permissions => ListPermitted { restricted: Bytes as Rest } -> Bytes as Rest;
 }

@@ -8,6 +8,7 @@
 mod cut;
 mod groups;
 mod outbox;
+mod queues;
 mod scheduled;
 
 use std::io::{self, Write};
@@ -15,13 +16,13 @@ use std::ops::Range;
 use std::time::Duration;
 
 use zmesh_base::feature::Feature;
-use zmesh_node::access::Access;
+use zmesh_node::access::{Access, Definition};
 
 use super::elements::{CollectionBuilder, line_of};
 use super::leased::Leased;
 use super::line::Line;
 use super::piece::Piece;
-use super::{Counts, Header, Item, VERSION, VERSION_MAX, Writer};
+use super::{Counts, Header, Item, TYPED_VERSION, VERSION, VERSION_MAX, Writer};
 use crate::kv::mirror::is_note;
 use crate::kv::whole::{Key, KeyContent, Pin, PinnedView};
 use crate::kv::{self, KeyRange, Kind, Kv};
@@ -204,6 +205,9 @@ impl Export {
         if let Some(pin) = pin {
             pin.release().await;
         }
+        if let Some(cut) = cut {
+            cut.queues.release().await;
+        }
         report
     }
 
@@ -222,8 +226,19 @@ impl Export {
             None => None,
         };
         let has_groups = cut.is_some_and(|cut| !cut.groups.is_empty());
-        let needs_version_max = outbox.is_some() || has_scheduled || has_groups;
-        let mut writer = self.keys(view, needs_version_max, out, progress).await?;
+        let has_queues = cut.is_some_and(|cut| !cut.queues.is_empty() || cut.groups.has_paused());
+        let version = if has_queues || outbox.as_ref().is_some_and(OutboxExport::has_delayed) {
+            VERSION_MAX
+        } else if outbox.is_some() || has_scheduled || has_groups {
+            TYPED_VERSION
+        } else {
+            VERSION
+        };
+        let mirrored_policy = match cut {
+            Some(cut) => cut.standby.policy(&view).await?,
+            None => None,
+        };
+        let mut writer = self.keys(view, version, mirrored_policy, out, progress).await?;
         // Only the outbox is read after the topics.
         if let Some(pin) = pin.take_if(|_| outbox.is_none()) {
             pin.release().await;
@@ -233,7 +248,16 @@ impl Export {
         for service in Service::all(1) {
             match (service, self.log.as_ref().zip(cut)) {
                 (Service::Log(_), Some((log, cut))) => {
-                    topics(log, cut, has_scheduled, &mut writer, &mut report, progress).await?;
+                    topics(
+                        log,
+                        cut,
+                        has_scheduled,
+                        outbox.as_ref(),
+                        &mut writer,
+                        &mut report,
+                        progress,
+                    )
+                    .await?;
                 }
                 (Service::Log(_), None) | (Service::Store, _) => {}
             }
@@ -248,7 +272,8 @@ impl Export {
     async fn keys<W: Write>(
         &self,
         mut view: PinnedView,
-        needs_version_max: bool,
+        version_min: u32,
+        mirrored_policy: Option<Definition>,
         out: W,
         progress: Progress<'_>,
     ) -> Result<Writer<W>, ExportError> {
@@ -259,12 +284,13 @@ impl Export {
         // The members' own release must be able to restore the dump, and it knows only rows.
         let as_rows = !Feature::LogicalKeys.is_enabled_at(self.kv.client().agreed_level());
         let is_typed = !as_rows && view.has_attributes(&self.range, |key| !is_note(key)).await?;
-        let policy = match &self.access {
-            Some(access) => Some(access.read().await?).filter(|policy| policy.revision > 0),
-            None => None,
+        let policy = match (&self.access, mirrored_policy) {
+            (Some(_), Some(policy)) => Some(policy),
+            (Some(access), None) => Some(access.read().await?).filter(|policy| policy.revision > 0),
+            (None, _) => None,
         };
         let version =
-            if is_typed || needs_version_max || policy.is_some() { VERSION_MAX } else { VERSION };
+            version_min.max(if is_typed || policy.is_some() { TYPED_VERSION } else { VERSION });
         let (cluster, revision) = (self.cluster.clone(), view.revision.number);
         let leased = Leased::read(&view, &self.range).await?;
         let mut writer = Writer::new(out, &Header { version, cluster, revision })?;
@@ -349,7 +375,7 @@ async fn write_rows<W: Write>(
     Ok(writer.write_rows(builder.finish(), id)?)
 }
 
-/// Writes the topics, and then their consumer groups.
+/// Writes the topics, and then their consumer groups and queue options.
 ///
 /// Without `has_scheduled`, the dump's version may lack scheduled records, and
 /// any that exist were scheduled after the export began.
@@ -357,6 +383,7 @@ async fn topics<W: Write>(
     log: &Log,
     cut: &Cut,
     has_scheduled: bool,
+    outbox: Option<&OutboxExport<'_>>,
     writer: &mut Writer<W>,
     report: &mut Report,
     progress: Progress<'_>,
@@ -379,6 +406,11 @@ async fn topics<W: Write>(
             end = pending.end;
         }
         let is_whole = removed == 0 && writer.counts().records - before == end;
+        for (offset, held) in outbox.iter().flat_map(|outbox| outbox.placed(name)) {
+            numbering.add(*offset);
+            let Record { key, value } = held.record.clone();
+            writer.write_with(&Item::Record { key, value }, &held.headers)?;
+        }
         if let Some(pending) = pending {
             removed += scheduled::write(&topic, end, pending, writer).await?;
         }
@@ -391,7 +423,8 @@ async fn topics<W: Write>(
         }
         groups.extend(own);
     }
-    let mut lines = groups.into_iter().map(|group| Line::ConsumerGroup(group.into_line().into()));
+    let groups = groups.into_iter().map(|group| Line::ConsumerGroup(group.into_line().into()));
+    let mut lines = groups.chain(cut.queues.lines(|topic| cut.topics.contains_key(topic)));
     Ok(lines.try_for_each(|line| writer.line(&line))?)
 }
 

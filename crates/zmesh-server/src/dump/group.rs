@@ -16,6 +16,7 @@ use crate::log::{self, Log, is_name, request};
 pub(super) struct DumpedGroup {
     pub(super) topic: String,
     pub(super) position: GroupPosition,
+    pub(super) is_paused: bool,
     /// As of the keys, and so possibly ahead of the position.
     pub(super) processed: Vec<Range<u64>>,
 }
@@ -57,7 +58,7 @@ impl DumpedGroup {
                 "the names, options or position of the consumer group are invalid".to_owned()
             );
         }
-        Ok(Self { topic: line.topic, position, processed: line.processed })
+        Ok(Self { topic: line.topic, position, is_paused: line.paused, processed: line.processed })
     }
 
     pub(super) fn into_line(self) -> GroupLine {
@@ -83,6 +84,7 @@ impl DumpedGroup {
             backoff_maximum_ms: millis(policy.backoff.maximum),
             backoff_jitter: policy.backoff.jitter,
             ordered_by_key: policy.ordered_by_key,
+            paused: self.is_paused,
             next,
             open,
             dead: dead.iter().map(|letter| (letter.offset, letter.tries)).collect(),
@@ -103,6 +105,9 @@ impl DumpedGroup {
         let limit = log::CONSUMER_GROUPS_MAX as u64;
         let lineage = topic.lineage(&name).await?;
         let lineage = lineage.ok_or(log::Error::Refused(log::Refusal::GroupsFull { limit }))?;
+        if self.is_paused && is_placed {
+            topic.group(&name).pause().await?;
+        }
         let runs = Vec::from_iter(self.processed.into_iter().flat_map(|it| lineage.runs(it)));
         kv.add_processed(&GroupId { topic: topic.name_bytes(), name, id: lineage.id }, &runs)
             .await?;

@@ -7,10 +7,12 @@
 use std::io::BufRead;
 use std::time::Duration;
 
+use zmesh_base::feature::Feature;
+
 use super::outbox::OutboxPart;
 use super::piece::Piece;
 use super::rows::WholeKeys;
-use super::{Counts, DumpError, Progress, Reader, VERSION};
+use super::{Counts, DumpError, Progress, Reader, TYPED_VERSION, VERSION};
 use crate::error::ErrorCode;
 use crate::kv::whole::{Staged, Writer, expire_step, string_steps};
 use crate::kv::{self, Kv};
@@ -23,7 +25,6 @@ use crate::replica::session::NUMBER_MAX;
 mod check;
 mod documents;
 mod error;
-mod policy;
 mod topic;
 mod unchanged;
 
@@ -178,12 +179,15 @@ impl Import {
         if keys > 0 && counts.keys > 0 && !self.is_merge {
             return Err(ImportError::StoreInUse { keys });
         }
-        if reader.header().version > VERSION {
+        if reader.header().version > TYPED_VERSION {
+            zmesh_node::__private::require(&self.kv, Feature::JobTransactions).await?;
+        } else if reader.header().version > VERSION {
             self.kv.require_level().await?;
         }
         if let Some(backup) = reader.take_policy()? {
             let access = self.node.access().with_timeout(OPERATION_MAX);
-            let restored = policy::restore(&access, backup, self.is_merge).await?;
+            // This comes before any data, so that no client sees what the policy would hide.
+            let restored = crate::policy_copy::restore(&access, backup, self.is_merge).await?;
             self.has_restored_policy = Some(restored);
         }
         self.number_above(reader.header().revision.saturating_add(NUMBERS_AFTER_DUMP)).await?;

@@ -76,6 +76,7 @@ pub(super) enum Line {
     },
     #[serde(rename = "consumer_group")]
     ConsumerGroup(Box<GroupLine>),
+    Queue(QueueLine),
     Outbox(PendingLine),
     Feed(FeedLine),
     End(End),
@@ -98,12 +99,23 @@ pub(super) struct GroupLine {
     pub(super) backoff_maximum_ms: u64,
     pub(super) backoff_jitter: f64,
     pub(super) ordered_by_key: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) paused: bool,
     pub(super) next: u64,
     pub(super) open: Vec<u64>,
     /// Offsets, each with its number of attempts.
     pub(super) dead: Vec<(u64, u32)>,
     pub(super) keys: Vec<BacklogLine>,
     pub(super) processed: Vec<Range<u64>>,
+}
+
+/// The options of a topic that is a queue.
+#[derive(Debug, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct QueueLine {
+    pub(super) topic: String,
+    pub(super) until_consumed: bool,
+    pub(super) rejects_when_full: bool,
 }
 
 /// The unfinished records of one key in an ordered consumer group.
@@ -132,6 +144,9 @@ pub(super) struct PendingLine {
     pub(super) store: String,
     pub(super) revision: u64,
     pub(super) ordinal: u64,
+    /// When they are due, if a transaction has scheduled them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) due: Option<u64>,
     pub(super) records: Vec<RecordLine>,
 }
 

@@ -3,14 +3,16 @@
 use bytes::Bytes;
 
 use super::group::DumpedGroup;
-use super::line::{Blob, FeedLine, PendingLine, RecordLine};
+use super::line::{Blob, FeedLine, PendingLine, QueueLine, RecordLine};
 use crate::codec::Wire;
+use crate::feed_repair;
 use crate::kv::command::outbox::{Feed, Lane};
 use crate::kv::outbox::{SOURCE, entry_row, number};
-use crate::kv::table::{AddFeed, RestoreParcel};
+use crate::kv::table::AddFeed;
 use crate::kv::{self, KeyRange, Kv, OutboxCommand};
 use crate::log::relayed::{Parcel, sequence};
-use crate::log::{Log, Record, is_name};
+use crate::log::{Log, QueueOptions, Record, is_name};
+use crate::mirror::WaitingEntry;
 
 /// A part of the outbox, as it is restored.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -18,6 +20,7 @@ pub(super) enum OutboxPart {
     Feed(Feed),
     Group(Box<DumpedGroup>),
     Pending(Parcel, EntryOrigin),
+    Queue(String, QueueOptions),
 }
 
 /// The entry that pending records were dumped from.
@@ -26,6 +29,7 @@ pub(super) struct EntryOrigin {
     store: u64,
     sequence: u128,
     topic_id: Option<u64>,
+    due: Option<u64>,
 }
 
 impl OutboxPart {
@@ -36,13 +40,22 @@ impl OutboxPart {
         feed.check().map(|()| Self::Feed(feed)).map_err(|error| error.to_string())
     }
 
+    pub(super) fn of_queue(line: QueueLine) -> Result<Self, String> {
+        let options = QueueOptions::default().until_consumed(line.until_consumed);
+        let queue =
+            Self::Queue(line.topic.clone(), options.rejects_when_full(line.rejects_when_full));
+        is_name(line.topic.as_bytes())
+            .then_some(queue)
+            .ok_or_else(|| "the topic name is invalid".to_owned())
+    }
+
     pub(super) fn of_pending(line: PendingLine) -> Result<Self, String> {
         if !is_name(line.topic.as_bytes()) {
             return Err("the topic name is invalid".to_owned());
         }
         let store = u64::from_str_radix(&line.store, 16).map_err(|_| "the store id is invalid")?;
         let sequence = sequence(line.revision, line.ordinal);
-        let origin = EntryOrigin { store, sequence, topic_id: line.topic_id };
+        let origin = EntryOrigin { store, sequence, topic_id: line.topic_id, due: line.due };
         let record = |RecordLine { key, value, headers }| -> Result<_, String> {
             let key = key.map(Blob::bytes).transpose()?;
             Ok(Record { key, value: value.bytes()? }.with_headers(headers))
@@ -57,6 +70,7 @@ impl OutboxPart {
         let bytes = match self {
             Self::Feed(feed) => feed.prefix.len() + feed.topic.len() + 2 * feed.name.len(),
             Self::Group(group) => group.processed.len() * (150 + group.topic.len()),
+            Self::Queue(..) => return 0,
             Self::Pending(parcel, _) => parcel.records.len() + 2 * parcel.topic.len(),
         };
         bytes as u64 + 150
@@ -71,27 +85,32 @@ impl OutboxPart {
         kept: &mut Vec<(String, String)>,
     ) -> Result<u64, kv::Error> {
         let source = kv.client().node().unique_id();
-        let (count, command) = match self {
-            Self::Feed(feed) => (0, OutboxCommand::AddFeed(AddFeed { source, feed })),
+        match self {
+            Self::Feed(feed) => {
+                kv.change_outbox(&OutboxCommand::AddFeed(AddFeed { source, feed: feed.clone() }))
+                    .await?;
+                feed_repair::repair(kv, log, &feed).await?;
+            }
             Self::Group(group) => {
                 let names = (group.topic.clone(), group.position.name.clone());
                 if !group.restore(kv, log).await? {
                     kept.push(names);
                 }
-                return Ok(0);
             }
-            Self::Pending(parcel, origin) => {
-                if origin.is_present(kv, log, &parcel.topic).await? {
-                    return Ok(parcel.count.into());
+            Self::Pending(parcel, entry) => {
+                let (count, EntryOrigin { store: origin, sequence, due, .. }) =
+                    (parcel.count, entry);
+                if !entry.is_present(kv, log, &parcel.topic).await? {
+                    kv.change_outbox(
+                        &WaitingEntry { origin, sequence, due, parcel }.into_command(source),
+                    )
+                    .await?;
                 }
-                let EntryOrigin { store: origin, sequence, .. } = origin;
-                let (count, command) =
-                    (parcel.count, RestoreParcel { source, origin, sequence, parcel });
-                (count, OutboxCommand::RestoreParcel(command))
+                return Ok(count.into());
             }
-        };
-        kv.change_outbox(&command).await?;
-        Ok(count.into())
+            Self::Queue(topic, options) => drop(log.topic(topic).configure_queue(options).await?),
+        }
+        Ok(0)
     }
 }
 
@@ -100,6 +119,10 @@ impl EntryOrigin {
     async fn is_present(self, kv: &Kv, log: &Log, topic: &Bytes) -> Result<bool, kv::Error> {
         if source_of(kv).await? != Some(self.store) {
             return Ok(false);
+        }
+        // It still waits, or has been released since.
+        if self.due.is_some() {
+            return Ok(true);
         }
         // The outbox comes first, because an entry leaves it only after the log has received it.
         if row_value(kv, entry_row(&Lane::records(topic.clone()), self.sequence)).await?.is_some() {

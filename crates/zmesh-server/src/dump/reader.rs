@@ -16,7 +16,7 @@ use super::line::{
 };
 use super::outbox;
 use super::piece::Piece;
-use super::{Counts, DumpError, Header, Item, VERSION_MAX};
+use super::{Counts, DumpError, Header, Item, TYPED_VERSION, VERSION_MAX};
 use crate::kv::InvalidCommand;
 use crate::kv::command::is_internal;
 use crate::kv::layout::mixed;
@@ -207,13 +207,7 @@ impl<R: BufRead> Reader<R> {
 
     /// Queues the pieces of a line between the first and the last.
     fn accept(&mut self, line: Line) -> Result<(), String> {
-        let is_of_outbox = matches!(line, Line::ConsumerGroup(_) | Line::Feed(_) | Line::Outbox(_));
-        if std::mem::replace(&mut self.has_outbox, is_of_outbox) && !is_of_outbox {
-            return Err("consumer groups, feeds and pending records must come last".to_owned());
-        }
-        if let Line::Topic(topic) = &line {
-            self.is_audit = topic.name == AUDIT_TOPIC;
-        }
+        self.check_place(&line)?;
         let piece = match line {
             Line::Collection(CollectionLine { key, r#type, expires_at }) => {
                 let key = self.typed_key(key.bytes()?)?;
@@ -237,16 +231,13 @@ impl<R: BufRead> Reader<R> {
                 return Ok(());
             }
             Line::End(_) | Line::Zmesh(_) => return Err("a second dump starts here".to_owned()),
-            Line::ConsumerGroup(_) | Line::Feed(_) | Line::Outbox(_)
-                if self.header.version < VERSION_MAX =>
-            {
-                return Err(format!(
-                    "consumer groups, feeds and pending records need version {VERSION_MAX}"
-                ));
-            }
             Line::ConsumerGroup(mut group) => {
                 self.rename(&mut group.topic);
                 Piece::Outbox(outbox::OutboxPart::Group(DumpedGroup::of_line(*group)?.into()))
+            }
+            Line::Queue(mut queue) => {
+                self.rename(&mut queue.topic);
+                Piece::Outbox(outbox::OutboxPart::of_queue(queue)?)
             }
             Line::Feed(feed) => Piece::Outbox(outbox::OutboxPart::of_feed(feed)?),
             Line::Outbox(pending) => {
@@ -260,8 +251,10 @@ impl<R: BufRead> Reader<R> {
                 self.tally.add_key(&key, &value);
                 Piece::String { key, value, expires_at }
             }
-            Line::Policy(_) if self.line != 2 || self.header.version < VERSION_MAX => {
-                return Err(format!("a policy must be the second line, in version {VERSION_MAX}"));
+            Line::Policy(_) if self.line != 2 || self.header.version < TYPED_VERSION => {
+                return Err(format!(
+                    "a policy must be the second line, in version {TYPED_VERSION}"
+                ));
             }
             Line::Policy(policy) => {
                 self.policy = Some(*policy);
@@ -279,8 +272,26 @@ impl<R: BufRead> Reader<R> {
         Ok(())
     }
 
+    /// Checks that the lines about jobs come last, and in a version that has them.
+    fn check_place(&mut self, line: &Line) -> Result<(), String> {
+        let is_of_outbox = matches!(
+            line,
+            Line::ConsumerGroup(_) | Line::Feed(_) | Line::Outbox(_) | Line::Queue(_)
+        );
+        if std::mem::replace(&mut self.has_outbox, is_of_outbox) && !is_of_outbox {
+            return Err("consumer groups, feeds and pending records must come last".to_owned());
+        }
+        if is_of_outbox && self.header.version < TYPED_VERSION {
+            return Err(format!(
+                "consumer groups, feeds and pending records need version {TYPED_VERSION}"
+            ));
+        }
+        Ok(())
+    }
+
     /// Checks and counts a topic.
     fn topic(&mut self, mut topic: TopicLine) -> Result<Piece, String> {
+        self.is_audit = topic.name == AUDIT_TOPIC;
         self.rename(&mut topic.name);
         self.tally.counts.topics += 1;
         self.scheduled = 0;
@@ -316,8 +327,8 @@ impl<R: BufRead> Reader<R> {
     }
 
     fn scheduled(&mut self, id: u64, due: u64, record: RecordLine) -> Result<Piece, String> {
-        if self.header.version < VERSION_MAX {
-            return Err(format!("scheduled records need version {VERSION_MAX}"));
+        if self.header.version < TYPED_VERSION {
+            return Err(format!("scheduled records need version {TYPED_VERSION}"));
         }
         if id <= self.scheduled || id.max(due) >= NUMBER_MAX {
             return Err("ids must ascend from 1, and ids and due times be below 2^60".to_owned());
@@ -334,8 +345,8 @@ impl<R: BufRead> Reader<R> {
 
     /// Checks the name of a collection or of a key that expires.
     fn typed_key(&self, key: Bytes) -> Result<Bytes, String> {
-        if self.header.version < VERSION_MAX {
-            return Err(format!("collections and expiry times need version {VERSION_MAX}"));
+        if self.header.version < TYPED_VERSION {
+            return Err(format!("collections and expiry times need version {TYPED_VERSION}"));
         }
         if is_internal(&key) {
             return Err(InvalidCommand::Reserved.to_string());

@@ -125,6 +125,8 @@ pub struct KvMachine {
     restriction: Option<Restriction>,
     /// Whether the stamp of the entry that is being applied has started the clock.
     is_first_stamp: bool,
+    /// The agreed feature level as of that entry.
+    level: u32,
     /// Runs scripts while this replica is the leader.
     #[cfg(feature = "lua")]
     interpreter: Arc<redis::lua::Interpreter>,
@@ -354,6 +356,7 @@ impl RevisionOffset {
 impl Machine for KvMachine {
     fn apply(&mut self, index: u64, command: &Bytes, effects: &mut Effects) -> Bytes {
         let revision = effects.number(index);
+        self.level = effects.level();
         self.revision_offset.observe(index, revision);
         let restricted =
             Restriction::detach(command).filter(|_| self.features().has(Feature::Permissions));
@@ -440,10 +443,12 @@ impl Machine for KvMachine {
     }
 
     fn may_start_ttl(&self, command: &Bytes) -> bool {
-        use Feature::{LogicalKeys, RedisBatches, StoreCeiling};
+        use Feature::{JobTransactions, LogicalKeys, RedisBatches, StoreCeiling};
         let command = Restriction::skip(command);
-        matches!(StoreCommand::feature(command), Some(LogicalKeys | RedisBatches | StoreCeiling))
-            || TransactOutbox::matches(command)
+        matches!(
+            StoreCommand::feature(command),
+            Some(JobTransactions | LogicalKeys | RedisBatches | StoreCeiling)
+        ) || TransactOutbox::matches(command)
     }
 
     fn stage(&self, command: &Bytes) -> Stage {
@@ -460,11 +465,13 @@ impl Machine for KvMachine {
     }
 
     fn advance(&mut self, stamp: Stamp, effects: &mut Effects) {
+        self.level = effects.level();
         self.advance_clock(stamp, effects);
     }
 
     fn tick(&mut self, index: u64, effects: &mut Effects) {
         let revision = effects.number(index);
+        self.level = effects.level();
         self.revision_offset.observe(index, revision);
         self.run_timers(revision, effects);
         self.update_gauge();

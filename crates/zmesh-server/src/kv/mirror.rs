@@ -9,6 +9,8 @@ use super::command::KEY_BYTES_MAX;
 /// The prefix of mirror marks. The rest of each key is the mirrored prefix.
 pub const MARKS: &[u8] = b"_mirror/keys/";
 
+/// The prefix of the keys that record the progress of mirrored topics. The topic's name follows.
+pub(crate) const TOPIC_MARKS: &[u8] = b"_mirror/topics/";
 /// The prefix of the keys that store each mirrored key's revision in the source cluster. The
 /// mirrored key follows the prefix.
 pub(crate) const REVISIONS: &[u8] = b"_mirror-revision/";

@@ -7,10 +7,11 @@
 //! d | store u64 | topic     the last sequence number that was restored from that store's dumps
 //! f | name                  a feed
 //! g                         the revision at which a consumer group was last forgotten, u64
-//! p | group                 nothing: the following rows of the consumer group are complete
+//! p | group                 the following rows are complete; the revocations u64, unless 0
 //! p | group | epoch u64 | start u64    the end of a run of processed offsets, u64
 //! q | lane | sequence u128  an entry
 //! s                         the store's id in the log, u64
+//! t | log time u64 | sequence u128     an entry that is not due yet; its time is the due time
 //! ```
 //!
 //! Numbers in row names that must sort are big endian. Fields are encoded as in
@@ -33,6 +34,8 @@ pub(crate) const FORGOTTEN: &[u8] = b"\xffredis/og";
 pub(crate) const PROCESSED: &[u8] = b"\xffredis/op";
 pub(crate) const QUEUES: &[u8] = b"\xffredis/oq";
 pub(crate) const SOURCE: &[u8] = b"\xffredis/os";
+
+pub(crate) const DELAYED: &[u8] = b"\xffredis/ot";
 
 /// The row of a lane under `prefix`.
 pub(crate) fn lane_row(prefix: &[u8], lane: &Lane) -> BytesMut {
@@ -58,6 +61,16 @@ pub(crate) fn entry_of(row: &[u8]) -> Option<(Lane, u128)> {
     let mut input = Bytes::copy_from_slice(lane);
     let lane = Lane::read(&mut input).ok().filter(|_| input.is_empty())?;
     Some((lane, u128::from_be_bytes(*sequence)))
+}
+
+pub(crate) fn delayed_row(due: u64, sequence: u128) -> Bytes {
+    [DELAYED, &due.to_be_bytes(), &sequence.to_be_bytes()].concat().into()
+}
+
+/// The log time and sequence number of a delayed entry's row.
+pub(crate) fn delayed_of(row: &[u8]) -> Option<(u64, u128)> {
+    let (due, sequence) = row.strip_prefix(DELAYED)?.split_first_chunk()?;
+    Some((u64::from_be_bytes(*due), u128::from_be_bytes(sequence.try_into().ok()?)))
 }
 
 /// The consumer group of a row of processed offsets, and the run if the row has one.

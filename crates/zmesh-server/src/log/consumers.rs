@@ -22,8 +22,10 @@ mod machine;
 mod order;
 mod position;
 mod relayed;
+mod revocations;
 mod snapshot;
 mod timing;
+mod unfinished;
 mod wheel;
 
 pub use legacy::{AlarmChange, GroupAlarm};

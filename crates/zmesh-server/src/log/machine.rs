@@ -47,6 +47,7 @@ mod legacy;
 mod mirrors;
 pub(crate) mod paging;
 pub(crate) mod part;
+mod queues;
 mod relayed;
 pub(crate) mod rewrite;
 mod rounds;
@@ -165,6 +166,7 @@ impl LogMachine {
         self.check_writable(&append.topic, level)?;
         let Append { topic: name, expected, must_exist, timestamp, count, records } = append;
         let (options, next) = match self.topics.get(&name) {
+            Some(topic) if topic.is_full() => return Err(Refusal::TopicFull),
             Some(topic) => (topic.options, topic.end()),
             None if must_exist => return Err(Refusal::TopicUnknown),
             None => (TopicOptions::default(), 0),

@@ -13,6 +13,7 @@ use std::ops::Range;
 use zmesh_node::log::consumers::{DeadLetter, GroupOptions, GroupPolicy, PENDING_MAX};
 
 use crate::codec::{Name, Plain, Trailing, Wire};
+use crate::log::consumers::keys::hash;
 use crate::log::name::is_name;
 
 /// The encoding of the response to a query for a position: the lineage and the position, if any.
@@ -81,6 +82,15 @@ impl GroupPosition {
             keys: self.keys.iter().filter_map(backlog).collect(),
             ..*self
         }
+    }
+
+    /// Whether the consumer group has still to finish the record with this offset and key.
+    pub(crate) fn needs(&self, offset: u64, key: Option<&[u8]>) -> bool {
+        let backlog = |key| self.keys.binary_search_by_key(&hash(key), |it| it.hash).ok();
+        offset >= self.next
+            || self.open.binary_search(&offset).is_ok()
+            || self.dead.binary_search_by_key(&offset, |it| it.offset).is_ok()
+            || key.and_then(backlog).is_some_and(|at| self.keys[at].offsets.contains(&offset))
     }
 
     /// The offsets that renumbering depends on.

@@ -7,6 +7,7 @@
 pub(super) mod cleaner;
 mod key_scans;
 mod pager;
+mod queues;
 mod reclaimer;
 mod releaser;
 
@@ -110,7 +111,11 @@ fn maintain(replica: &Replica, upkeep: Upkeep, keys_max: usize) {
     spawn_leader_task(replica, key_scans::KeyScanner::default);
     spawn_leader_task(replica, reclaimer::Reclaimer::default);
     spawn_leader_task(replica, releaser::Releaser::default);
-    spawn_leader_task(replica, move || Maintenance { upkeep, keys_max });
+    spawn_leader_task(replica, move || Maintenance {
+        upkeep,
+        keys_max,
+        queues: queues::QueueRounds::default(),
+    });
 }
 
 /// Paging, compaction and relocation. Each command is complete in itself, and the [`cleaner`] of the
@@ -118,6 +123,7 @@ fn maintain(replica: &Replica, upkeep: Upkeep, keys_max: usize) {
 struct Maintenance {
     upkeep: Upkeep,
     keys_max: usize,
+    queues: queues::QueueRounds,
 }
 
 impl LeaderTask for Maintenance {
@@ -129,10 +135,28 @@ impl LeaderTask for Maintenance {
         let paged = pager::run(leader).await;
         // Compact first, because dropped records need no relocation.
         let compacted = compact(leader, self.keys_max).await;
+        let thinned = self.thin_queues(leader).await;
         let relocated = relocate(leader, self.upkeep.slack_bytes).await;
         paged.map_err(|error| format!("index paging failed: {error}"))?;
         compacted.map_err(|error| format!("compaction failed: {error}"))?;
+        thinned.map_err(|error| format!("discarding consumed records failed: {error}"))?;
         Ok(relocated.map_err(|error| format!("record relocation failed: {error}"))?)
+    }
+}
+
+impl Maintenance {
+    /// Runs one round for every queue that is due.
+    async fn thin_queues(&mut self, leader: &Leader) -> Result<(), TaskError> {
+        for queue in self.queues.due(leader).await? {
+            let groups = queues::positions(leader, &queue.topic).await?;
+            // Without a consumer group, a queue keeps everything.
+            if !groups.is_empty()
+                && clean(leader, &mut Cleaner::of_queue(queue.clone(), groups)).await?.is_ok()
+            {
+                self.queues.done(queue);
+            }
+        }
+        Ok(())
     }
 }
 

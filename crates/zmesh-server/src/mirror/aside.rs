@@ -10,9 +10,15 @@
 
 use super::checkpoint::{self, Promoted};
 use super::{Mirror, MirrorError, target};
-use crate::kv::Kv;
+use crate::codec::Wire;
+use crate::kv::command::outbox::{Lane, LaneEntry};
+use crate::kv::outbox::{DELAYED, entry_rows};
+use crate::kv::whole::PinnedView;
+use crate::kv::{KeyRange, Kv};
 use crate::log::control::MirrorAction;
-use crate::log::{Error, Log, NAME_BYTES_MAX, PAGE_ROWS_MAX, Topic, TopicView, group_of};
+use crate::log::{
+    Error, Log, NAME_BYTES_MAX, PAGE_ROWS_MAX, Topic, TopicOptions, TopicView, group_of,
+};
 
 const REPLACED: &str = "replaced";
 const UNDONE: &str = "undone";
@@ -85,6 +91,14 @@ impl Siblings {
     }
 }
 
+/// Whether a topic has the name of one that was set aside.
+pub(super) fn is_aside(topic: &str) -> bool {
+    let suffix = topic.rsplit_once('.').and_then(|(_, suffix)| suffix.split_once('-'));
+    suffix.is_some_and(|(kind, number)| {
+        [REPLACED, UNDONE].contains(&kind) && number.parse::<u32>().is_ok()
+    })
+}
+
 /// Makes `restored` skip the offsets that `present` has used. `present` takes no more records until
 /// it is renamed or promoted.
 pub(super) async fn skip_used(present: &Topic, restored: &Topic) -> Result<(), Error> {
@@ -96,6 +110,46 @@ pub(super) async fn skip_used(present: &Topic, restored: &Topic) -> Result<(), E
     // Only a mirror can skip offsets.
     target::mark(restored).store(0).await?;
     target::count(restored, id, MirrorAction::Promote { next }).await.map(drop)
+}
+
+/// Moves the records that wait in the store for a replaced topic to the one that was set aside. They
+/// belong to its history, and after a promotion they would repeat what the other cluster has done.
+pub(super) async fn move_waiting(
+    store: &Kv,
+    topic: &Topic,
+    aside: &str,
+) -> Result<(), MirrorError> {
+    let (name, aside) = (topic.name(), target::topic(store.client().node(), aside));
+    let has_scheduled = store.scheduled_counts().await?.contains_key(name);
+    if !has_scheduled && store.pending_records(name).await?.is_empty() {
+        return Ok(());
+    }
+    let (view, pin) = PinnedView::pinned(store).await?;
+    let (mut rows, mut moved) = (
+        view.rows([entry_rows(&Lane::records(topic.name_bytes()), 0), KeyRange::prefix(DELAYED)]),
+        0,
+    );
+    // No consumer makes space there.
+    if aside.queue_status().await?.is_full {
+        aside
+            .configure(TopicOptions { bytes: None, records: None, ..aside.view().await?.options })
+            .await?;
+    }
+    while let Some(row) = rows.next().await? {
+        let entry = LaneEntry::from_bytes(row.value).ok();
+        if let Some(parcel) =
+            entry.as_ref().and_then(LaneEntry::parcel).filter(|it| it.topic == name)
+        {
+            moved += aside.append_batch(parcel.decode_records().map_err(Error::from)?).await?.count;
+        }
+    }
+    pin.release().await;
+    store.discard_pending(name, view.revision.number).await?;
+    if has_scheduled {
+        store.discard_scheduled(name).await?;
+    }
+    tracing::warn!(topic = aside.name(), moved, "set aside the records that waited in the store");
+    Ok(())
 }
 
 /// Shortens a name so that a suffix fits, and keeps it distinct.

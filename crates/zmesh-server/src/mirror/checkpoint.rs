@@ -4,6 +4,8 @@
 //! _mirror/keys/PREFIX     {"position": "812@CLUSTER", "end": 815, "told": 1767225600000, ...}
 //! _mirror/topics/NAME     {"position": "42@TOPIC.CLUSTER", "end": 42, "told": 1767225600000, ...}
 //! _mirror/upstream/...    the clusters that the data has passed through
+//! _mirror/held/...        records that the keys depend on: see `held.rs`
+//! _mirror/cluster         what a mirror of a whole cluster applies when it is promoted
 //! _lock/mirror/...        the lock of the active process, and the record of a promotion
 //! ```
 //!
@@ -16,14 +18,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use uuid::Uuid;
 
 use super::{REPORT_INTERVAL, What};
+use crate::kv::Revision;
+use crate::log::Bookmark;
 use crate::log::relayed::{Lineage, Run};
 
 /// The prefixes of the checkpoint keys.
 pub(super) const PREFIXES: [&str; 2] = ["_mirror/keys/", "_mirror/topics/"];
 /// The prefix of the queues of all mirror locks.
 pub(super) const LOCKS: &str = "_lock/mirror/";
+/// The key of the notes on a whole cluster.
+pub(super) const CLUSTER: &str = "_mirror/cluster";
 /// The end of a promotion's key: a place in the lock's queue that no contender draws.
 const PROMOTED: &str = "/0000000000000000";
 /// The report interval of the release that does not store it, in milliseconds.
@@ -73,6 +80,22 @@ pub(super) struct OutboxCheckpoint {
     pub(super) through: Option<String>,
     pub(super) copy_id: u64,
     pub(super) groups: BTreeMap<String, Lineage>,
+    /// In a mirror of keys, the revision after which it [holds](super::held) all entries for the
+    /// mirrored topics. If the source is a mirror itself, the revisions of the clusters upstream.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) held_after: Option<u64>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) upstream: BTreeMap<Uuid, u64>,
+    /// In a mirror of a topic, whether it notes where the source has put the entries.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_placements: bool,
+    /// The revision up to which it has copied the effects of transactions without waiting for a
+    /// mirror of keys. Earlier releases never wait, and omit the field.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) unguarded_through: Option<u64>,
+    /// Whether the source had never used its outbox.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_unused: bool,
 }
 
 /// What one consumer group of the source has processed.
@@ -98,6 +121,10 @@ pub(super) struct Promoted {
     /// Whether an undo ended the mirror, and may therefore be repeated.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_undo: bool,
+    /// Once a topic has begun to receive its held records: the end of what was copied, and the offset
+    /// of the first record that the source had not appended.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) tail: Option<(u64, u64)>,
     #[serde(default, skip_serializing_if = "OutboxCheckpoint::is_empty")]
     pub(super) outbox: OutboxCheckpoint,
 }
@@ -167,7 +194,20 @@ impl Promoted {
             What::Keys(prefix) => is_catching_up || !(is_whole || prefix.is_empty()),
             What::Topic(_) => lacks_scheduled,
         };
-        Self { position, end, told, is_partial, is_undo: false, outbox }
+        Self { position, end, told, is_partial, is_undo: false, tail: None, outbox }
+    }
+
+    /// Moves the position of a topic to another offset.
+    pub(super) fn move_to(&mut self, offset: u64) {
+        let bookmark = self.position.as_deref().and_then(|it| it.parse::<Bookmark>().ok());
+        self.position = bookmark.map(|it| it.at(offset).to_string());
+    }
+
+    /// In a mirror of keys, the revision that they have of each cluster that they came through.
+    pub(super) fn revisions(&self) -> BTreeMap<Uuid, u64> {
+        let own = self.position.as_deref().and_then(|it| it.parse::<Revision>().ok());
+        let own = own.and_then(|it| Some((it.cluster?, it.number)));
+        self.outbox.upstream.clone().into_iter().chain(own).collect()
     }
 
     /// Whether more may be missing than the changes between `position` and `end`.

@@ -9,19 +9,21 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::pin::pin;
+use std::time::Duration;
 
 use bytes::Bytes;
 use zmesh_base::feature::Feature;
 
-use super::checkpoint::{self, MirrorCheckpoint};
+use super::checkpoint::{self, MirrorCheckpoint, Promoted};
 use super::checks::{Clusters, check_start, first_contact};
 use super::compare::{KeyComparison, KeyMatch, next_mirrored};
+use super::held::holder::OutboxHolder;
 use super::replaced::Replacement;
 use super::revisions::{self, LeaseTtls};
 use super::steps::{ChangeWindow, KeyTracker};
 use super::{
-    Mirror, MirrorError, OPERATION_TIMEOUT, REPORT_INTERVAL, RETRY_DELAY, is_compacted,
-    is_source_replaced, outbox, status,
+    Mirror, MirrorError, OPERATION_TIMEOUT, REPORT_INTERVAL, RETRY_DELAY, held, is_compacted,
+    is_source_replaced, outbox, standby, status,
 };
 use crate::kv::command::LogTime;
 use crate::kv::command::edit::Step;
@@ -36,12 +38,16 @@ const UNPINNED_LENGTH_MAX: usize = 10_000;
 /// How many keys of a window have their elements read ahead together.
 const AHEAD_KEYS_MAX: usize = 256;
 
+/// How often the outbox is checked while no key changes. Mirrors of topics wait for that.
+const OUTBOX_INTERVAL: Duration = Duration::from_millis(200);
+
 /// The state of a running key mirror.
 struct KeyMirror<'a> {
     mirror: &'a Mirror,
     /// Pinned to one cluster.
     source: Kv,
     leases: LeaseTtls,
+    holder: OutboxHolder<'a>,
     /// Whether the source mirrors some of the keys from yet another cluster.
     is_chained: bool,
     /// Whether the source's transactions have processed jobs.
@@ -72,6 +78,7 @@ pub(super) async fn copy(
     let mut keys = KeyMirror {
         mirror,
         leases: LeaseTtls::new(&source),
+        holder: OutboxHolder::new(mirror, &source, target),
         is_chained: false,
         has_jobs: false,
         source,
@@ -248,7 +255,9 @@ impl KeyMirror<'_> {
         self.checkpoint.end = source.revision.number;
         self.check_level(&source).await?;
         (self.checkpoint.is_whole, self.checkpoint.is_catching_up) = (false, true);
+        self.holder.reset(&mut self.checkpoint.outbox);
         self.commit().await?;
+        self.check_chain().await?;
         self.leases.read_all_notes(&source, self.prefix).await?;
         if let Some(replacement) = Replacement::load(self.target, self.prefix).await? {
             replacement.keep(self.target, &mut self.writer, &self.range, &source, &target).await?;
@@ -282,11 +291,10 @@ impl KeyMirror<'_> {
             // Earlier releases copied the rows of collections as if they were keys.
             revisions::forget_rows(self.target).await?;
         }
-        self.inspect_outbox().await?;
-        self.note_jobs(&source).await?;
         let revision = source.revision;
+        self.writer.flush().await?;
         (self.checkpoint.is_whole, self.checkpoint.is_catching_up) = (true, false);
-        self.report(revision, revision.number).await?;
+        self.report(&source, revision.number).await?;
         let changed = self.writer.written() - before;
         tracing::info!(what = %self.mirror.what, changed, %revision, "copied all keys");
         Ok(revision)
@@ -302,6 +310,7 @@ impl KeyMirror<'_> {
             tracker.add_header(&row);
         }
         self.check_chain().await?;
+        self.review_outbox(&PinnedView::of_history(&self.source, from, time)).await?;
         let source = self.source.clone();
         let mut query = EventQuery {
             range: self.range.clone(),
@@ -313,27 +322,21 @@ impl KeyMirror<'_> {
         let (mut events, mut position) = (Vec::new(), from);
         loop {
             let mut poll = pin!(source.next_row_changes(query.clone()));
+            let mut has_news = false;
             let page = loop {
-                if self.is_report_due() {
-                    let usage = source.usage().await?;
-                    time.ahead = usage.time.ahead;
-                    if self.is_rewound(usage.state.revision)
-                        || usage.state.revision < position.number
-                    {
-                        self.checkpoint.is_rewound = true;
-                        return Err(self.mirror.rewound());
-                    }
-                    if events.is_empty() {
-                        let end = usage.state.revision;
-                        position.number =
-                            skip_unrelated(&source, &query, position.number, end).await?;
-                    }
-                    self.report(position, usage.state.revision).await?;
-                    self.check_chain().await?;
+                if has_news || self.is_report_due() {
+                    self.catch_up(
+                        &mut position,
+                        &mut time,
+                        Some(&query).filter(|_| events.is_empty()),
+                    )
+                    .await?;
                 }
-                if let Ok(page) = tokio::time::timeout(REPORT_INTERVAL, &mut poll).await {
+                let wait = if self.holder.is_busy() { OUTBOX_INTERVAL } else { REPORT_INTERVAL };
+                if let Ok(page) = tokio::time::timeout(wait, &mut poll).await {
                     break page?;
                 }
+                has_news = self.holder.is_busy() && self.holder.has_news().await?;
             };
             events.extend(page.events);
             query.from = page.next;
@@ -349,8 +352,9 @@ impl KeyMirror<'_> {
                 windows.last().map_or(0, |last| last.up_to)
             };
             self.checkpoint.end = self.checkpoint.end.max(end);
-            if !windows.is_empty() {
+            if let Some(last) = windows.last() {
                 self.inspect_outbox().await?;
+                self.holder.advance(last.up_to, &mut self.writer).await?;
             }
             for window in windows {
                 let up_to = Revision { number: window.up_to, ..from };
@@ -359,16 +363,51 @@ impl KeyMirror<'_> {
         }
     }
 
+    /// Reports the progress. With `query`, first passes the revisions that it has no changes in.
+    async fn catch_up(
+        &mut self,
+        position: &mut Revision,
+        time: &mut LogTime,
+        query: Option<&EventQuery>,
+    ) -> Result<(), MirrorError> {
+        let usage = self.source.usage().await?;
+        let end = usage.state.revision;
+        time.ahead = usage.time.ahead;
+        if self.is_rewound(end) || end < position.number {
+            self.checkpoint.is_rewound = true;
+            return Err(self.mirror.rewound());
+        }
+        if let Some(query) = query {
+            position.number = skip_unrelated(&self.source, query, position.number, end).await?;
+        }
+        self.check_chain().await?;
+        Ok(self.report(&PinnedView::of_history(&self.source, *position, *time), end).await?)
+    }
+
+    async fn review_outbox(&mut self, view: &PinnedView) -> Result<(), kv::Error> {
+        self.holder.advance(view.revision.number, &mut self.writer).await?;
+        let notes = &mut self.checkpoint.outbox;
+        self.holder.review(view, self.is_chained, notes, &mut self.writer).await
+    }
+
     /// Runs before changes are copied, so that no checkpoint has keys whose waiting records it omits.
     async fn inspect_outbox(&mut self) -> Result<(), kv::Error> {
-        self.checkpoint.outbox.waiting = outbox::waiting(&self.source, None).await?;
-        self.has_jobs = self.has_jobs || outbox::has_jobs(&self.source).await?;
+        self.checkpoint.outbox.waiting =
+            outbox::waiting(&self.source, |it| !self.holder.holds(it)).await?;
+        self.has_jobs = self.has_jobs || outbox::has_jobs(&self.source, None).await?;
         Ok(())
     }
 
     async fn note_jobs(&mut self, view: &PinnedView) -> Result<(), kv::Error> {
-        if self.has_jobs {
-            outbox::note_jobs(&mut self.checkpoint.outbox, view).await?;
+        let notes = &mut self.checkpoint.outbox;
+        let standby = if self.is_chained {
+            standby::Standby::read(view).await?
+        } else {
+            standby::Standby::default()
+        };
+        notes.upstream = standby.revisions();
+        if self.has_jobs || self.is_chained {
+            outbox::note_jobs(notes, view, &standby, &self.mirror.source).await?;
         }
         Ok(())
     }
@@ -454,12 +493,19 @@ impl KeyMirror<'_> {
         self.writer.push(steps).await
     }
 
-    /// Records that the target is at `position`, and that the source has just reported `end`.
-    async fn report(&mut self, position: Revision, end: u64) -> Result<(), kv::Error> {
-        self.checkpoint.outbox.waiting = outbox::waiting(&self.source, None).await?;
-        self.checkpoint.position = Some(position.to_string());
+    /// Records that the target has the keys of `view`, and that the source has just reported `end`.
+    async fn report(&mut self, view: &PinnedView, end: u64) -> Result<(), kv::Error> {
+        self.review_outbox(view).await?;
+        self.inspect_outbox().await?;
+        self.note_jobs(view).await?;
+        self.checkpoint.position = Some(view.revision.to_string());
         (self.checkpoint.end, self.checkpoint.told) = (end, self.mirror.now());
-        self.commit().await
+        self.commit().await?;
+        if self.holder.is_busy() {
+            let revisions = Promoted::at(&self.mirror.what, self.checkpoint.clone()).revisions();
+            held::store::forget_released(self.target, &revisions).await?;
+        }
+        Ok(())
     }
 
     /// Applies the pending steps and the checkpoint in one edit.

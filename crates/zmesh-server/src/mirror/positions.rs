@@ -3,25 +3,28 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use zmesh_base::feature::Feature;
 
 use super::{MirrorError, What, target};
 use crate::log::control::MirrorAction;
 use crate::log::groups::{DeadLetter, GroupError, GroupStatus};
 use crate::log::position::GroupPosition;
-use crate::log::position::client::positions;
+use crate::log::position::client::{paused, positions};
 use crate::log::relayed::Lineage;
-use crate::log::{Error, Topic};
+use crate::log::{Error, QueueOptions, Topic};
 
 /// Every this many rounds, positions are sent even if they are unchanged: a local cursor or
 /// consumer group that was in their way may have been deleted.
 const ROUNDS_PER_REFRESH: u32 = 20;
 
 /// The positions of the source's readers at one time.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Positions {
     cursors: Vec<(String, u64)>,
     groups: BTreeMap<String, GroupPosition>,
     pub(super) lineages: BTreeMap<String, Lineage>,
+    paused: Vec<String>,
+    pub(super) queue: QueueOptions,
     /// What a source of an earlier release reported last.
     statuses: BTreeMap<String, (GroupStatus, Vec<DeadLetter>)>,
 }
@@ -32,6 +35,8 @@ pub(super) struct PositionSender {
     /// The last command for the cursors, under the empty name, and for each consumer group.
     sent: BTreeMap<String, SentPositions>,
     rounds: u32,
+    /// The paused consumer groups and the queue options of the copy, once they are known.
+    settings: Option<(Vec<String>, QueueOptions)>,
 }
 
 struct SentPositions {
@@ -48,6 +53,26 @@ impl Positions {
         for (lineage, position) in groups {
             self.lineages.insert(position.name.clone(), lineage);
             self.groups.insert(position.name.clone(), position);
+        }
+        self.paused = if self.groups.is_empty() { Vec::new() } else { paused(source).await? };
+        self.queue = source.queue_status().await?.options;
+        Ok(())
+    }
+
+    /// Creates the consumer groups that the copy lacks with nothing finished, because their positions
+    /// have to wait for the keys. The jobs that those have then belong to a known consumer group.
+    pub(super) async fn introduce(
+        &self,
+        known: &mut BTreeMap<String, Lineage>,
+        topic: &Topic,
+        id: u64,
+    ) -> Result<(), Error> {
+        for (name, lineage) in &self.lineages {
+            if !known.contains_key(name) {
+                let start = self.groups[name].within(0..0);
+                target::count(topic, id, MirrorAction::Group(start)).await?;
+                known.insert(name.clone(), lineage.clone());
+            }
         }
         Ok(())
     }
@@ -105,6 +130,7 @@ impl PositionSender {
     ) -> Result<(), MirrorError> {
         self.rounds = (self.rounds + 1) % ROUNDS_PER_REFRESH;
         self.sent.retain(|name, _| name.is_empty() || positions.groups.contains_key(name));
+        let mut has_moved = false;
         for (name, action) in positions.actions(end) {
             let before = self.sent.get(&name);
             let is_refreshed =
@@ -123,7 +149,39 @@ impl PositionSender {
                 tracing::warn!(%what, "not copying {which}: in use in the target, or over a limit");
             }
             self.sent.insert(name, SentPositions { action, left_out });
+            has_moved = true;
         }
+        self.send_settings(positions, topic, has_moved).await
+    }
+
+    /// Copies the pauses and the queue options. The latter also make a copy discard what is consumed.
+    async fn send_settings(
+        &mut self,
+        positions: &Positions,
+        topic: &Topic,
+        has_moved: bool,
+    ) -> Result<(), MirrorError> {
+        if !Feature::Queues.is_enabled_at(topic.client().await?.agreed_level()) {
+            return Ok(());
+        }
+        let (was_paused, queue) = match self.settings.take() {
+            Some(settings) => settings,
+            None => (paused(topic).await?, topic.queue_status().await?.options),
+        };
+        for name in positions.groups.keys() {
+            let changed = match (was_paused.contains(name), positions.paused.contains(name)) {
+                (false, true) => topic.group(name).pause().await,
+                (true, false) => topic.group(name).resume().await,
+                (false, false) | (true, true) => Ok(()),
+            };
+            if let Err(GroupError::Log(error)) = changed {
+                return Err(error.into());
+            }
+        }
+        if queue != positions.queue || has_moved && queue.until_consumed {
+            topic.clone().existing().configure_queue(positions.queue).await?;
+        }
+        self.settings = Some((positions.paused.clone(), positions.queue));
         Ok(())
     }
 }

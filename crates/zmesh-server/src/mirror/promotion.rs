@@ -14,10 +14,10 @@ use std::ops::Range;
 use super::checkpoint::{self, MirrorCheckpoint, Promoted};
 use super::checks::{Clusters, check_start, first_contact, has_data};
 use super::replaced::Replacement;
-use super::{Mirror, MirrorError, RETRY_DELAY, What, aside, keys, outbox, target, topic};
+use super::{Mirror, MirrorError, RETRY_DELAY, What, aside, keys, takeover, target, topic};
 use crate::kv::{self, Condition, Fence, KeyRange, Kv, OPERATIONS_MAX, Operation, Txn};
 use crate::log::control::MirrorAction;
-use crate::log::{self, Bookmark, Log, Refusal, Topic, TopicView};
+use crate::log::{self, Log, Refusal, Topic, TopicView};
 use crate::node::Node;
 
 /// The outcome of [`promote`].
@@ -51,9 +51,24 @@ pub struct Promotion {
     /// By mirrored topic, the source's revisions whose keys were copied, although the records that
     /// their transactions and feeds appended to that topic may not have been.
     pub unmatched: BTreeMap<String, Range<u64>>,
-    /// Whether the source remembered too many separate ranges of processed jobs to copy them all.
-    /// The latest jobs may then be applied again.
+    /// Whether the keys may contain jobs that are not known as processed, and may be applied again:
+    /// the source had too many separate ranges of them, or had just created or moved their consumer
+    /// group.
     pub may_repeat_jobs: bool,
+    /// By mirrored topic, the source's revisions whose keys were not copied, although the topic may
+    /// have their records or count their jobs as acknowledged. The topic was then copied while a mirror
+    /// of those keys did not run.
+    pub ahead: BTreeMap<String, Range<u64>>,
+}
+
+impl Promotion {
+    /// Whether keys, records and processed jobs are one state of the source. It may be an earlier one
+    /// than the last: see [`not_copied`](Self::not_copied).
+    pub fn is_consistent(&self) -> bool {
+        !(self.is_incomplete || self.may_repeat_jobs || self.waiting_records > 0)
+            && self.unmatched.is_empty()
+            && self.ahead.is_empty()
+    }
 }
 
 /// The outcome of [`undo`].
@@ -224,7 +239,11 @@ async fn stop(store: &Kv, what: &What, is_undo: bool) -> Result<Option<Promotion
     // An offset names the next record, but a revision the last change.
     let (copied, shift) = (checkpoint::number_of(record.position.as_deref()), topic.is_none());
     let not_copied = copied + u64::from(shift)..record.end.max(copied) + u64::from(shift);
-    let unmatched = outbox::unmatched(store, what, &record).await?;
+    let standby = takeover::standby(store, what, &record).await?;
+    let mismatches = takeover::Mismatches::of(&standby.pairs(|it, _| it == what));
+    if !is_undo {
+        takeover::repair_feeds(store, what, &standby).await?;
+    }
     let (is_incomplete, position) = (record.is_incomplete(), record.position);
     Ok(Some(Promotion {
         is_new,
@@ -235,7 +254,8 @@ async fn stop(store: &Kv, what: &What, is_undo: bool) -> Result<Option<Promotion
         expiring_keys: 0,
         redelivered: BTreeMap::new(),
         waiting_records: record.outbox.waiting,
-        unmatched,
+        unmatched: mismatches.behind,
+        ahead: mismatches.ahead,
         may_repeat_jobs: record.outbox.lacks_jobs,
     }))
 }
@@ -253,17 +273,25 @@ async fn make_writable(
     // After an interruption, the record has the exact end of a topic that is writable already.
     if let Some(last) = &last
         && (topic.is_none() || marked.is_some() || record.position.is_none())
+        && record.tail.is_none()
     {
         let is_undo = record.is_undo;
         *record = Promoted { is_undo, ..Promoted::at(what, MirrorCheckpoint::of(&last.value)) };
     }
     if let Some((topic, view)) = marked {
-        record.position = at(record.position.as_deref(), view.next);
+        if record.tail.is_none() {
+            record.move_to(view.next);
+        }
+        if !record.is_undo {
+            takeover::append_tail(store, topic, &view, record).await?;
+        }
         store.set(record_key.clone(), record.to_bytes()).await?;
         let copied = release(topic, &view, record.end).await?;
-        record.position = at(record.position.as_deref(), copied);
+        if record.tail.is_none() {
+            record.move_to(copied);
+        }
     }
-    outbox::adopt_jobs(store, what, record).await?;
+    takeover::adopt_jobs(store, what, record).await?;
     let is_last = Condition::revision(key.clone(), last.map_or(0, |last| last.revision));
     let txn = store.txn().when(is_last).then(Operation::clear(key));
     let txn = txn.then(Operation::clear(checkpoint::upstream_key(what)));
@@ -284,11 +312,6 @@ async fn release(topic: &Topic, view: &TopicView, next: u64) -> Result<u64, Mirr
     }
     target::mark(topic).clear().await?;
     Ok(view.next)
-}
-
-/// Moves a topic's position to another offset.
-fn at(position: Option<&str>, offset: u64) -> Option<String> {
-    Some(position?.parse::<Bookmark>().ok()?.at(offset).to_string())
 }
 
 /// Puts the record at the head of the lock's queue. Those before it lose their place, and the

@@ -174,7 +174,10 @@ pub(super) async fn checkpoints(store: &Kv) -> Result<Vec<Entry>, kv::Error> {
     Ok(entries)
 }
 
-pub(super) async fn entries_of(store: &Kv, prefix: &'static str) -> Result<Vec<Entry>, kv::Error> {
+pub(super) async fn entries_of(
+    store: &Kv,
+    prefix: impl Into<bytes::Bytes>,
+) -> Result<Vec<Entry>, kv::Error> {
     let mut pages = store.list(KeyRange::prefix(prefix)).pages();
     let mut entries = Vec::new();
     while let Some(page) = pages.next().await? {

@@ -11,18 +11,19 @@ use std::time::Duration;
 use zmesh_base::watch;
 
 use super::checkpoint::{self, MirrorCheckpoint};
-use super::outbox::RelayedRevision;
-use super::positions::{PositionSender, Positions};
 use super::tombstones::Tombstones;
-use super::{Mirror, MirrorError, REPORT_INTERVAL, target};
-use crate::kv::{self, Kv};
+use super::{Mirror, MirrorError, target};
+use crate::kv::Kv;
 use crate::log::control::MirrorAction;
 use crate::log::{Bookmark, Error, ReadLimits, Refusal, Stored, Tail, Topic, TopicView};
 use crate::protocol::headers::Headers;
 
+pub(super) mod gate;
+mod report;
 mod scheduled;
 mod start;
 
+use gate::KeysGate;
 use scheduled::{ScheduleFollower, ScheduleVersion};
 pub(super) use start::check_can_begin;
 
@@ -40,6 +41,7 @@ struct TopicMirror<'a> {
     store: &'a Kv,
     source: Topic,
     target: Topic,
+    gate: KeysGate<'a>,
     /// The identity of the source topic, at offset 0, and below its id.
     origin: Bookmark,
     source_id: u64,
@@ -65,10 +67,13 @@ pub(super) async fn copy(
     let (origin, source_id, id) = (started.origin, started.source.id, started.copy.id);
     let (next, end) = (started.copy.next.into(), started.source.next.into());
     let (schedule, copied_schedule) = Default::default();
+    let stored = store.get(checkpoint::key(&mirror.what)).await?;
+    let stored = stored.map(|entry| MirrorCheckpoint::of(&entry.value)).unwrap_or_default();
     let records = TopicMirror {
         mirror,
         store,
-        source,
+        gate: KeysGate::new(mirror, store, &source, &stored.outbox),
+        source: source.clone(),
         target,
         origin,
         source_id,
@@ -78,11 +83,7 @@ pub(super) async fn copy(
         schedule,
         copied_schedule,
     };
-    let Err(error) = tokio::select! {
-        biased;
-        stopped = records.report() => stopped,
-        stopped = records.follow() => stopped,
-    };
+    let Err(error) = records.run(stored).await;
     let MirrorError::Log(Error::Refused(refusal)) = error else { return Err(error) };
     if refusal == Refusal::TopicUnknown && target::view(&records.source).await?.is_none() {
         return Err(start::missing(mirror));
@@ -102,6 +103,17 @@ pub(super) async fn copy(
 }
 
 impl TopicMirror<'_> {
+    async fn run(&self, stored: MirrorCheckpoint) -> Result<Infallible, MirrorError> {
+        // The first round finds out about the keys, and keeps a queue's records from being dropped.
+        let mut reporter = report::Reporter::new(self, stored);
+        reporter.round().await?;
+        tokio::select! {
+            biased;
+            stopped = reporter.repeat() => stopped,
+            stopped = self.follow() => stopped,
+        }
+    }
+
     /// Copies the records and the scheduled records.
     async fn follow(&self) -> Result<Infallible, MirrorError> {
         let mut tombstones = Tombstones::default();
@@ -186,8 +198,9 @@ impl TopicMirror<'_> {
         Ok(None)
     }
 
-    async fn write(&self, records: &[(Stored, Headers)]) -> Result<(), Error> {
-        if !records.is_empty() {
+    async fn write(&self, records: &[(Stored, Headers)]) -> Result<(), MirrorError> {
+        if let Some((last, _)) = records.last() {
+            self.gate.pass(last.offset + 1, false).await?;
             let next = target::copy(&self.target, self.id, self.next(), records).await?;
             self.next.store(next, Ordering::Relaxed);
         }
@@ -196,9 +209,10 @@ impl TopicMirror<'_> {
 
     /// Moves past records that the source no longer has. The copy drops its older ones too, so that
     /// its readers notice the loss as they would at the source.
-    async fn skip_dropped(&self, first: u64) -> Result<(), Error> {
+    async fn skip_dropped(&self, first: u64) -> Result<(), MirrorError> {
         // The refusal must be about the topic that was copied, not about a recreated one.
         self.source_view().await?;
+        self.gate.pass(first, true).await?;
         if self.next() > 0 {
             tracing::warn!(
                 what = %self.mirror.what, copied = self.next(), first,
@@ -206,9 +220,9 @@ impl TopicMirror<'_> {
             );
         }
         if target::has_controls(&self.target).await? {
-            self.advance(first, first).await
+            Ok(self.advance(first, first).await?)
         } else {
-            self.target.trim(self.next()).await.map(drop)
+            Ok(self.target.trim(self.next()).await.map(drop)?)
         }
     }
 
@@ -231,72 +245,6 @@ impl TopicMirror<'_> {
         target::count(&self.target, self.id, MirrorAction::Advance { first, next }).await?;
         self.next.fetch_max(next, Ordering::Relaxed);
         Ok(())
-    }
-
-    /// Copies the positions of the source's readers, and stores the progress.
-    async fn report(&self) -> Result<Infallible, MirrorError> {
-        let (mut positions, mut sender) = (Positions::default(), PositionSender::default());
-        let (initial_end, mut stored) =
-            (self.end.load(Ordering::Relaxed), MirrorCheckpoint::default());
-        let mut had_controls = None;
-        let mut relayed = RelayedRevision::new(Kv::new(&self.mirror.source), self.source.name());
-        loop {
-            let has_controls = target::has_controls(&self.target).await?;
-            match (had_controls.replace(has_controls), has_controls) {
-                (None | Some(false), true) => start::guard(&self.target).await?,
-                (None, false) => tracing::warn!(
-                    what = %self.mirror.what,
-                    "cursors, consumer groups and scheduled records are not copied until the \
-                     target is upgraded"
-                ),
-                (Some(_), _) => {}
-            }
-            positions.update(&self.source).await?;
-            relayed.read().await;
-            let (schedule, copied) = (ScheduleVersion::of(&self.source).await?, self.next());
-            // Read last, which proves that the positions belong to the same topic.
-            let (view, told) = (self.source_view().await?, self.mirror.now());
-            if view.next < copied {
-                start::record_rewound(self.mirror, self.store).await?;
-                return Err(self.mirror.rewound());
-            }
-            self.end.store(view.next, Ordering::Relaxed);
-            let lacks_scheduled = !self.copied_schedule.borrow().includes(schedule);
-            self.schedule.send_replace(schedule);
-            let next = self.next();
-            if has_controls {
-                sender.send(&positions, &self.target, self.id, next).await?;
-            }
-            let position = Some(self.origin.at(next).to_string());
-            let (end, is_catching_up) = (view.next, next < initial_end);
-            let mut latest = MirrorCheckpoint {
-                position,
-                end,
-                is_catching_up,
-                lacks_scheduled,
-                ..stored.clone()
-            };
-            relayed.note(&mut latest.outbox, end, next);
-            if latest.outbox.through.is_some() {
-                (latest.outbox.copy_id, latest.outbox.groups) =
-                    (self.id, positions.lineages.clone());
-            }
-            let is_due = Duration::from_millis(told.abs_diff(stored.told)) >= REPORT_INTERVAL;
-            if is_due || latest != stored {
-                stored = MirrorCheckpoint { told, ..latest };
-                self.store(&stored).await?;
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-    }
-
-    async fn store(&self, checkpoint: &MirrorCheckpoint) -> Result<(), MirrorError> {
-        let set = self.store.set(checkpoint::key(&self.mirror.what), checkpoint.to_bytes());
-        match set.if_exists().await {
-            Ok(_) => Ok(()),
-            Err(kv::Error::Conflict { .. }) => Err(MirrorError::Ended(self.mirror.what.clone())),
-            Err(error) => Err(error.into()),
-        }
     }
 
     /// Returns the state of the source topic, provided that it is still the same topic.

@@ -13,7 +13,7 @@ use crate::error::Effect;
 use crate::kv::InvalidCommand;
 use crate::kv::command::outbox::{GroupId, Lane, LaneEntry, LaneItem, LanePage, REASON_BYTES_MAX};
 use crate::kv::table::{BlockLane, ConfirmEntries, CopyKeys, ReadLane};
-use crate::log::relayed::{Intake, ProcessedJobs, Run, revision_of};
+use crate::log::relayed::{ProcessedJobs, Run, revision_of};
 use crate::log::table::{AcknowledgeJobs, GetIntake, RelayedAppend};
 use crate::log::{self, Append, request};
 use crate::mutant::relay_trims_unconfirmed;
@@ -44,6 +44,8 @@ struct LaneRelay {
     /// Whether the log refused the last append. The next is then checked first, so that refused
     /// records do not fill the Raft log.
     was_refused: bool,
+    /// The most entries that the next append then has.
+    probed_entries: usize,
     /// The number of consecutive steps that the log has failed.
     retries: u32,
     /// The reason that the store has for the lane, or nothing.
@@ -57,6 +59,7 @@ pub(super) async fn drain(store: Leader, clients: RelayClients, lane: Lane) -> L
         clients,
         lane,
         was_refused: false,
+        probed_entries: usize::MAX,
         retries: 0,
         reason: String::new(),
         is_empty: false,
@@ -144,12 +147,20 @@ impl LaneRelay {
             if entries.first().is_some_and(|(first, _)| *first <= intake.through) {
                 return Ok(intake.through);
             }
-            entries = accepted(&intake, entries).map_err(log::Error::from)?;
+            // Whether the topic is full shows only by trying, so the attempt is kept small.
+            let refusal = |(_, entry): &(u128, LaneEntry)| intake.check(entry.parcel()?).err();
+            if let Some(refusal) = entries.first().and_then(refusal) {
+                return Err(log::Error::from(refusal).into());
+            }
+            let accepted = entries.iter().take_while(|it| refusal(it).is_none());
+            entries = &entries[..accepted.take(self.probed_entries).count()];
         }
         let timestamp = self.clients.node.wall().unix_ms();
         let appended =
             request::command(&client, batch(&self.lane, source, timestamp, entries)).await;
         self.was_refused = matches!(appended, Err(log::Error::Refused(_)));
+        let is_full = matches!(appended, Err(log::Error::Refused(log::Refusal::TopicFull)));
+        self.probed_entries = if is_full { 1 } else { usize::MAX };
         Ok(appended?.through)
     }
 
@@ -215,21 +226,6 @@ async fn propose(
 ) -> Result<(), LaneFailure> {
     let command = command.request().expect("names from the state machine are valid");
     Ok(store.propose(command).await.map(drop)?)
-}
-
-/// The entries before the first that the topic would refuse, or why it refuses the very first.
-fn accepted<'a>(
-    intake: &Intake,
-    entries: &'a [(u128, LaneEntry)],
-) -> Result<&'a [(u128, LaneEntry)], log::Refusal> {
-    let refusal = |(number, (_, entry)): (usize, &(u128, LaneEntry))| {
-        Some((number, intake.check(entry.parcel()?).err()?))
-    };
-    match entries.iter().enumerate().find_map(refusal) {
-        Some((0, refusal)) => Err(refusal),
-        Some((number, _)) => Ok(&entries[..number]),
-        None => Ok(entries),
-    }
 }
 
 /// Joins entries into one append.

@@ -1,4 +1,4 @@
-//! `zmesh mirror`: continuously copies a topic or a key prefix from one cluster to another.
+//! `zmesh mirror`: continuously copies a cluster, a topic or a key prefix to another cluster.
 //!
 //! The command connects to two clusters: the source with `--from`, and the target with `--connect`.
 //! It runs until interrupted. A second instance stands by until the first exits.
@@ -6,7 +6,10 @@
 use std::path::PathBuf;
 
 use serde_json::json;
-use zmesh::mirror::{self, Mirror, MirrorError, Promotion, Report, State, Status, What};
+use zmesh::mirror::{
+    self, ClusterMirror, ClusterPromotion, Mirror, MirrorError, Promotion, Report, State, Status,
+    What,
+};
 use zmesh::{Address, Effect, ErrorCode, Node};
 
 use crate::cli::connect::client::{self, Client};
@@ -77,7 +80,7 @@ struct UndoArgs {
     connect: Connect,
 }
 
-/// The topic or key prefix to mirror.
+/// What is mirrored.
 #[derive(Clone, Debug, clap::Args)]
 #[group(required = true, multiple = false)]
 struct MirroredArgs {
@@ -87,14 +90,15 @@ struct MirroredArgs {
     /// All keys with this prefix; an empty prefix selects all keys.
     #[arg(long, value_name = "PREFIX")]
     prefix: Option<String>,
+    /// The whole cluster: keys, topics, consumer groups, feeds and the access policy.
+    #[arg(long)]
+    all: bool,
 }
 
 impl MirroredArgs {
-    fn what(&self) -> What {
-        match (&self.topic, &self.prefix) {
-            (Some(topic), _) => What::Topic(topic.clone()),
-            (None, prefix) => What::Keys(prefix.clone().unwrap_or_default()),
-        }
+    /// Returns `None` for the whole cluster.
+    fn what(&self) -> Option<What> {
+        self.topic.clone().map(What::Topic).or_else(|| self.prefix.clone().map(What::Keys))
     }
 }
 
@@ -126,10 +130,16 @@ async fn copy(args: &Args) -> Result<(), Failure> {
     let Connect { connect, cluster, access, .. } = &args.connect;
     let source = start_source(args)?;
     let target = client::start(cluster, connect, access)?;
-    let mirror = Mirror::new(&source, &target, args.what.what());
-    let mirror = if args.replace { mirror.replace() } else { mirror };
+    let copying = async {
+        let Some(what) = args.what.what() else {
+            let mirror = ClusterMirror::new(&source, &target);
+            return if args.replace { mirror.replace() } else { mirror }.run().await;
+        };
+        let mirror = Mirror::new(&source, &target, what);
+        if args.replace { mirror.replace() } else { mirror }.run().await
+    };
     let ended = tokio::select! {
-        error = mirror.run() => Err(error.into()),
+        error = copying => Err(error.into()),
         () = interrupted() => Ok(()),
     };
     source.stop().await;
@@ -138,7 +148,7 @@ async fn copy(args: &Args) -> Result<(), Failure> {
 }
 
 async fn promote(args: &NamedArgs, may_repeat: bool, context: &Context) -> Result<(), Failure> {
-    let what = args.what.what();
+    let Some(what) = args.what.what() else { return promote_all(args, may_repeat, context).await };
     let client = Client::connect(&args.connect).await?;
     let promoted = mirror::promote(&client.node, &what).await;
     client.close().await;
@@ -149,25 +159,46 @@ async fn promote(args: &NamedArgs, may_repeat: bool, context: &Context) -> Resul
     if !context.out.is_json() {
         return context.out.text(&describe(&what, &promotion).join("\n"));
     }
-    let Promotion {
-        position,
-        not_copied,
-        is_incomplete,
-        next_offset,
-        expiring_keys,
-        redelivered,
-        waiting_records,
-        unmatched,
-        may_repeat_jobs,
-        ..
-    } = promotion;
-    context.out.json(&json!({
-        "ended": what.to_string(), "kind": kind(&what), "name": what.name(), "position": position,
-        "not_copied": not_copied.end - not_copied.start, "next_offset": next_offset,
-        "expiring_keys": expiring_keys, "incomplete": is_incomplete, "redelivered": redelivered,
-        "waiting_records": waiting_records, "unmatched": unmatched,
-        "may_repeat_jobs": may_repeat_jobs,
-    }))
+    context.out.json(&promotion.to_json(&what))
+}
+
+async fn promote_all(args: &NamedArgs, may_repeat: bool, context: &Context) -> Result<(), Failure> {
+    let client = Client::connect(&args.connect).await?;
+    let promoted = mirror::promote_all(&client.node).await;
+    client.close().await;
+    let promotion = promoted.map_err(unfinished)?;
+    if !promotion.mirrors.values().any(|it| may_repeat || it.is_new) {
+        return Err(Failure::new(Exit::Refused, "this cluster has no mirror")
+            .next("check --connect; see `zmesh mirror status`"));
+    }
+    if context.out.is_json() {
+        context.out.json(&promotion.to_json())?;
+    } else {
+        context.out.text(&describe_all(&promotion).join("\n"))?;
+    }
+    if promotion.is_consistent() {
+        return Ok(());
+    }
+    Err(Failure::new(
+        Exit::Refused,
+        "everything is writable, but the data is not one state of the source",
+    )
+    .next("review what is missing before clients connect, or restore a backup"))
+}
+
+fn describe_all(promotion: &ClusterPromotion) -> Vec<String> {
+    let parts = promotion.mirrors.iter().map(|(what, it)| describe(what, it).join("\n  "));
+    let omitted =
+        promotion.omitted.iter().map(|(what, why)| format!("{what} is missing or outdated: {why}"));
+    let policy = promotion.has_applied_policy.then_some("the source's access policy applies now");
+    let result = promotion.is_consistent().then(|| {
+        if promotion.mirrors.values().all(|it| it.not_copied.is_empty()) {
+            "keys, records and jobs are one state of the source"
+        } else {
+            "keys, records and jobs are one state of the source, but not its latest"
+        }
+    });
+    parts.chain(omitted).chain(policy.into_iter().chain(result).map(str::to_owned)).collect()
 }
 
 /// The lines that report a promotion.
@@ -214,6 +245,13 @@ fn describe(what: &What, promotion: &Promotion) -> Vec<String> {
              keys were copied"
         )
     }));
+    lines.extend(promotion.ahead.iter().map(|(topic, revisions)| {
+        let (first, last) = (revisions.start, revisions.end - 1);
+        format!(
+            "topic {topic} may have records and acknowledgements of the source's revisions {first} \
+             to {last}, whose keys were not copied"
+        )
+    }));
     if promotion.may_repeat_jobs {
         lines.push("not all processed jobs are known: the latest may be applied again".to_owned());
     }
@@ -224,7 +262,10 @@ fn describe(what: &What, promotion: &Promotion) -> Vec<String> {
 }
 
 async fn undo(args: &UndoArgs, context: &Context) -> Result<(), Failure> {
-    let what = args.what.what();
+    let Some(what) = args.what.what() else {
+        return Err(Failure::new(Exit::Usage, "undo takes one --topic or --prefix at a time")
+            .next("see `zmesh mirror status`; the keys of a whole cluster are --prefix ''"));
+    };
     let client = Client::connect(&args.connect).await?;
     let undone = if args.force {
         mirror::force_undo(&client.node, &what).await
@@ -235,7 +276,7 @@ async fn undo(args: &UndoArgs, context: &Context) -> Result<(), Failure> {
     let undone = undone.map_err(unfinished)?;
     if context.out.is_json() {
         return context.out.json(&json!({
-            "kind": kind(&what), "name": what.name(), "restored": undone.restored,
+            "kind": what.kind(), "name": what.name(), "restored": undone.restored,
             "from": undone.from, "copy": undone.copy,
         }));
     }
@@ -253,15 +294,12 @@ async fn status(args: &StatusArgs, context: &Context) -> Result<(), Failure> {
     if found.is_empty() && !context.out.is_json() {
         return context.out.text("no mirrors");
     }
-    for Report { state, status: Status { what, position, lag, silent }, is_incomplete, .. } in found
-    {
+    for report in found {
+        let Report { state, status: Status { what, position, lag, silent }, is_incomplete, .. } =
+            report.clone();
         let silent = silent.as_secs();
         if context.out.is_json() {
-            context.out.json(&json!({
-                "kind": kind(&what), "name": what.name(), "state": state.name(),
-                "position": position, "lag": lag, "silent_seconds": silent,
-                "incomplete": is_incomplete,
-            }))?;
+            context.out.json(&report.to_json())?;
         } else if is_incomplete {
             context.out.text(&format!("{what}  {state}  the copy may be incomplete"))?;
         } else if state == State::Promoted {
@@ -278,20 +316,13 @@ async fn status(args: &StatusArgs, context: &Context) -> Result<(), Failure> {
     Ok(())
 }
 
-fn kind(what: &What) -> &'static str {
-    match what {
-        What::Keys(_) => "keys",
-        What::Topic(_) => "topic",
-    }
-}
-
 fn topic(name: String) -> String {
     What::Topic(name).to_string()
 }
 
 /// The failure of a command with several steps, of which some may have been taken.
 fn unfinished(error: MirrorError) -> Failure {
-    if matches!(error, MirrorError::Kv(_) | MirrorError::Log(_)) {
+    if matches!(error, MirrorError::Kv(_) | MirrorError::Log(_) | MirrorError::Policy(_)) {
         Failure::from(error).next("the mirror may have stopped; run this command again")
     } else {
         error.into()

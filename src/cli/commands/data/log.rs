@@ -22,6 +22,7 @@ mod group_options;
 mod groups;
 mod input;
 mod print;
+mod queue;
 mod read;
 mod scheduled;
 mod topics;
@@ -50,6 +51,9 @@ pub(crate) enum Command {
     Delete(discard::DeleteArgs),
     /// Remove the records before an offset.
     Trim(discard::TrimArgs),
+    /// Make a topic a job queue, which keeps a record until it is processed.
+    #[command(subcommand)]
+    Queue(queue::Command),
     /// List, set and clear the cursors of a topic.
     #[command(subcommand)]
     Cursors(cursors::Command),
@@ -71,6 +75,7 @@ pub(crate) async fn run(command: &Command, context: &Context) -> Result<(), Fail
         Command::Cursors(command) => cursors::run(command, context).await,
         Command::Delete(args) => discard::delete(args, context).await,
         Command::Groups(command) => groups::run(command, context).await,
+        Command::Queue(command) => queue::run(command, context).await,
         Command::Read(args) => read::read(args, context).await.map_err(Failure::unread),
         Command::Scheduled(command) => scheduled::run(command, context).await,
         Command::Tail(args) => read::tail(args, context).await.map_err(Failure::unread),

@@ -9,8 +9,8 @@ use zmesh::log::{Log, ReadLimits, Record, Topic};
 use zmesh_testkit::plan::ms;
 
 use super::books::{
-    ACCOUNTS, Bank, GROUP, Promise, RECEIPTS, Receipt, STATEMENTS, TRANSFERS, Transfer, account,
-    amount,
+    ACCOUNTS, Bank, GROUP, Promise, RECEIPTS, REMINDERS, Receipt, STATEMENTS, TRANSFERS, Transfer,
+    account, amount,
 };
 
 type Failure = Box<dyn Error + Send + Sync>;
@@ -21,6 +21,7 @@ type Statements = BTreeMap<String, Vec<i64>>;
 struct Books {
     transfers: Vec<Transfer>,
     receipts: Vec<Receipt>,
+    reminders: Vec<Receipt>,
     statements: Statements,
     balances: BTreeMap<String, i64>,
 }
@@ -38,8 +39,12 @@ impl Bank {
             tokio::time::sleep(ms(100)).await;
         };
         self.count(|it| it.transfers = books.transfers.len());
-        books.check_transfers(&self.promises.lock())?;
-        books.check_receipts()?;
+        if self.moves {
+            books.check_remainder()?;
+        } else {
+            books.check_transfers(&self.promises.lock())?;
+            books.check_receipts()?;
+        }
         books.check_balances()
     }
 }
@@ -50,6 +55,7 @@ impl Books {
         let transfers = log.topic(TRANSFERS);
         let scheduled = transfers.scheduled_count().await?;
         let group = transfers.group(GROUP).status().await?;
+        let scheduled = scheduled + kv.scheduled_counts().await?.values().sum::<u64>();
         let outbox = kv.outbox().await?;
         if scheduled + group.lag + group.dead > 0 || !outbox.is_empty() {
             return Err(format!("{scheduled} scheduled, {group:?}, {outbox:?}").into());
@@ -66,7 +72,8 @@ impl Books {
         }
         let transfers = decode(records(&transfers).await?);
         let receipts = decode(records(&log.topic(RECEIPTS)).await?);
-        Ok(Self { transfers, receipts, statements, balances })
+        let reminders = decode(records(&log.topic(REMINDERS)).await?);
+        Ok(Self { transfers, receipts, reminders, statements, balances })
     }
 
     /// The topic has what the tellers were promised, once.
@@ -92,6 +99,34 @@ impl Books {
             if done != ordered {
                 let [ordered, done] =
                     [ordered, done].map(|all| all.iter().map(|it| it.0).collect::<Vec<_>>());
+                return Err(format!(
+                    "account {payer} has transfers {ordered:?}, receipts {done:?}"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// After moves, a transfer may be gone although it was processed. The others have one receipt
+    /// each, in order, and each receipt has one reminder.
+    fn check_remainder(&self) -> Result<(), String> {
+        let [mut receipts, mut reminders] = [&self.receipts, &self.reminders]
+            .map(|all| Vec::from_iter(all.iter().map(|it| it.transfer.id)));
+        receipts.sort_unstable();
+        reminders.sort_unstable();
+        if let Some(twice) = receipts.windows(2).find(|pair| pair[0] == pair[1]) {
+            return Err(format!("transfer {} was processed twice", twice[0]));
+        }
+        if receipts != reminders {
+            return Err(format!("receipts {receipts:?}, but reminders {reminders:?}"));
+        }
+        for payer in 0..ACCOUNTS {
+            let ordered =
+                Vec::from_iter(self.transfers.iter().filter(|it| it.from == payer).map(|it| it.id));
+            let done = Vec::from_iter(
+                self.receipts.iter().map(|it| it.transfer.id).filter(|id| ordered.contains(id)),
+            );
+            if done != ordered {
                 return Err(format!(
                     "account {payer} has transfers {ordered:?}, receipts {done:?}"
                 ));
@@ -126,16 +161,16 @@ impl Books {
 
 /// All records of a topic; none if it does not exist.
 async fn records(topic: &Topic) -> Result<Vec<Record>, zmesh::log::Error> {
-    let mut all = Vec::new();
+    let view = match topic.view().await {
+        Err(error) if error.code() == zmesh::ErrorCode::TopicUnknown => return Ok(Vec::new()),
+        view => view?,
+    };
+    let (mut all, mut next) = (Vec::new(), view.first);
     loop {
-        let page = match topic.read(all.len() as u64, ReadLimits::default()).await {
-            Err(error) if error.code() == zmesh::ErrorCode::TopicUnknown => return Ok(all),
-            page => page?,
-        };
+        let page = topic.read(next, ReadLimits::default()).await?;
+        let Some(last) = page.records.last() else { return Ok(all) };
+        next = last.offset + 1;
         all.extend(page.records.into_iter().map(|stored| stored.record));
-        if all.len() as u64 == page.end {
-            return Ok(all);
-        }
     }
 }
 

@@ -10,6 +10,8 @@ use zmesh_testkit::trace::Trace;
 
 pub(super) const TRANSFERS: &str = "transfers";
 pub(super) const RECEIPTS: &str = "receipts";
+/// A bank that moves also schedules one record for each receipt.
+pub(super) const REMINDERS: &str = "reminders";
 /// The feed of the balances, and its topic.
 pub(super) const STATEMENTS: &str = "statements";
 pub(super) const GROUP: &str = "workers";
@@ -72,6 +74,8 @@ pub(super) struct Counts {
 #[derive(Clone)]
 pub(crate) struct Bank {
     pub(super) mistake: Option<Mistake>,
+    /// Whether it moves between clusters, which may lose the latest transfers and renumber others.
+    pub(super) moves: bool,
     pub(super) trace: Trace,
     /// By the id of the transfer.
     pub(super) promises: Arc<Mutex<BTreeMap<usize, Promise>>>,
@@ -80,7 +84,11 @@ pub(crate) struct Bank {
 
 impl Bank {
     pub(super) fn new(mistake: Option<Mistake>, trace: Trace) -> Self {
-        Self { mistake, trace, promises: Arc::default(), counts: Arc::default() }
+        Self { mistake, moves: false, trace, promises: Arc::default(), counts: Arc::default() }
+    }
+
+    pub(super) fn that_moves(trace: Trace) -> Self {
+        Self { moves: true, ..Self::new(None, trace) }
     }
 
     pub(super) fn count(&self, add: impl FnOnce(&mut Counts)) {

@@ -13,8 +13,8 @@ use zmesh_testkit::plan::ms;
 use zmesh_testkit::workload::Task;
 
 use super::books::{
-    ACCOUNTS, Bank, GROUP, Mistake, PREFIX, Promise, RECEIPTS, Receipt, STATEMENTS, TRANSFERS,
-    Transfer, account, amount,
+    ACCOUNTS, Bank, GROUP, Mistake, PREFIX, Promise, RECEIPTS, REMINDERS, Receipt, STATEMENTS,
+    TRANSFERS, Transfer, account, amount,
 };
 
 const ACK_TIMEOUT_MS: u64 = 1_000;
@@ -121,7 +121,8 @@ impl Employee {
             self.note(format_args!("open: {error}"));
             sleep(ms(100)).await;
         }
-        let desk = Desk { bank: self.bank.clone(), kv, receipts };
+        let reminders = self.bank.moves.then(|| self.topic(REMINDERS));
+        let desk = Desk { bank: self.bank.clone(), kv, receipts, reminders };
         loop {
             if let Err(error) = self.consume(&desk, &group).await {
                 self.note(format_args!("consume: {error}"));
@@ -142,6 +143,9 @@ impl Employee {
         let policy = GroupPolicy::default()
             .backoff(Backoff::new(ms(10)).maximum(ms(100)))
             .ordered_by_key(self.bank.mistake != Some(Mistake::Unordered));
+        if self.bank.moves {
+            return Ok(group.create_or_configure(Start::First, options, policy).await?);
+        }
         Ok(group.create_with(Start::First, options, policy).await?)
     }
 
@@ -179,6 +183,7 @@ struct Desk {
     bank: Bank,
     kv: Kv,
     receipts: Topic,
+    reminders: Option<Topic>,
 }
 
 impl Desk {
@@ -206,6 +211,13 @@ impl Desk {
             let appends_afterwards = self.bank.mistake == Some(Mistake::AppendAfterwards);
             if !appends_afterwards {
                 txn = txn.then_append(&self.receipts, receipt.record());
+            }
+            if let Some(reminders) = &self.reminders {
+                txn = txn.then_schedule(
+                    reminders,
+                    receipt.record(),
+                    ms(100 * transfer.amount.unsigned_abs()),
+                );
             }
             if self.bank.mistake != Some(Mistake::AckAfterwards) {
                 txn = txn.then_ack(delivery);

@@ -3,7 +3,10 @@
 mod json;
 mod transaction;
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
+use zmesh_base::feature::Feature;
 
 use super::{Kv, Task};
 use crate::id::NodeId;
@@ -11,14 +14,14 @@ use crate::kv::command::InvalidCommand;
 use crate::kv::command::outbox::{Backlog, Feed, GroupId, Lane, OutboxResponse};
 use crate::kv::error::Error;
 use crate::kv::table::{
-    AddFeed, AddProcessed, CheckFeed, DeleteFeed, DiscardRecords, ListBacklogs, ListFeeds,
-    ReadLane, RestoreParcel,
+    AddFeed, AddProcessed, CheckFeed, CountDelayed, DeleteFeed, DiscardDelayed, DiscardRecords,
+    ListBacklogs, ListFeeds, ReadLane, RestoreDelayed, RestoreParcel,
 };
 use crate::log::relayed::{Run, revision_of};
 use crate::log::{self, Record, Refusal, Topic, TopicOptions, WithHeaders, is_name};
 use crate::protocol::headers::Headers;
 
-pub use transaction::{Committed, OutboxTxn};
+pub use transaction::{Committed, DeliveryTime, OutboxTxn};
 
 /// Maximum runs of processed records per command.
 const RUNS_MAX: usize = 1_024;
@@ -60,6 +63,8 @@ pub enum OutboxCommand {
     AddFeed(AddFeed),
     /// See [`RestoreParcel`].
     RestoreParcel(RestoreParcel),
+    /// See [`RestoreDelayed`].
+    RestoreDelayed(RestoreDelayed),
 }
 
 impl Kv {
@@ -170,6 +175,44 @@ impl Kv {
         Ok(discarded)
     }
 
+    /// Counts the records that [transactions have scheduled](super::Txn::then_schedule) and that
+    /// are not due yet, by topic.
+    ///
+    /// # Errors
+    ///
+    /// [`Error`]; a read has no side effects.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    pub async fn scheduled_counts(&self) -> Result<BTreeMap<String, u64>, Error> {
+        Ok(self.query(&CountDelayed {}).await?.into_iter().flatten().collect())
+    }
+
+    /// Discards all records that transactions have scheduled for a topic and that are not due yet.
+    /// Returns their number.
+    ///
+    /// # Errors
+    ///
+    /// As [`Set`](super::Set). Some of the records may have been discarded; repeating is safe.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, some of the records may have been discarded.
+    pub async fn discard_scheduled(&self, topic: &str) -> Result<u64, Error> {
+        self.require(Feature::JobTransactions).await?;
+        // Records that are scheduled from now on must not keep the loop going.
+        let present = self.scheduled_counts().await?.remove(topic).unwrap_or(0);
+        let command = DiscardDelayed { topic: topic.to_owned().into() };
+        let (kv, mut discarded) = (Self { client: self.client.without_key(), ..self.clone() }, 0);
+        while discarded < present
+            && let count @ 1.. = kv.command(&command).await?.found.removed
+        {
+            discarded += count;
+        }
+        Ok(discarded)
+    }
+
     /// Records that a consumer group has processed these records in the cluster that it was copied
     /// from. Repeating that changes nothing.
     #[doc(hidden)]
@@ -189,6 +232,7 @@ impl Kv {
     ) -> Result<(NodeId, OutboxResponse), Error> {
         let answer = match command {
             OutboxCommand::AddFeed(command) => self.command(command).await?,
+            OutboxCommand::RestoreDelayed(command) => self.command(command).await?,
             OutboxCommand::RestoreParcel(command) => self.command(command).await?,
         };
         Ok((answer.node, answer.found))

@@ -7,6 +7,7 @@ use bytes::{Bytes, BytesMut};
 use super::{InvalidCommand, KEY_BYTES_MAX, Settled};
 use crate::codec::{Key, List, Malformed, Name, NonDefault, Optional, Plain, Reader, Tagged, Wire};
 use crate::log::relayed::Parcel;
+use crate::log::schedule::Due;
 pub use crate::log::{ClaimedJob, GroupId};
 use crate::log::{ValidName, is_name};
 
@@ -67,6 +68,13 @@ pub struct Backlog {
 pub struct Output {
     pub parcels: Vec<Parcel>,
     pub jobs: Vec<ClaimedJob>,
+}
+
+/// Records that a transaction schedules. They enter the outbox when they are due.
+#[derive(Clone, Debug, Eq, PartialEq, Wire)]
+pub struct DelayedParcel {
+    pub due: Due,
+    pub parcel: Parcel,
 }
 
 /// One queue of the outbox. Lanes do not wait for each other.

@@ -2,7 +2,7 @@
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 use std::{fmt, mem};
 
 use super::appended::Appended;
@@ -84,14 +84,13 @@ impl<'a, F> Appending<'a, F> {
     /// Appends the records when the cluster's clock has reached `time`, instead of now. A time in
     /// the past means now. See [`Scheduling`].
     pub fn deliver_at(self, time: SystemTime) -> Scheduling {
-        let since_epoch = time.duration_since(UNIX_EPOCH).unwrap_or_default();
-        Scheduling::new(self.topic, self.records, Due::At(millis(since_epoch)))
+        Scheduling::new(self.topic, self.records, Due::at(time))
     }
 
     /// Appends the records after `delay`, instead of now. The cluster's clock measures the delay,
     /// so the caller's clock does not matter. See [`Scheduling`].
     pub fn deliver_after(self, delay: Duration) -> Scheduling {
-        Scheduling::new(self.topic, self.records, Due::After(millis(delay)))
+        Scheduling::new(self.topic, self.records, Due::after(delay))
     }
 }
 
@@ -113,9 +112,4 @@ impl<F> fmt::Debug for Appending<'_, F> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Appending").field("topic", &self.topic.name()).finish_non_exhaustive()
     }
-}
-
-/// Rounds up, so that a record is never early.
-fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
 }

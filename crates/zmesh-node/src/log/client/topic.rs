@@ -497,7 +497,7 @@ impl Topic {
     }
 
     /// The wall clock of the handle's node.
-    pub(super) fn unix_ms(&self) -> u64 {
+    pub(crate) fn unix_ms(&self) -> u64 {
         self.log.node.wall().unix_ms()
     }
 

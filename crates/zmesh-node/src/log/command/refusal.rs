@@ -120,6 +120,12 @@ pub enum Refusal {
     /// A scheduled record cannot take [the header with its id](crate::log::SCHEDULED_HEADER).
     #[error("a scheduled record gets one more header, which would exceed the limits for headers")]
     HeadersFull,
+    /// The topic has reached its limit, and [rejects appends](crate::log::QueueOptions) then.
+    #[error("the topic is full: wait for its consumers, or raise its limit; see `zmesh log queue`")]
+    TopicFull,
+    /// A member runs a release without this operation.
+    #[error("a member runs a release without this operation: upgrade it")]
+    Outdated,
 }
 
 impl Refusal {
@@ -142,7 +148,8 @@ impl Refusal {
             Self::Mirror => ErrorCode::Refused,
             Self::OffsetMismatch { .. } => ErrorCode::OffsetMismatch,
             Self::OffsetTooOld { .. } => ErrorCode::OffsetTooOld,
-            Self::ScheduleFull { .. } => ErrorCode::LogLimit,
+            Self::ScheduleFull { .. } | Self::TopicFull => ErrorCode::LogLimit,
+            Self::Outdated => ErrorCode::Refused,
             Self::TopicExists => ErrorCode::TopicExists,
             Self::TopicRemade { .. } => ErrorCode::TopicRemade,
             Self::TopicUnknown => ErrorCode::TopicUnknown,
@@ -177,6 +184,9 @@ impl Refusal {
             Self::ScheduleFull { limit } => (20, limit),
             Self::ScheduleTooFar => (21, 0),
             Self::HeadersFull => (22, 0),
+            // Clients that predate queues decode this as `TopicsFull`, which has the same code.
+            Self::TopicFull => (8, 0),
+            Self::Outdated => (23, 0),
         }
     }
 
@@ -190,6 +200,8 @@ impl Refusal {
             6 => Self::TopicUnknown,
             7 if detail == MIRROR => Self::Mirror,
             7 => Self::TopicExists,
+            8 if detail == 0 => Self::TopicFull,
+            23 => Self::Outdated,
             8 => Self::TopicsFull { limit: detail },
             9 => Self::OffsetMismatch { current: detail },
             10 => Self::OffsetTooOld { first: detail },

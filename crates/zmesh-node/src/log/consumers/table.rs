@@ -17,7 +17,7 @@ use super::refusal::Refusal;
 use super::response::{
     DeadLetter, Delivered, GroupStatus, MemberStatus, Outcome, Settlement, Verdict,
 };
-use crate::codec::{Feature, List, Malformed, Plain, Rest, Tagged};
+use crate::codec::{Feature, List, Malformed, Plain, Rest, Tagged, Wire};
 
 /// The policy status of each consumer group of a topic, by name.
 pub type Policies = BTreeMap<String, PolicyStatus>;
@@ -87,6 +87,9 @@ zmesh_protocol::table! {
     /// Like [`KeepMember`], and responds with the current options.
     [23] GroupChanges => RenewMember { group: String as GroupText, member: u64 }
         -> GroupOptions as Tagged<23>;
+    /// Like [`FetchRecords`], and responds with the [revocations](JobCheck::revocations) too.
+    [24] JobTransactions => FetchJobs { fetch: FetchRecords }
+        -> (Vec<Delivered>, Option<u64>) as Tagged<24, (Plain, Plain)>;
 }
 
 zmesh_protocol::table! {
@@ -113,6 +116,20 @@ zmesh_protocol::table! {
     [17] MirrorPromotion => NextPosition { after: Bytes as Rest } -> Bytes as Tagged<17, Rest>;
     /// The names of the paused consumer groups.
     [96] GroupChanges => ListPaused {} -> Vec<String> as Tagged<96, List<GroupText>>;
+    /// What a transaction must know about the record that it acknowledges.
+    [97] JobTransactions => CheckJob { group: String as GroupText, offset: u64 }
+        -> JobCheck as Tagged<97>;
+}
+
+/// The state of a record in a consumer group, for a transaction that acknowledges it.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Wire)]
+pub struct JobCheck {
+    /// Whether an ordered consumer group is done with it, and may have gone on with its key.
+    pub is_finished: bool,
+    /// If the consumer group is ordered, how many records it has finished while a consumer may
+    /// still have been working on them. The store does not know those, so it has a transaction
+    /// with a lower number than an earlier one check its job again.
+    pub revocations: Option<u64>,
 }
 
 impl ConsumerCommand {
@@ -135,6 +152,7 @@ impl ConsumerCommand {
             | Self::ConfigureGroup(ConfigureGroup { group, .. })
             | Self::DeleteGroup(DeleteGroup { group })
             | Self::DropDead(DropDead { group, .. })
+            | Self::FetchJobs(FetchJobs { fetch: FetchRecords { group, .. } })
             | Self::FetchRecords(FetchRecords { group, .. })
             | Self::JoinGroup(JoinGroup { group, .. })
             | Self::JoinUnlessDeleted(JoinUnlessDeleted { group, .. })
@@ -149,6 +167,14 @@ impl ConsumerCommand {
             | Self::SkipRecords(SkipRecords { group, .. })
             | Self::TurnWheel(TurnWheel { group, .. }) => group,
         }
+    }
+
+    /// The fetch, if the command is one.
+    pub fn fetch(&mut self) -> Option<&mut FetchRecords> {
+        let (Self::FetchJobs(FetchJobs { fetch }) | Self::FetchRecords(fetch)) = self else {
+            return None;
+        };
+        Some(fetch)
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -168,6 +194,7 @@ impl ConsumerCommand {
             }
             Self::SettleRecords(it) => check_count(it.deliveries.len()),
             Self::DeleteGroup(_)
+            | Self::FetchJobs(_)
             | Self::FetchRecords(_)
             | Self::KeepMember(_)
             | Self::LeaveGroup(_)
@@ -191,7 +218,8 @@ impl ConsumerQuery {
         let query = Self::decode(bytes, |_| true).and_then(Result::ok).ok_or(Refusal::Malformed)?;
         match &query {
             Self::ListGroups(it) if it.after.is_empty() => {}
-            Self::GetGroup(GetGroup { group })
+            Self::CheckJob(CheckJob { group, .. })
+            | Self::GetGroup(GetGroup { group })
             | Self::HasRecords(HasRecords { group, .. })
             | Self::ListConsumers(ListConsumers { group, .. })
             | Self::ListDead(ListDead { group, .. })

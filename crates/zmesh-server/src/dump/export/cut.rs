@@ -10,13 +10,16 @@
 //! and no later entry is either.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use super::ExportError;
 use super::groups::DumpedGroups;
+use super::queues::DumpedQueues;
 use crate::dump::outbox::source_of;
 use crate::kv::whole::{Pin, PinnedView, concurrently};
 use crate::kv::{self, Kv};
 use crate::log::{self, Log, PAGE_ROWS_MAX, Refusal, Topic, TopicView};
+use crate::mirror::Standby;
 
 /// How often a cut is repeated if the cluster has overtaken it.
 const RETRIES_MAX: u32 = 8;
@@ -30,15 +33,21 @@ pub(super) struct Cut {
     /// Each topic with its mark.
     pub(super) topics: BTreeMap<String, (TopicView, u128)>,
     pub(super) groups: DumpedGroups,
+    pub(super) queues: Arc<DumpedQueues>,
+    /// The mirrors of the cluster. Their part of the cut was made when it was copied.
+    pub(super) standby: Standby,
 }
 
 impl Cut {
     /// Returns a cut with the pinned store.
     pub(super) async fn take(kv: &Kv, log: &Log) -> Result<(Self, PinnedView, Pin), ExportError> {
+        let names = list(log).await?.into_iter().map(|(name, _)| name).collect();
+        let queues = Arc::new(DumpedQueues::hold(kv, log, names).await.map_err(flatten)?);
         for _ in 0..=RETRIES_MAX {
-            let groups = DumpedGroups::read(kv, log, list(log).await?).await.map_err(flatten)?;
+            let earlier = list(log).await?;
+            let groups = DumpedGroups::read(kv, log, earlier.clone()).await.map_err(flatten)?;
             let (view, pin) = PinnedView::pinned(kv).await?;
-            match Self::at(kv, log, &view, groups).await {
+            match Self::at(kv, log, &view, earlier, groups, &queues).await {
                 Ok(Some(cut)) => return Ok((cut, view, pin)),
                 outcome => {
                     pin.release().await;
@@ -49,20 +58,36 @@ impl Cut {
         Err(ExportError::Overtaken)
     }
 
-    /// Returns `None` if the log cannot be cut at the view's revision.
+    /// Returns `None` if the log cannot be cut at the view's revision. The `earlier` topics and the
+    /// groups were read before it.
     async fn at(
         kv: &Kv,
         log: &Log,
         view: &PinnedView,
+        earlier: Vec<(String, TopicView)>,
         mut groups: DumpedGroups,
+        queues: &Arc<DumpedQueues>,
     ) -> Result<Option<Self>, kv::Error> {
         // If the store has no id even after the listing, the topics have nothing from it.
         let (listed, source) = (list(log).await?, source_of(kv).await?);
-        let Some(topics) = ends(log, listed, source, view.revision.number).await? else {
+        let Some(mut topics) = ends(log, listed, source, view.revision.number).await? else {
             return Ok(None);
         };
-        let is_complete = source.is_none() || groups.add_processed(log, view).await?;
-        Ok(is_complete.then(|| Self { kv: kv.clone(), source, topics, groups }))
+        let (standby, earlier) = (Standby::read(view).await?, BTreeMap::from_iter(earlier));
+        for (name, (topic, _)) in &mut topics {
+            // A mirrored topic was not ahead of the keys before the pin, but may be by now.
+            if let Some(end) = standby.end_of(name) {
+                let before =
+                    earlier.get(name).filter(|it| it.id == topic.id).map_or(0, |it| it.next);
+                topic.next = topic.next.min(end.max(before));
+                topic.first = topic.first.min(topic.next);
+            }
+        }
+        let mut processed = Vec::from_iter(standby.jobs(kv.client().node()).await?.runs);
+        processed.extend(view.processed(usize::MAX).await?.0);
+        let is_complete = groups.add_processed(log, processed).await?;
+        let (kv, queues) = (kv.clone(), Arc::clone(queues));
+        Ok(is_complete.then_some(Self { kv, source, topics, groups, queues, standby }))
     }
 
     /// The last sequence number that the dump has as a record of the topic, or 0.
@@ -74,6 +99,9 @@ impl Cut {
     /// topic, and the outbox has appended nothing to it since the cut.
     pub(super) async fn latest(&self, topic: &Topic) -> Result<Option<TopicView>, ExportError> {
         let Some((noted, mark)) = self.topics.get(topic.name()) else { return Ok(None) };
+        if self.standby.end_of(topic.name()).is_some() {
+            return Ok(None);
+        }
         let view = match topic.view().await {
             Ok(view) if view.id == noted.id => view,
             Ok(_) | Err(log::Error::Refused(Refusal::TopicUnknown)) => return Ok(None),

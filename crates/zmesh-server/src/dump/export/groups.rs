@@ -8,10 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use zmesh_base::feature::Feature;
 
 use crate::dump::group::DumpedGroup;
-use crate::kv::whole::{PinnedView, concurrently};
+use crate::kv::command::outbox::GroupId;
+use crate::kv::whole::concurrently;
 use crate::kv::{self, Kv};
-use crate::log::position::client::positions;
-use crate::log::relayed::Lineage;
+use crate::log::position::GroupPosition;
+use crate::log::position::client::{paused, positions};
+use crate::log::relayed::{Lineage, Run};
 use crate::log::{self, Log, Refusal, TopicView};
 
 /// The consumer groups by topic name and id.
@@ -46,8 +48,14 @@ impl DumpedGroups {
                     Err(log::Error::Refused(Refusal::TopicUnknown)) => None,
                     found => found?,
                 };
-                let group = |(lineage, position)| {
-                    (lineage, DumpedGroup { topic: name.clone(), position, processed: Vec::new() })
+                let paused = if found.as_ref().is_some_and(|it| !it.is_empty()) {
+                    paused(&topic).await?
+                } else {
+                    Vec::new()
+                };
+                let group = |(lineage, position): (_, GroupPosition)| {
+                    let (topic, is_paused) = (name.clone(), paused.contains(&position.name));
+                    (lineage, DumpedGroup { topic, position, is_paused, processed: Vec::new() })
                 };
                 let groups = Vec::from_iter(found.into_iter().flatten().map(group));
                 Ok::<_, kv::Error>((name, (view.id, groups)))
@@ -58,14 +66,14 @@ impl DumpedGroups {
         Ok(Self(all.filter(|(_, (_, groups))| !groups.is_empty()).collect()))
     }
 
-    /// Adds what was processed as of the view. Returns false if that involves a consumer group that
+    /// Adds what was processed as of the keys. Returns false if that involves a consumer group that
     /// was created after the positions were read.
     pub(super) async fn add_processed(
         &mut self,
         log: &Log,
-        view: &PinnedView,
+        processed: Vec<(GroupId, Vec<Run>)>,
     ) -> Result<bool, kv::Error> {
-        for (id, runs) in view.processed(usize::MAX).await?.0 {
+        for (id, runs) in processed {
             let topic = String::from_utf8_lossy(&id.topic).into_owned();
             let mut known = self.0.get_mut(&topic).into_iter().flat_map(|(_, groups)| groups);
             if let Some((lineage, group)) = known.find(|(lineage, _)| lineage.id == id.id) {
@@ -77,6 +85,10 @@ impl DumpedGroups {
             }
         }
         Ok(true)
+    }
+
+    pub(super) fn has_paused(&self) -> bool {
+        self.0.values().flat_map(|(_, groups)| groups).any(|(_, group)| group.is_paused)
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -115,17 +127,19 @@ impl Numbering<'_> {
             let passed = self.numbers.get(self.offsets.partition_point(|it| *it < offset));
             passed.copied().unwrap_or(self.records)
         };
-        let renumbered =
-            |(_, DumpedGroup { topic, position, processed }): &(Lineage, DumpedGroup)| {
-                let processed =
-                    processed.iter().map(|range| number(range.start)..number(range.end));
-                let processed = processed.filter(|range| !range.is_empty()).collect();
-                DumpedGroup {
-                    topic: topic.clone(),
-                    position: position.renumbered(number),
-                    processed,
-                }
-            };
+        let renumbered = |(_, DumpedGroup { topic, position, is_paused, processed }): &(
+            Lineage,
+            DumpedGroup,
+        )| {
+            let processed = processed.iter().map(|range| number(range.start)..number(range.end));
+            let processed = processed.filter(|range| !range.is_empty()).collect();
+            DumpedGroup {
+                topic: topic.clone(),
+                position: position.renumbered(number),
+                is_paused: *is_paused,
+                processed,
+            }
+        };
         self.groups.iter().map(renumbered).collect()
     }
 }

@@ -2,10 +2,8 @@
 //!
 //! The [cut](super::cut) decides which entries are pending.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
-
-use bytes::Bytes;
 
 use super::{Cut, ExportError};
 use crate::codec::Wire;
@@ -13,26 +11,29 @@ use crate::dump::Writer;
 use crate::dump::line::{Blob, FeedLine, Line, PendingLine, RecordLine};
 use crate::kv::KeyRange;
 use crate::kv::command::outbox::{Feed, Lane, LaneEntry};
-use crate::kv::outbox::{FEEDS, QUEUES, entry_of, entry_rows};
+use crate::kv::outbox::{DELAYED, FEEDS, QUEUES, delayed_of, entry_of, entry_rows};
 use crate::kv::whole::PinnedView;
-use crate::log;
 use crate::log::relayed::{revision_of, sequence};
+use crate::log::{self, WithHeaders};
+use crate::mirror::WaitingEntry;
 
 /// The outbox at the revision of the dumped keys.
 #[derive(Debug)]
 pub(super) struct OutboxExport<'a> {
     view: PinnedView,
     cut: &'a Cut,
-    source: u64,
     feeds: Vec<Feed>,
     /// The lanes that have records at that revision.
     lanes: BTreeSet<Lane>,
+    /// The records that are not due yet, and those that a standby holds for its topics.
+    waiting: Vec<WaitingEntry>,
+    /// By topic, the held records that have an offset.
+    placed: BTreeMap<String, BTreeMap<u64, WithHeaders>>,
 }
 
 impl<'a> OutboxExport<'a> {
     /// Returns `None` if there are neither feeds nor waiting records.
     pub(super) async fn read(view: &PinnedView, cut: &'a Cut) -> Result<Option<Self>, ExportError> {
-        let Some(source) = cut.source else { return Ok(None) };
         let (mut feeds, mut rows) = (Vec::new(), view.rows([KeyRange::prefix(FEEDS)]));
         while let Some(mut row) = rows.next().await? {
             feeds.extend(Feed::read(&mut row.value).ok());
@@ -48,16 +49,44 @@ impl<'a> OutboxExport<'a> {
                 lanes.insert(lane);
             }
         }
-        let is_empty = feeds.is_empty() && lanes.is_empty();
-        Ok((!is_empty).then(|| Self { view: view.clone(), cut, source, feeds, lanes }))
+        let (mut waiting, mut placed) =
+            (delayed(view, cut.source.unwrap_or(0)).await?, BTreeMap::new());
+        for topic in cut.standby.held_topics(view).await? {
+            let end = cut.topics.get(&topic).map_or(0, |(view, _)| view.next);
+            let tail = cut.standby.tail(view, &topic, end).await?;
+            waiting.extend(tail.waiting);
+            placed.extend((!tail.placed.is_empty()).then_some((topic, tail.placed)));
+        }
+        let is_empty =
+            feeds.is_empty() && lanes.is_empty() && waiting.is_empty() && placed.is_empty();
+        Ok((!is_empty).then(|| Self { view: view.clone(), cut, feeds, lanes, waiting, placed }))
+    }
+
+    pub(super) fn has_delayed(&self) -> bool {
+        self.waiting.iter().any(|entry| entry.due.is_some())
+    }
+
+    /// The records that follow those of a mirrored topic, by offset.
+    pub(super) fn placed(&self, topic: &str) -> impl Iterator<Item = (&u64, &WithHeaders)> {
+        self.placed.get(topic).into_iter().flatten()
     }
 
     /// Writes the lines that follow the topics. Feeds come last, so that a restore feeds nothing.
     pub(super) async fn write<W: Write>(self, writer: &mut Writer<W>) -> Result<(), ExportError> {
+        self.waiting.iter().try_for_each(|entry| self.write_entry(entry, writer))?;
         for lane in &self.lanes {
             let mut rows = self.view.rows([entry_rows(lane, self.cut.mark(&lane.topic))]);
             while let Some(row) = rows.next().await? {
-                self.write_entry(&row.key, row.value, writer)?;
+                let (origin, sequence) =
+                    (self.cut.source.unwrap_or(0), entry_of(&row.key).map(|it| it.1));
+                let parcel =
+                    LaneEntry::from_bytes(row.value).ok().and_then(|it| it.parcel().cloned());
+                if let Some((sequence, parcel)) = sequence.zip(parcel) {
+                    self.write_entry(
+                        &WaitingEntry { origin, sequence, due: None, parcel },
+                        writer,
+                    )?;
+                }
             }
         }
         for feed in self.feeds {
@@ -76,16 +105,10 @@ impl<'a> OutboxExport<'a> {
 
     fn write_entry<W: Write>(
         &self,
-        row: &[u8],
-        mut value: Bytes,
+        entry: &WaitingEntry,
         writer: &mut Writer<W>,
     ) -> Result<(), ExportError> {
-        let entry = LaneEntry::read(&mut value).ok();
-        let (Some((_, number)), Some(parcel)) =
-            (entry_of(row), entry.as_ref().and_then(LaneEntry::parcel))
-        else {
-            return Ok(());
-        };
+        let WaitingEntry { origin, sequence: number, due, ref parcel } = *entry;
         let records = parcel.decode_records().map_err(log::Error::from)?;
         let records = records.into_iter().map(|it| RecordLine {
             key: it.record.key.as_deref().map(Blob::of),
@@ -99,10 +122,31 @@ impl<'a> OutboxExport<'a> {
             topic_id: self.cut.topics.get(&topic).map(|(view, _)| view.id),
             topic,
             existing: parcel.must_exist,
-            store: format!("{:016x}", self.source),
+            store: format!("{origin:016x}"),
+            due,
             revision,
             ordinal: u64::try_from(number - sequence(revision, 0)).unwrap_or(u64::MAX),
             records: records.collect(),
         }))?)
     }
+}
+
+/// The records that transactions have scheduled, in the order of their commits.
+async fn delayed(view: &PinnedView, origin: u64) -> Result<Vec<WaitingEntry>, ExportError> {
+    let (mut rows, mut all) = (view.rows([KeyRange::prefix(DELAYED)]), Vec::new());
+    while let Some(row) = rows.next().await? {
+        if let Some(((_, sequence), entry)) =
+            delayed_of(&row.key).zip(LaneEntry::from_bytes(row.value).ok())
+        {
+            let due = Some(entry.time);
+            all.extend(entry.parcel().cloned().map(|parcel| WaitingEntry {
+                origin,
+                sequence,
+                due,
+                parcel,
+            }));
+        }
+    }
+    all.sort_unstable_by_key(|entry| entry.sequence);
+    Ok(all)
 }

@@ -87,6 +87,8 @@ impl KvMachine {
                 None => in_transit += size.bytes,
             }
         }
+        let delayed = self.index.delayed.iter().filter(|(topic, ..)| topics.contains(topic));
+        blocked += delayed.map(|(.., bytes)| bytes).sum::<u64>();
         blocked + in_transit.saturating_sub(IN_TRANSIT_BYTES)
     }
 

@@ -18,7 +18,7 @@ use crate::codec::{Feature, Row, Wire};
 use crate::kv::command::ceiling::Ceiling;
 use crate::kv::command::replies::{Granted, KvDone, Pinned};
 use crate::kv::command::{Eviction, InvalidCommand, Limits, Response};
-use crate::kv::table::StoreCommand;
+use crate::kv::table::{StoreCommand, TransactJobs};
 use crate::replica::Effects;
 
 impl KvMachine {
@@ -68,7 +68,15 @@ impl KvMachine {
             }
             C::RunScripted(_) => Ok(scripted::unprepared()),
 
-            C::TransactOutbox(it) => it.answer(|it| self.transact_once(revision, &it, effects)),
+            C::TransactOutbox(it) => it.answer(|base| {
+                let (revocations, delayed) = Default::default();
+                self.transact_once(revision, &TransactJobs { revocations, delayed, base }, effects)
+            }),
+            C::TransactJobs(it) => it.answer(|it| self.transact_once(revision, &it, effects)),
+            C::RestoreDelayed(it) => {
+                it.answer(|it| self.restore_parcel(revision, it.restore, Some(it.due)))
+            }
+            C::DiscardDelayed(it) => it.answer(|it| self.discard_delayed(revision, &it.topic)),
             C::AddFeed(it) => it.answer(|it| self.add_feed(revision, &it)),
             C::DeleteFeed(it) => it.answer(|it| self.delete_feed(revision, &it.name)),
             C::CopyKeys(it) => it.answer(|it| self.copy_keys(revision, &it.topic)),
@@ -77,7 +85,7 @@ impl KvMachine {
             C::BlockLane(it) => it.answer(|it| self.block(revision, it)),
             C::ForgetGroup(it) => it.answer(|it| self.forget(revision, &it.group)),
             C::DiscardRecords(it) => it.answer(|it| self.discard(revision, it)),
-            C::RestoreParcel(it) => it.answer(|it| self.restore_parcel(revision, it)),
+            C::RestoreParcel(it) => it.answer(|it| self.restore_parcel(revision, it, None)),
             C::AddProcessed(it) => it.answer(|it| self.add_processed(revision, &it)),
 
             // The restriction is invalid, or follows another.

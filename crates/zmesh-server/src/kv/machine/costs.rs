@@ -91,7 +91,13 @@ pub(super) fn disk_use(command: &Bytes) -> DiskUse {
     use StoreCommand as C;
     let command = StoreCommand::read(&command.slice_ref(Restriction::skip(command)), |_| true);
     let frees = match command {
-        Ok(C::ClearKey(_) | C::CompactHistory(_) | C::RevokeLease(_) | C::SetLimits(_)) => true,
+        Ok(
+            C::ClearKey(_)
+            | C::CompactHistory(_)
+            | C::DiscardDelayed(_)
+            | C::RevokeLease(_)
+            | C::SetLimits(_),
+        ) => true,
         Ok(C::ApplyEdit(it)) => only_deletes(&it.edit),
         Ok(C::Transact(it)) => only_deletes(&it.transaction.into()),
         Ok(C::RunBatch(it)) => RedisBatch::from_bytes(it.batch).is_ok_and(|batch| {

@@ -9,17 +9,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{Bytes, BytesMut};
+use zmesh_base::feature::Feature;
 
-use super::KvMachine;
 use super::draft::{Draft, RowChanges};
 use super::outbox::EntryStamp;
 use super::store::NewValue;
 use super::version::Version;
 use super::view::KeyView;
+use super::{KvMachine, mirrors};
 use crate::kv::command::outbox::{FEEDS_MAX, Feed, Lane, LaneItem, OUTPUTS_MAX};
 use crate::kv::command::{Failure, KeyRange, Kind};
 use crate::kv::layout::{Header, Row, header_row};
-use crate::kv::mirror::is_of_system;
+use crate::kv::mirror::{TOPIC_MARKS, is_of_system};
 use crate::kv::outbox::{FEEDS, entry_of, entry_rows};
 use crate::log::relayed::{Parcel, sequence};
 use crate::log::{RECORD_BYTES_MAX, Record, WithHeaders};
@@ -121,7 +122,7 @@ impl KvMachine {
         let keys = BTreeSet::from_iter(keys.filter(|key| feeds.of(key).next().is_some()));
         let (mut ordinals, mut entries) = (BTreeMap::new(), Vec::new());
         for change in keys.into_iter().filter_map(|key| self.change_of(revision, key, changes)) {
-            for feed in feeds.of(change.key) {
+            for feed in feeds.of(change.key).filter(|it| !self.is_fed_by_mirror(it, change.key)) {
                 let first = || self.next_ordinal(feed, revision);
                 let ordinal = ordinals.entry(&feed.topic).or_insert_with(first);
                 entries.extend(change.item(feed).map(|item| stamp.entry(*ordinal, item)));
@@ -130,6 +131,14 @@ impl KvMachine {
         }
         let new = |value| Some(NewValue { value, lease: 0, is_new: true });
         changes.extend(entries.into_iter().map(|(row, value)| (row, new(value))));
+    }
+
+    /// Whether the key and the feed's topic are both mirrors, so that the source's feed reports it.
+    fn is_fed_by_mirror(&self, feed: &Feed, key: &[u8]) -> bool {
+        self.index.has_mirrors
+            && Feature::JobTransactions.is_enabled_at(self.level)
+            && self.store.get(&[TOPIC_MARKS, feed.topic.as_bytes()].concat()).is_some()
+            && mirrors::is_marked(&self.store, key)
     }
 
     /// A purge commits one revision in several parts, so the lane may have entries of it already.

@@ -8,6 +8,7 @@ use super::feed_index::Feeds;
 use super::key::Key;
 use super::moment::Moment;
 use super::notifications::Flags;
+use super::outbox::delayed::DelayedSizes;
 use super::scan_order::ScanOrder;
 use super::store::KeyStore;
 use super::timers::{ExpiryTimer, ExpiryTimers};
@@ -38,6 +39,7 @@ pub(super) struct StoreIndex {
     pub(super) scan_order: ScanOrder,
     pub(super) timers: ExpiryTimers,
     pub(super) backlogs: Backlogs,
+    pub(super) delayed: DelayedSizes,
     pub(super) feeds: Feeds,
     /// If eviction is on, the keys that have an expiry, by the revision of their header.
     pub(super) evictable: Option<SortedSet<(u64, Key)>>,
@@ -81,6 +83,7 @@ impl StoreIndex {
         let after = Some(after).filter(|after| !after.is_clear());
         if name.starts_with(OUTBOX) {
             self.backlogs.replaced(name, before, after);
+            self.delayed.replaced(name, before, after);
             self.feeds.replaced(name, after);
         }
         let count = |count: &mut usize, counts: &dyn Fn(&Version) -> bool| {

@@ -19,7 +19,9 @@ use crate::kv::command::edit::{KvEdit, Step};
 use crate::kv::command::outbox::Output;
 use crate::kv::command::{Failure, KeyRange, Operation, Response, is_internal};
 use crate::kv::mirror::MARKS;
-use crate::kv::table::{AddFeed, ChangePolicy, CheckFeed, ClearKey, SetKey, StoreCommand};
+use crate::kv::table::{
+    AddFeed, ChangePolicy, CheckFeed, ClearKey, RestoreDelayed, SetKey, StoreCommand, TransactJobs,
+};
 use crate::replica::{Checked, Inspection, Inspector};
 use crate::restriction::{self, ByteAllowance, Restriction};
 
@@ -37,7 +39,10 @@ impl Inspector for StoreInspector {
     fn command(&self, inspection: &mut Inspection<'_>, command: &Bytes) -> Checked {
         // The audit topic is protected even while the policy is not enforced.
         if inspection.rights().is_unrestricted()
-            && StoreCommand::feature(command) != Some(Feature::Outbox)
+            && !matches!(
+                StoreCommand::feature(command),
+                Some(Feature::JobTransactions | Feature::Outbox)
+            )
         {
             return Ok(None);
         }
@@ -121,6 +126,8 @@ impl RightsCheck<'_, '_> {
             }
 
             C::TransactOutbox(it) => self.edit(&it.edit).and_then(|()| self.outputs(&it.outputs)),
+            C::TransactJobs(it) => self.jobs(&it),
+            C::DiscardDelayed(it) => self.inspection.require(Manage, &it.topic),
             C::AddFeed(AddFeed { feed, .. }) | C::CheckFeed(CheckFeed { feed }) => {
                 self.range(Read, &KeyRange::prefix(feed.prefix))?;
                 self.inspection.require(Append, feed.topic.as_bytes())
@@ -130,7 +137,7 @@ impl RightsCheck<'_, '_> {
                 self.inspection.require_some(Append, b"", b"")
             }
             C::DiscardRecords(it) => self.inspection.require(Manage, &it.topic),
-            C::RestoreParcel(it) => {
+            C::RestoreDelayed(RestoreDelayed { restore: it, .. }) | C::RestoreParcel(it) => {
                 self.inspection.require(Append, &it.parcel.topic)?;
                 self.administrator(Write, "the outbox")
             }
@@ -143,6 +150,18 @@ impl RightsCheck<'_, '_> {
             C::ChangePolicy(_) | C::RestrictedCommand(_) | C::RunPrepared(_) => self.unknown(Write),
         };
         checked.map(|()| None)
+    }
+
+    fn jobs(&mut self, command: &TransactJobs) -> Result<(), Denied> {
+        self.edit(&command.base.edit).and_then(|()| self.outputs(&command.base.outputs))?;
+        for delayed in command.delayed.iter().flatten() {
+            self.limit_all();
+            self.inspection.require(Append, &delayed.parcel.topic)?;
+        }
+        command
+            .revocations
+            .iter()
+            .try_for_each(|(it, _)| self.inspection.require(Consume, &it.topic))
     }
 
     fn outputs(&mut self, outputs: &[Output]) -> Result<(), Denied> {

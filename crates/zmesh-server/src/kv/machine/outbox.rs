@@ -6,6 +6,7 @@
 //! Pure. Invariant: an entry is removed only by a confirmation or by an operator, and neither needs
 //! free space.
 
+pub(super) mod delayed;
 pub(super) mod processed;
 
 use bytes::Bytes;
@@ -17,16 +18,19 @@ use super::restricted::denied;
 use super::{KvMachine, failed};
 use crate::codec::Wire;
 use crate::kv::command::outbox::{
-    Feed, GroupId, Lane, LaneEntry, LaneItem, LanePage, OutboxResponse, Output, Transacted,
+    DelayedParcel, Feed, GroupId, Lane, LaneEntry, LaneItem, LanePage, OutboxResponse, Output,
+    Transacted,
 };
 use crate::kv::command::{Failure, KeyRange, LogTime, Response};
 use crate::kv::outbox::{
     BLOCKED, RESTORED, SOURCE, entry_of, entry_row, entry_rows, lane_row, number,
 };
 use crate::kv::table::{
-    AddFeed, AddProcessed, BlockLane, ConfirmEntries, DiscardRecords, RestoreParcel, TransactOutbox,
+    AddFeed, AddProcessed, BlockLane, ConfirmEntries, DiscardRecords, RestoreParcel, TransactJobs,
+    TransactOutbox,
 };
 use crate::log::relayed::{Run, sequence};
+use crate::log::schedule::Due;
 use crate::mutant::store_forgets_processed;
 use crate::replica::Effects;
 
@@ -44,6 +48,8 @@ pub(super) struct Outputs<'a> {
     source: u64,
     /// For `then` and for `otherwise`.
     branches: &'a [Output; 2],
+    delayed: &'a [Vec<DelayedParcel>; 2],
+    revocations: &'a [(GroupId, u64)],
 }
 
 impl Outputs<'_> {
@@ -64,20 +70,32 @@ impl Outputs<'_> {
             processed::insert(draft, &job.group, &run);
             draft.enqueue(stamp, ordinal, LaneItem::Ack(job.clone()));
         }
-        if parcels.is_empty() { SpacePriority::Consumer } else { SpacePriority::Ordinary }
+        for (group, count) in self.revocations {
+            processed::note_revocations(draft, group, *count);
+        }
+        let delayed = &self.delayed[usize::from(!is_met)];
+        for (ordinal, parcel) in (0..).zip(delayed) {
+            draft.adopt_source(self.source);
+            draft.delay(stamp, ordinal, parcel.clone());
+        }
+        if parcels.is_empty() && delayed.is_empty() {
+            SpacePriority::Consumer
+        } else {
+            SpacePriority::Ordinary
+        }
     }
 }
 
-/// The revision of a command, and its time in milliseconds since the Unix epoch.
+/// The revision of a command, and its time.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct EntryStamp {
     revision: u64,
-    time: u64,
+    time: LogTime,
 }
 
 impl EntryStamp {
     pub(super) fn new(revision: u64, time: LogTime) -> Self {
-        Self { revision, time: time.to_wall(time.now) }
+        Self { revision, time }
     }
 
     /// The row and value of an entry.
@@ -89,7 +107,7 @@ impl EntryStamp {
             LaneItem::Ack(job) => Lane { topic: job.group.topic.clone(), is_acks: true },
         };
         let row = entry_row(&lane, sequence(self.revision, ordinal));
-        (row, LaneEntry { time: self.time, item }.to_bytes())
+        (row, LaneEntry { time: self.time.to_wall(self.time.now), item }.to_bytes())
     }
 }
 
@@ -178,7 +196,13 @@ impl KvMachine {
         self.maintain(revision, |_, draft| Ok(draft.dequeue(&lane, through)))
     }
 
-    pub(super) fn restore_parcel(&mut self, revision: u64, command: RestoreParcel) -> Maintained {
+    /// Restores records that wait for their topic, or until they are `due`.
+    pub(super) fn restore_parcel(
+        &mut self,
+        revision: u64,
+        command: RestoreParcel,
+        due: Option<u64>,
+    ) -> Maintained {
         let RestoreParcel { source, origin, sequence, parcel } = command;
         let stamp = EntryStamp::new(revision, self.time);
         let row = Bytes::from([RESTORED, &origin.to_be_bytes(), &parcel.topic[..]].concat());
@@ -187,7 +211,10 @@ impl KvMachine {
             if last.is_none_or(|last| sequence > last) {
                 draft.put(row, sequence.to_bytes());
                 draft.adopt_source(source);
-                draft.enqueue(stamp, 0, LaneItem::Records(parcel));
+                match due {
+                    Some(due) => draft.delay(stamp, 0, DelayedParcel { due: Due::At(due), parcel }),
+                    None => draft.enqueue(stamp, 0, LaneItem::Records(parcel)),
+                }
             }
             Ok(0)
         })
@@ -226,11 +253,12 @@ impl KvMachine {
     pub(super) fn transact_once(
         &mut self,
         revision: u64,
-        command: &TransactOutbox,
+        command: &TransactJobs,
         effects: &Effects,
     ) -> Result<Transacted, Response> {
-        let TransactOutbox { source, checked, ref edit, ref outputs } = *command;
-        let outputs = Outputs { source, branches: outputs };
+        let TransactJobs { revocations, delayed, base } = command;
+        let TransactOutbox { source, checked, ref edit, ref outputs } = *base;
+        let outputs = Outputs { source, branches: outputs, delayed, revocations };
         let jobs = (0..).zip(outputs.branches.iter().flat_map(|output| &output.jobs));
         if !jobs.clone().all(|(_, job)| processed::is_checked(&self.store, &job.group, checked)) {
             return Ok(Transacted::Unchecked { revision: self.revision() });
@@ -238,6 +266,11 @@ impl KvMachine {
         let repeated =
             Vec::from_iter(jobs.filter(|(_, job)| processed::contains(&self.store, job)));
         if repeated.is_empty() {
+            let is_overtaken =
+                |(group, count): &_| processed::is_overtaken(&self.store, group, *count, checked);
+            if revocations.iter().any(is_overtaken) {
+                return Ok(Transacted::Unchecked { revision: self.revision() });
+            }
             let settled = self.transact(revision, edit, Some(outputs), effects)?;
             return Ok(Transacted::Committed { source: self.source(), settled });
         }

@@ -94,6 +94,7 @@ impl KvMachine {
             Q::KillScript(it) if restriction.is_none() => it.answer(|_| Ok(self.kill_script())),
 
             Q::ListBacklogs(it) => it.answer(|it| Ok(reader.backlogs(it.after))),
+            Q::CountDelayed(it) => it.answer(|_| Ok(reader.delayed())),
             Q::ReadLane(it) => it.answer(|it| Ok(self.read_lane(&it.lane, it.after))),
             Q::ListFeeds(it) => it.answer(|_| Ok(reader.feeds())),
             Q::ListProcessors(it) => it.answer(|_| Ok(processed::groups(&self.store))),
@@ -225,6 +226,15 @@ impl KeyReader<'_> {
             self.restriction.is_none_or(|own| own.topics.contains(it.topic.as_bytes()))
         });
         BacklogList { revision: self.machine.revision(), backlogs }
+    }
+
+    fn delayed(&self) -> Vec<(String, u64)> {
+        let topics = self.machine.index.delayed.iter();
+        let shown =
+            topics.filter(|it| self.restriction.is_none_or(|own| own.topics.contains(it.0)));
+        shown
+            .map(|(topic, count, _)| (String::from_utf8_lossy(topic).into_owned(), count))
+            .collect()
     }
 
     fn feeds(&self) -> Vec<Feed> {

@@ -73,6 +73,7 @@ impl KvMachine {
                 keys.header(key);
             }
         }
+        keys.draft.release_due(revision, self.time);
         let end = keys.draft.mark() + TICK_GARBAGE;
         while self.index.garbage > 0 && keys.draft.mark() < end && keys.reclaim(TICK_GARBAGE) {}
         let drafted = keys.draft.finish();
@@ -84,7 +85,7 @@ impl KvMachine {
         if after == 0 && (self.index.garbage > 0 || needs_first_tick) {
             Some(1)
         } else {
-            self.index.timers.next(after)
+            self.index.timers.next(after).into_iter().chain(self.next_delayed(after)).min()
         }
     }
 }

@@ -1,11 +1,13 @@
 //! Shell: The operations of a script that reach the log, and running a script that may have them.
 
 use std::ops::Range;
+use std::time::Duration;
 
 use serde_json::{Value, json};
+use zmesh_base::timestamp::parse_due;
 
 use super::{Fields, Script};
-use crate::kv::{Error, Kv, OutboxTxn, Settled, Txn};
+use crate::kv::{DeliveryTime, Error, Kv, OutboxTxn, Settled, Txn};
 use crate::log::groups::Receipt;
 use crate::log::{Log, Record, WithHeaders, is_name};
 use crate::protocol::headers::Headers;
@@ -13,7 +15,7 @@ use crate::protocol::headers::Headers;
 /// An `append` or an `ack`.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) enum Output {
-    Append { topic: String, must_exist: bool, record: WithHeaders },
+    Append { topic: String, must_exist: bool, record: WithHeaders, when: Option<DeliveryTime> },
     Ack { topic: String, group: String, receipt: Receipt },
 }
 
@@ -90,6 +92,8 @@ impl Output {
             "key_encoding",
             "headers",
             "existing",
+            "deliver_after",
+            "deliver_at",
         ])?;
         let topic = target.as_str().filter(|topic| is_name(topic.as_bytes()));
         let topic = topic.ok_or_else(|| fields.expected(name, "the name of a topic", &target))?;
@@ -101,12 +105,20 @@ impl Output {
             None => Headers::new(),
         };
         let record = Record { key, value: fields.value("value")? }.with_headers(headers);
-        Ok(Self::Append { topic: topic.to_owned(), must_exist, record })
+        Ok(Self::Append {
+            topic: topic.to_owned(),
+            must_exist,
+            record,
+            when: delivery_time(&mut fields)?,
+        })
     }
 
     /// The item of `results`. An append takes the next of its topic's offsets.
     pub(super) fn report(&self, offsets: &mut [(String, Range<u64>)]) -> Value {
-        let Self::Append { topic, .. } = self else { return json!({ "acked": true }) };
+        let Self::Append { topic, when, .. } = self else { return json!({ "acked": true }) };
+        if when.is_some() {
+            return json!({ "scheduled": true });
+        }
         let offset = offsets.iter_mut().find(|it| it.0 == *topic).and_then(|it| it.1.next());
         offset.map_or_else(
             || json!({ "appended": true }),
@@ -127,19 +139,41 @@ impl Output {
 
     fn add_to(&self, txn: OutboxTxn, is_then: bool, log: &Log) -> OutboxTxn {
         match self {
-            Self::Append { topic, must_exist, record } => {
+            Self::Append { topic, must_exist, record, when } => {
                 let (topic, record) = (log.topic(topic), record.clone());
                 let topic = if *must_exist { topic.existing() } else { topic };
-                if is_then {
-                    txn.then_append(&topic, record)
-                } else {
-                    txn.otherwise_append(&topic, record)
+                match *when {
+                    None if is_then => txn.then_append(&topic, record),
+                    None => txn.otherwise_append(&topic, record),
+                    Some(when) if is_then => txn.then_schedule(&topic, record, when),
+                    Some(when) => txn.otherwise_schedule(&topic, record, when),
                 }
             }
             Self::Ack { topic, group, receipt } => {
                 let claim = receipt.claim(&log.topic(topic).group(group));
                 if is_then { txn.then_claim(claim) } else { txn.otherwise_claim(claim) }
             }
+        }
+    }
+}
+
+fn delivery_time(fields: &mut Fields) -> Result<Option<DeliveryTime>, String> {
+    match (fields.fields.remove("deliver_after"), fields.fields.remove("deliver_at")) {
+        (None, None) => Ok(None),
+        (Some(value), None) => {
+            let text = value.as_str().and_then(|text| humantime::parse_duration(text).ok());
+            let delay = text.or_else(|| Duration::try_from_secs_f64(value.as_f64()?).ok());
+            let invalid = || {
+                fields.expected("deliver_after", "a duration, such as \"30s\", or seconds", &value)
+            };
+            delay.map(|it| Some(it.into())).ok_or_else(invalid)
+        }
+        (None, Some(value)) => {
+            let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+            parse_due(&text).map(|it| Some(it.into())).map_err(|it| fields.error("deliver_at", it))
+        }
+        (Some(_), Some(_)) => {
+            Err(fields.error("deliver_at", "cannot be combined with deliver_after"))
         }
     }
 }

@@ -61,6 +61,7 @@ impl GroupState {
         self.counts.skipped += 1;
         if let Some(order) = &mut self.order {
             order.skip(offset);
+            self.revocations.contested.remove(&offset);
         }
     }
 }

@@ -19,8 +19,12 @@ use super::order::KeyOrder;
 use super::policy::{GroupPolicy, PolicyStatus};
 use super::refusal::Refusal;
 use super::response::{Counts, Delivered, GroupStatus, MemberStatus, Outcome, Settlement, Verdict};
+use super::revocations::Revocations;
 use super::wheel::Wheel;
 use crate::codec::Wire;
+
+/// The id under which the outbox acknowledges. No consumer has it.
+pub(super) const RELAY: u64 = u64::MAX;
 
 /// A topic's consumer groups by name. Each is copy-on-write between clones.
 pub(super) type GroupMap = BTreeMap<String, Arc<GroupState>>;
@@ -54,6 +58,7 @@ pub(super) struct GroupState {
     /// In a mirror's copy that no consumer has joined: the records from `next` on that the source
     /// had finished.
     pub(super) repeats: u64,
+    pub(super) revocations: Revocations,
 }
 
 /// The delivery history of a record.
@@ -121,6 +126,7 @@ impl GroupState {
             member_wheel: Wheel::default(),
             counts: Counts::default(),
             repeats: 0,
+            revocations: Revocations::default(),
         }
     }
 
@@ -167,6 +173,7 @@ impl GroupState {
         member: u64,
         max: u32,
         bounds: Bounds,
+        counts_revocations: bool,
     ) -> Result<Vec<Delivered>, Refusal> {
         self.trim(bounds.first);
         self.keep_alive(member)?;
@@ -175,6 +182,9 @@ impl GroupState {
         while delivered.len() < limit.min(BATCH_MAX) {
             let again = self.next_available(member, from);
             from = again.unwrap_or(u64::MAX);
+            self.revocations
+                .contested
+                .extend(again.filter(|_| counts_revocations && self.order.is_some()));
             let Some(offset) = again.or_else(|| self.take_new(bounds)) else { break };
             delivered.push(self.deliver(member, offset));
         }
@@ -204,7 +214,13 @@ impl GroupState {
         self.trim(bounds.first);
         // Settlements from a consumer that has left are still processed.
         let _ignored = self.keep_alive(member);
-        let outcomes = deliveries.iter().map(|it| self.settle_one(verdict, backs_off, *it));
+        let outcomes = deliveries.iter().map(|it| {
+            let contested = self.revocations.contested.len();
+            let outcome = self.settle_one(verdict, backs_off, *it);
+            self.revocations.acked +=
+                u64::from(member != RELAY && self.revocations.contested.len() < contested);
+            outcome
+        });
         let outcomes = outcomes.collect();
         self.stop_idle_wheels();
         outcomes
@@ -225,6 +241,9 @@ impl GroupState {
         skipped += cut(&mut self.available, first) + cut(&mut self.dead, first);
         skipped += self.order.as_mut().map_or(0, |order| order.trim(first));
         self.counts.skipped += skipped;
+        while self.revocations.contested.first().is_some_and(|offset| *offset < first) {
+            self.revocations.contested.pop_first();
+        }
         self.stop_idle_wheels();
     }
 
@@ -387,6 +406,7 @@ impl GroupState {
     pub(super) fn finish(&mut self, offset: u64) {
         if let Some(order) = &mut self.order {
             order.finish(offset);
+            self.revocations.contested.remove(&offset);
         }
     }
 

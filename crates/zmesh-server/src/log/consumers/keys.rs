@@ -53,7 +53,7 @@ impl ScannedKeys {
 }
 
 /// The 64-bit FNV-1a hash, which is part of the replicated state and so must never change.
-fn hash(key: &[u8]) -> u64 {
+pub(in crate::log) fn hash(key: &[u8]) -> u64 {
     let mix = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01B3);
     key.iter().fold(0xCBF2_9CE4_8422_2325, mix).max(NO_KEY + 1)
 }

@@ -14,9 +14,9 @@ use super::legacy::{AlarmChange, GroupAlarm, alarms_of, compare};
 use super::order::KeyOrder;
 use super::table::{ConsumerCommand, FetchRecords, RetryRecords, SettleRecords, SkipRecords};
 use super::{
-    BATCH_MAX, Bounds, DeadLetter, GROUPS_MAX, GroupCommand, GroupOptions, GroupPolicy, GroupQuery,
-    GroupResponse, GroupStatus, MemberStatus, Outcome, PolicyStatus, Refusal, Start, Verdict,
-    snapshot,
+    BATCH_MAX, Bounds, DeadLetter, Delivered, GROUPS_MAX, GroupCommand, GroupOptions, GroupPolicy,
+    GroupQuery, GroupResponse, GroupStatus, MemberStatus, Outcome, PolicyStatus, Refusal, Start,
+    Verdict, snapshot,
 };
 use crate::codec::{Encoding, Row};
 use crate::log::batch::Batch;
@@ -41,6 +41,7 @@ pub(in crate::log) struct GroupContext {
     pub(in crate::log) bounds: Bounds,
     /// Log time, if the log has a clock.
     pub(in crate::log) now: Option<u64>,
+    pub(in crate::log) counts_revocations: bool,
 }
 
 impl Groups {
@@ -104,7 +105,7 @@ impl Groups {
         command: &GroupCommand,
         alarms: &mut Vec<AlarmChange>,
     ) -> GroupResponse {
-        let context = GroupContext { index, bounds, now: None };
+        let context = GroupContext { index, bounds, now: None, counts_revocations: false };
         let response = self.apply_in(context, &row_of(command.clone()), alarms);
         response.and_then(|it| GroupResponse::decode(&it).map_err(|_| Refusal::Malformed)).into()
     }
@@ -360,10 +361,8 @@ impl Groups {
             ConsumerCommand::DropDead(it) => {
                 respond(it, || Ok(self.group(name, now)?.drop_dead(&it.offsets)))
             }
-            ConsumerCommand::FetchRecords(it) => {
-                let max = if self.paused.contains(name) { 0 } else { it.max };
-                respond(it, || self.group(name, now)?.fetch(it.member, max, bounds))
-            }
+            ConsumerCommand::FetchJobs(it) => respond(it, || self.fetch(context, &it.fetch)),
+            ConsumerCommand::FetchRecords(it) => respond(it, || Ok(self.fetch(context, it)?.0)),
             ConsumerCommand::JoinGroup(it) => respond(it, || self.join(context, name, &it.name)),
             ConsumerCommand::JoinUnlessDeleted(it) => respond(it, || {
                 if !self.contains(name) && self.deleted.contains(&it.group) {
@@ -413,6 +412,19 @@ impl Groups {
         }
     }
 
+    /// Returns the deliveries and the revocations.
+    fn fetch(
+        &mut self,
+        context: GroupContext,
+        fetch: &FetchRecords,
+    ) -> Result<(Vec<Delivered>, Option<u64>), Refusal> {
+        let max = if self.paused.contains(&fetch.group) { 0 } else { fetch.max };
+        let group = self.group(&fetch.group, context.now)?;
+        let delivered =
+            group.fetch(fetch.member, max, context.bounds, context.counts_revocations)?;
+        Ok((delivered, group.count_revocations()))
+    }
+
     fn join(
         &mut self,
         context: GroupContext,
@@ -433,7 +445,7 @@ impl Groups {
     }
 
     fn move_to(&mut self, context: GroupContext, name: &str, start: Start) -> Result<(), Refusal> {
-        let GroupContext { index, bounds, now } = context;
+        let GroupContext { index, bounds, now, .. } = context;
         let group = self.group(name, now)?;
         group.trim(bounds.first);
         *group = group.moved(index, start.resolve(bounds), bounds);

@@ -238,6 +238,33 @@ impl KeyOrder {
         waiting.chain(self.ready.first().copied()).min()
     }
 
+    /// The lowest offset that is not finished, or a lower bound on it.
+    pub(super) fn oldest(&self) -> Option<u64> {
+        let firsts = [self.ready.first(), self.heads.keys().next()].into_iter().flatten().copied();
+        firsts.chain(self.hungry.first().map(|(from, _)| *from)).min()
+    }
+
+    /// Whether a record that was delivered once is to be delivered again, as after a restore.
+    pub(super) fn may_hold(&self, offset: u64) -> bool {
+        self.ready.contains(&offset) || self.heads.contains_key(&offset)
+    }
+
+    /// Ranges that have all undelivered records within `span`, and the nearest on either side.
+    pub(super) fn undelivered_around(&self, span: &Range<u64>) -> Vec<Range<u64>> {
+        let before = self.ready.range(..span.start).next_back();
+        let ready =
+            self.ready.range(span.clone()).chain(before).chain(self.ready.range(span.end..).next());
+        let mut ranges = Vec::from_iter(ready.map(|offset| *offset..offset + 1));
+        for KeyLane { queue, overflow, .. } in self.lanes.values() {
+            let [start, end] =
+                [span.start, span.end].map(|at| queue.partition_point(|it| *it < at));
+            let queued = queue.range(start.saturating_sub(1)..queue.len().min(end + 1));
+            ranges.extend(queued.map(|offset| *offset..offset + 1));
+            ranges.extend(overflow.map(|it| it.from..it.last + 1));
+        }
+        ranges
+    }
+
     /// The number of keys that these dead letters block, and of the records behind them.
     pub(super) fn blocked(&self, dead: impl Iterator<Item = u64>) -> (u64, u64) {
         let lanes = dead.filter_map(|offset| self.lanes.get(self.heads.get(&offset)?));

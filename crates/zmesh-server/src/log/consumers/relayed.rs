@@ -4,8 +4,7 @@
 
 use std::ops::Range;
 
-use super::group::GroupState;
-use super::order::KeyOrder;
+use super::group::{GroupState, RELAY};
 use super::{BATCH_MAX, GroupCommand, Groups, Settlement, Verdict};
 
 impl Groups {
@@ -30,8 +29,7 @@ impl Groups {
         };
         let settle = |deliveries: &[Settlement]| GroupCommand::Settle {
             group: name.to_owned(),
-            // No consumer has this id.
-            member: u64::MAX,
+            member: RELAY,
             verdict: Verdict::Ack,
             deliveries: deliveries.to_vec(),
         };
@@ -40,15 +38,38 @@ impl Groups {
 
     /// The longest ranges around these offsets in which no record can be delivered again. A dead
     /// letter can, so it ends a range.
-    pub(in crate::log) fn settled_around(&self, name: &str, offsets: &[u64]) -> Vec<Range<u64>> {
+    ///
+    /// Unless it `is_exact`, no range goes beyond the first record that waits for its key.
+    pub(in crate::log) fn settled_around(
+        &self,
+        name: &str,
+        offsets: &[u64],
+        is_exact: bool,
+    ) -> Vec<Range<u64>> {
         let Some(group) = self.groups.get(name) else { return Vec::new() };
+        let (Some(low), Some(high)) = (offsets.iter().min(), offsets.iter().max()) else {
+            return Vec::new();
+        };
         // With ordering by key, records below `next` may not have been delivered yet.
-        let undelivered =
-            group.order.as_ref().and_then(KeyOrder::low_water_mark).unwrap_or(group.next);
+        let mut undelivered = match &group.order {
+            Some(order) if is_exact => order.undelivered_around(&(*low..high.saturating_add(1))),
+            Some(order) => Vec::from_iter(order.low_water_mark().map(|mark| mark..u64::MAX)),
+            None => Vec::new(),
+        };
+        undelivered.push(group.next..u64::MAX);
+        undelivered.sort_unstable_by_key(|range| range.start);
+        // Each range then ends no earlier than those before it.
+        (1..undelivered.len())
+            .for_each(|at| undelivered[at].end = undelivered[at].end.max(undelivered[at - 1].end));
         let around = |&offset: &u64| {
-            let start = group.unsettled(0..offset).max().map_or(0, |before| before + 1);
-            let end = group.unsettled(offset..u64::MAX).fold(undelivered, u64::min);
-            (offset < end).then_some(start..end)
+            let (before, after) =
+                undelivered.split_at(undelivered.partition_point(|it| it.start <= offset));
+            let start = group
+                .unsettled(0..offset)
+                .map(|it| it + 1)
+                .fold(before.last().map_or(0, |it| it.end), u64::max);
+            let end = group.unsettled(offset..u64::MAX).fold(after.first()?.start, u64::min);
+            (start..end).contains(&offset).then_some(start..end)
         };
         let mut ranges = Vec::from_iter(offsets.iter().filter_map(around));
         ranges.sort_by_key(|range| range.start);
@@ -58,7 +79,7 @@ impl Groups {
 }
 
 impl GroupState {
-    fn last_delivery(&self, offset: u64) -> Option<u64> {
+    pub(super) fn last_delivery(&self, offset: u64) -> Option<u64> {
         let tried = (self.in_flight.get(&offset).map(|it| &it.tried))
             .or_else(|| self.delayed.get(&offset).map(|it| &it.tried))
             .or_else(|| self.available.get(&offset))

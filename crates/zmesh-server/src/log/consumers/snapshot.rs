@@ -1,7 +1,8 @@
 //! The snapshot format of a topic's consumer groups.
 //!
 //! ```text
-//! marked     3 u8 | paused name list | deleted name list | groups      if either list has a name
+//! marked     3 u8 | paused name list | deleted name list | revoked list | groups   if a list has items
+//! revoked    name text | acked u64 | contested offset list
 //! groups     version u8 | group list, by name
 //! group      name text | id u64 | options | next u64 | deliveries u64 | wheel | wheel | counts
 //!            | member list | in flight list | available list | delayed list | dead list
@@ -32,6 +33,7 @@ use super::group::{GroupMap, GroupState};
 use super::options::{GROUPS_MAX, MEMBERS_MAX, PENDING_MAX, check_name};
 use super::order::KeyOrder;
 use super::policy::GroupPolicy;
+use super::revocations::Revocations;
 use super::wheel::Wheel;
 use crate::codec::{Encoding, Malformed, Reader, Wire, Writer};
 use crate::replica::InvalidSnapshot;
@@ -48,14 +50,21 @@ const MARKED_VERSION: u8 = 3;
 type MarkedNames = [Vec<String>; 2];
 
 pub(super) fn encode_all(groups: &GroupMap, marked: &MarkedNames) -> Bytes {
+    let revoked =
+        Vec::from_iter(groups.iter().filter(|it| it.1.revocations != Revocations::default()));
     let groups = encode(groups);
-    if marked.iter().all(Vec::is_empty) {
+    if marked.iter().all(Vec::is_empty) && revoked.is_empty() {
         return groups;
     }
     let mut out = BytesMut::from(&[MARKED_VERSION][..]);
     for names in marked {
         out.put_list(names, |out, name| GroupText::write(name, out));
     }
+    out.put_list(&revoked, |out, (name, group)| {
+        GroupText::write(name, out);
+        group.revocations.acked.write(out);
+        Vec::from_iter(group.revocations.contested.iter().copied()).write(out);
+    });
     out.extend_from_slice(&groups);
     out.freeze()
 }
@@ -68,8 +77,15 @@ pub(super) fn decode_all(bytes: &[u8]) -> Result<(GroupMap, MarkedNames), Invali
     let mut input = Bytes::copy_from_slice(rest);
     let mut names = || input.list(GroupText::read).map_err(|Malformed| invalid());
     let (paused, deleted): (Vec<String>, Vec<String>) = (names()?, names()?);
-    let groups = decode(&input)?;
-    let is_valid = paused.len() + deleted.len() > 0
+    let revoked = input.list(|it| Ok((GroupText::read(it)?, it.u64()?, it.list(Reader::u64)?)));
+    let (revoked, mut groups) = (revoked.map_err(|Malformed| invalid())?, decode(&input)?);
+    let is_marked = paused.len() + deleted.len() + revoked.len() > 0;
+    for (name, acked, contested) in revoked {
+        let group = groups.get_mut(&name).filter(|_| acked < u64::MAX / 8).ok_or_else(invalid)?;
+        Arc::make_mut(group).revocations =
+            Revocations { contested: contested.into_iter().collect(), acked };
+    }
+    let is_valid = is_marked
         && paused.is_sorted_by(|one, other| one < other)
         && paused.iter().all(|name| groups.contains_key(name))
         && deleted.len() <= GROUPS_MAX;

@@ -64,13 +64,7 @@ impl<S: BuildHasher> Latest<S> {
         tombstones: u64,
         out: &mut BytesMut,
     ) -> Result<(), InvalidRecord> {
-        let mut left = Survivors { of: batch, from: None, at: 0, offset: batch.base };
-        record::walk(&batch.records, batch.count, LEVEL_MAX, |found| {
-            let stays = self.stays(&found.record, left.offset, tombstones);
-            left.step(stays, found.encoded_bytes(), out);
-        })?;
-        left.end(out);
-        Ok(())
+        put_survivors(batch, |record, offset| self.stays(record, offset, tombstones), out)
     }
 
     fn stays(&self, record: &Record, offset: u64, tombstones: u64) -> bool {
@@ -79,6 +73,20 @@ impl<S: BuildHasher> Latest<S> {
         let is_last = self.keys.get(&self.hash(key)).is_none_or(|last| *last <= offset);
         is_last && !(record.value.is_empty() && offset < tombstones)
     }
+}
+
+/// Writes those records of a batch to `out` of which `stays` holds, given each with its offset.
+pub(crate) fn put_survivors(
+    batch: &Batch,
+    stays: impl Fn(&Record, u64) -> bool,
+    out: &mut BytesMut,
+) -> Result<(), InvalidRecord> {
+    let mut left = Survivors { of: batch, from: None, at: 0, offset: batch.base };
+    record::walk(&batch.records, batch.count, LEVEL_MAX, |found| {
+        left.step(stays(&found.record, left.offset), found.encoded_bytes(), out);
+    })?;
+    left.end(out);
+    Ok(())
 }
 
 /// Extracts the surviving records of a batch. Each run of adjacent survivors forms one batch.

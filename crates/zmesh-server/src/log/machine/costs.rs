@@ -51,6 +51,7 @@ impl LogMachine {
         };
         match LogCommand::parse(command, LEVEL_MAX, |_| true).map(|(command, _)| command) {
             Ok(LogCommand::Append(it)) if !it.must_exist => new_topic(&it.topic),
+            Ok(LogCommand::ConfigureQueue(it)) if !it.must_exist => new_topic(&it.topic),
             Ok(LogCommand::CreateTopic(it)) => new_topic(&it.topic),
             Ok(LogCommand::RelayedAppend(it)) if !it.append.must_exist => {
                 new_topic(&it.append.topic)
@@ -61,8 +62,8 @@ impl LogMachine {
                 is_new.then(|| Growth::new(StatePart::Topics, CURSOR_BYTES))
             }
             Ok(LogCommand::ChangeGroups(it)) => {
-                let command = ConsumerCommand::parse(&it.command, |_| true).ok()?;
-                if let ConsumerCommand::FetchRecords(fetch) = &command {
+                let mut command = ConsumerCommand::parse(&it.command, |_| true).ok()?;
+                if let Some(fetch) = command.fetch() {
                     let topic = self.topics.get(&*it.topic)?;
                     let bytes = topic.groups.growth(fetch, topic.bounds())? * TRACKED_BYTES;
                     return Some(Growth::new(StatePart::ConsumerGroups, bytes));
@@ -107,15 +108,18 @@ pub(super) fn disk_use(command: &Bytes) -> DiskUse {
         | C::RelayedAppend(_)
         | C::ScheduleRecords(_) => DiskUse::Retains,
         C::CompactTopic(_) | C::ReleaseScheduled(_) | C::RelocateRecords(_) => DiskUse::Rewrites,
-        C::CancelScheduled(_) | C::ConfigureTopic(_) | C::DeleteTopic(_) | C::TrimTopic(_) => {
-            DiskUse::Frees
-        }
+        C::CancelScheduled(_)
+        | C::ConfigureQueue(_)
+        | C::ConfigureTopic(_)
+        | C::DeleteTopic(_)
+        | C::TrimTopic(_) => DiskUse::Frees,
         C::AcknowledgeJobs(_)
         | C::AdvanceAge(_)
         | C::ChangeGroups(_)
         | C::ClearCursor(_)
         | C::ControlMirror(_)
         | C::CreateTopic(_)
+        | C::HoldRecords(_)
         | C::LearnKeys(_)
         | C::MoveIndexPage(_)
         | C::SetCursor(_) => DiskUse::Transient,

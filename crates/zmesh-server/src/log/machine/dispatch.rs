@@ -24,7 +24,7 @@ impl LogMachine {
             return self.has_clock();
         }
         feature.is_enabled_at(effects.level())
-            && (feature != Feature::GroupChanges || self.has_clock())
+            && (!matches!(feature, Feature::GroupChanges | Feature::Queues) || self.has_clock())
     }
 
     pub(super) fn apply_command(
@@ -93,7 +93,14 @@ impl LogMachine {
             LogCommand::ChangeGroups(it) => {
                 it.answer(|it| self.group(index, &it.topic, &it.command, effects))
             }
-            LogCommand::ClearCursor(it) => it.answer(|it| self.clear_cursor(&it.topic, &it.cursor)),
+            LogCommand::ClearCursor(it) => it.answer(|it| {
+                self.clear_cursor(&it.topic, &it.cursor)
+                    .map(|()| self.discard_consumed(&it.topic, effects))
+            }),
+            LogCommand::ConfigureQueue(it) => {
+                it.answer(|it| self.configure_queue(index, &it, effects))
+            }
+            LogCommand::HoldRecords(it) => it.answer(|it| self.hold(&it, effects)),
             LogCommand::CompactTopic(it) => it.answer(|it| self.compact(index, it.step, level)),
             LogCommand::ConfigureTopic(it) => it.answer(|it| {
                 self.check_retention(&it.topic, Some(&it.options), level)?;
@@ -121,9 +128,10 @@ impl LogMachine {
                 Ok(())
             }),
             LogCommand::ScheduleRecords(it) => it.answer(|it| self.schedule(index, &it, level)),
-            LogCommand::SetCursor(it) => {
-                it.answer(|it| self.set_cursor(&it.topic, &it.cursor, it.expected, it.offset))
-            }
+            LogCommand::SetCursor(it) => it.answer(|it| {
+                self.set_cursor(&it.topic, &it.cursor, it.expected, it.offset)
+                    .map(|()| self.discard_consumed(&it.topic, effects))
+            }),
             LogCommand::TrimTopic(it) => it.answer(|it| {
                 self.check_retention(&it.topic, None, level)?;
                 self.trim(&it.topic, it.before, effects)
@@ -148,6 +156,9 @@ impl LogMachine {
                 it.answer(|it| Ok(self.intake_at(&it.topic, it.source, it.revision)))
             }
             LogQuery::GetLineage(it) => it.answer(|it| Ok(self.lineage(&it.topic, &it.group))),
+            LogQuery::GetQueue(it) => it.answer(|it| self.queue_status(&it.topic)),
+            LogQuery::ListPlacements(it) => it.answer(|it| Ok(self.placements(&it))),
+            LogQuery::NextPinnedQueue(it) => it.answer(|it| Ok(self.next_pinned(&it.after))),
             LogQuery::GetTopic(it) => it.answer(|it| Ok(self.existing(&it.topic)?.view())),
             LogQuery::ListCursors(it) => it.answer(|it| self.list_cursors(&it)),
             LogQuery::ListPermitted(_) => self.list_permitted(bytes),

@@ -30,7 +30,7 @@ impl LogMachine {
             Ok(command) => command,
             Err(refusal) => return Ok(encode(Err(refusal))),
         };
-        if let ConsumerCommand::FetchRecords(fetch) = &mut command
+        if let Some(fetch) = command.fetch()
             && self.is_held(name)
         {
             fetch.max = 0;
@@ -44,6 +44,7 @@ impl LogMachine {
         if is_new {
             self.insert(index, name, TopicOptions::default())?;
         }
+        let counts_revocations = self.has(Feature::JobTransactions, effects);
         let notes_deletions = self.has(Feature::GroupChanges, effects);
         let topic = Arc::make_mut(self.topics.get_mut(name).ok_or(Refusal::TopicUnknown)?);
         if Feature::StaleSettlements.is_enabled_at(effects.level())
@@ -52,7 +53,7 @@ impl LogMachine {
             return Ok(response);
         }
         let (mut alarms, before) = (Vec::new(), topic.groups.len());
-        let context = GroupContext { index, bounds: topic.bounds(), now };
+        let context = GroupContext { index, bounds: topic.bounds(), now, counts_revocations };
         let response = topic.groups.apply_in(context, &command, &mut alarms);
         self.consumer_groups = self.consumer_groups - before + topic.groups.len();
         if notes_deletions && topic.groups.len() < before {
@@ -66,6 +67,7 @@ impl LogMachine {
         }
         apply_timer_changes(name, alarms, effects);
         self.update_timers(name);
+        self.discard_consumed(name, effects);
         Ok(encode(response))
     }
 
@@ -73,6 +75,7 @@ impl LogMachine {
         let topic = self.existing(name)?;
         let (groups, bounds) = (&topic.groups, topic.bounds());
         Ok(encode(ConsumerQuery::parse(query).and_then(|query| match query {
+            ConsumerQuery::CheckJob(it) => it.answer(|it| groups.check_job(&it.group, it.offset)),
             ConsumerQuery::GetGroup(it) => it.answer(|it| groups.status(&it.group, bounds)),
             ConsumerQuery::HasRecords(it) => it.answer(|it| {
                 Ok(groups.is_ready(&it.group, it.member, bounds)? && !self.is_held(name))

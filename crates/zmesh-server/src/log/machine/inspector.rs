@@ -41,6 +41,8 @@ impl Inspector for LogInspector {
             LogQuery::GetIntake(it) => require_any(inspection, &it.topic),
             LogQuery::GetIntakeAt(it) => require_any(inspection, &it.topic),
             LogQuery::GetLineage(it) => inspection.require(Consume, &it.topic),
+            LogQuery::GetQueue(it) => require_any(inspection, &it.topic),
+            LogQuery::ListPlacements(it) => require_any(inspection, &it.topic),
             LogQuery::GetTopic(it) => require_any(inspection, &it.topic),
             LogQuery::ListCursors(it) => inspection.require(Consume, &it.topic),
             LogQuery::ListScheduled(it) if it.with_records => {
@@ -55,6 +57,7 @@ impl Inspector for LogInspector {
             | LogQuery::NextDirty(_)
             | LogQuery::NextIndexPages(_)
             | LogQuery::NextKeyScan(_)
+            | LogQuery::NextPinnedQueue(_)
             | LogQuery::NextRelease(_)
             | LogQuery::NextRelocation(_)
             | LogQuery::NextSweep(_) => upkeep(inspection),
@@ -76,6 +79,8 @@ fn check_command(inspection: &mut Inspection<'_>, command: &LogCommand) -> Resul
             let is_mark = **cursor == MARK || **cursor == HOLD;
             inspection.require(if is_mark { Manage } else { Consume }, topic)
         }
+        LogCommand::ConfigureQueue(it) => inspection.require(Manage, &it.topic),
+        LogCommand::HoldRecords(it) => inspection.require(Consume, &it.topic),
         LogCommand::ConfigureTopic(it) => inspection.require(Manage, &it.topic),
         LogCommand::ControlMirror(it) => check_control(inspection, it),
         LogCommand::CopyRecords(it) => require_all(inspection, &it.topic),
@@ -115,6 +120,7 @@ fn check_group_command(
             | ConsumerCommand::CreateGroup(_)
             | ConsumerCommand::CreateWithPolicy(_)
             | ConsumerCommand::DropDead(_)
+            | ConsumerCommand::FetchJobs(_)
             | ConsumerCommand::FetchRecords(_)
             | ConsumerCommand::JoinGroup(_)
             | ConsumerCommand::JoinUnlessDeleted(_)

@@ -18,13 +18,16 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use zmesh_base::feature::Feature;
 
 use super::{LogMachine, TOPICS_MAX};
 use crate::codec::{Malformed, Reader, Writer};
 use crate::log::command::answer::AppendedRange;
 use crate::log::command::refusal::Refusal;
-use crate::log::relayed::{Intake, Lineage, ProcessedJobs, RelayedOffset, Run, name, sequence};
-use crate::log::table::{FindGroup, FindRelayed, RelayedAppend};
+use crate::log::relayed::{
+    Intake, Lineage, Placements, ProcessedJobs, RelayedOffset, Run, name, sequence,
+};
+use crate::log::table::{FindGroup, FindRelayed, ListPlacements, RelayedAppend};
 use crate::mutant::log_appends_duplicates;
 use crate::replica::Effects;
 
@@ -111,6 +114,24 @@ impl LogMachine {
         Some(intake)
     }
 
+    pub(super) fn placements(&self, query: &ListPlacements) -> Placements {
+        let ListPlacements { topic: ref name, source, after } = *query;
+        let through = self.relayed.through(name, source);
+        let Some(topic) = self.topics.get(&**name) else {
+            return Placements { through, ..Placements::default() };
+        };
+        let (mut appends, mut last) = (Vec::new(), through);
+        let mut recent = self.relayed.recent.iter().rev();
+        while last > after
+            && let Some(placed) = recent.find(|it| (it.topic_id, it.source) == (topic.id, source))
+        {
+            appends.push((placed.before, placed.first));
+            last = placed.before;
+        }
+        appends.reverse();
+        Placements { through, end: topic.end(), appends }
+    }
+
     pub(super) fn intake(&self, name: &Bytes, source: u64) -> Intake {
         let is_mirror = self.topics.get(name).is_some_and(|topic| topic.is_mirror());
         Intake { through: self.relayed.through(name, source), is_mirror, view: self.topic(name) }
@@ -159,7 +180,11 @@ impl LogMachine {
             self.group(index, name, &command.encode(), effects)?;
         }
         let topic = self.existing(name)?;
-        let ranges = topic.groups.settled_around(group, offsets);
+        let ranges = topic.groups.settled_around(
+            group,
+            offsets,
+            self.has(Feature::JobTransactions, effects),
+        );
         Ok(ranges.into_iter().flat_map(|range| lineage.runs(range)).collect())
     }
 }

@@ -5,6 +5,7 @@
 //! applied. Reading those entries in order therefore yields the offset of every record. The last
 //! point is never compacted, so a record exists at or after every offset below `next`.
 
+pub(crate) mod queue;
 mod retention;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,6 +20,7 @@ use crate::log::control::MARK;
 use crate::log::index::points::{IndexPoint, POINT_BYTES, Points, checksum};
 use crate::log::options::{Compaction, TopicOptions, seconds};
 use crate::log::schedule::pending::TopicSchedule;
+use queue::QueueState;
 
 /// Maximum log entries that one point spans. This bounds the entries of other topics that a read
 /// must skip.
@@ -57,6 +59,7 @@ pub(crate) struct TopicState {
     pub(crate) groups: Groups,
     pub(crate) copied: Copied,
     pub(crate) schedule: TopicSchedule,
+    pub(crate) queue: QueueState,
 }
 
 /// The cursors and consumer groups of a mirror that follow those of its source.
@@ -96,6 +99,7 @@ impl TopicState {
             groups: Groups::new(),
             copied: Copied::default(),
             schedule: TopicSchedule::default(),
+            queue: QueueState::default(),
         }
     }
 
@@ -280,10 +284,15 @@ impl TopicState {
     /// `None` if no round can start.
     pub(crate) fn begin_round(&mut self, index: u64, until: u64) -> Option<u64> {
         let until = self.round_down(until)?;
-        let may_begin = self.options.compaction.is_some()
-            && self.points.swept() == 0
-            && until > self.cleaned.max(self.first);
-        may_begin.then(|| self.round = Some(CompactionRound { id: index, until }))?;
+        let is_queue = self.options.compaction.is_none();
+        let from = if is_queue { self.first } else { self.cleaned.max(self.first) };
+        let may_begin = !is_queue || self.queue.options.until_consumed;
+        if !may_begin || self.points.swept() > 0 || until <= from {
+            return None;
+        }
+        // Readers must accept the gaps of a queue even if its round is aborted.
+        self.cleaned = self.cleaned.max(is_queue.into());
+        self.round = Some(CompactionRound { id: index, until });
         Some(until)
     }
 

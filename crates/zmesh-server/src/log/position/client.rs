@@ -1,12 +1,14 @@
-//! Shell: Reads the positions of a topic's consumer groups.
+//! Shell: Reads the positions of a topic's consumer groups, and keeps what they have finished.
+
+use std::time::Duration;
 
 use bytes::Bytes;
-use zmesh_node::log::consumers::table::NextPosition;
+use zmesh_node::log::consumers::table::{ListPaused, NextPosition};
 
 use super::{AsPosition, GroupPosition};
 use crate::codec::{Encoding, Row};
 use crate::log::relayed::Lineage;
-use crate::log::table::QueryGroups;
+use crate::log::table::{HoldRecords, QueryGroups};
 use crate::log::{Error, Topic, request};
 
 /// Returns `None` if the leader runs a release that does not report positions.
@@ -29,4 +31,25 @@ pub(crate) async fn positions(
             None => return Ok(None),
         }
     }
+}
+
+/// The names of the paused consumer groups. A leader of an earlier release has none.
+pub(crate) async fn paused(topic: &Topic) -> Result<Vec<String>, Error> {
+    let query = ListPaused {}.request().expect("the row has no check");
+    let query = QueryGroups { topic: topic.name_bytes().try_into()?, query };
+    let response = request::query(&*topic.client().await?, query).await?;
+    Ok(ListPaused::response(&response).unwrap_or_default())
+}
+
+/// Keeps the records of a queue from `offset` on for the copy `name`, even if they are consumed.
+pub(crate) async fn hold(
+    topic: &Topic,
+    name: &str,
+    offset: u64,
+    duration: Duration,
+) -> Result<(), Error> {
+    let (name, duration_ms) =
+        (Bytes::from(name.to_owned()).try_into()?, duration.as_secs() * 1_000);
+    let hold = HoldRecords { topic: topic.name_bytes().try_into()?, name, offset, duration_ms };
+    request::command(&*topic.client().await?, hold).await
 }

@@ -12,15 +12,18 @@ use std::hash::BuildHasher;
 use bytes::{Bytes, BytesMut};
 
 use crate::codec::Wire;
+use crate::log::Record;
 use crate::log::batch::Batch;
 use crate::log::command::Command;
 use crate::log::command::answer::{Answer, Dirty, Page};
 use crate::log::command::query::{Query, Read};
 use crate::log::command::refusal::Refusal;
 use crate::log::compaction::Compact;
-use crate::log::index::key_offsets::Latest;
+use crate::log::index::key_offsets::{Latest, put_survivors};
 use crate::log::index::points;
 use crate::log::machine::part::RelocationPart;
+use crate::log::machine::topic::queue::PinnedQueue;
+use crate::log::position::GroupPosition;
 
 /// Bytes per read. A read blocks other work on the replica.
 const READ_BYTES: u32 = 256 * 1024;
@@ -46,10 +49,17 @@ pub(crate) enum RoundError {
 /// Drives one compaction round of one topic.
 pub(crate) struct Cleaner<S> {
     dirty: Dirty,
-    latest: Latest<S>,
+    survivors: RoundSurvivors<S>,
     state: RoundPhase,
     /// The total size of the batches processed so far, before and after compaction.
     pub(crate) bytes: (u64, u64),
+}
+
+/// The records that a round keeps.
+enum RoundSurvivors<S> {
+    Latest(Latest<S>),
+    /// In a queue, those that any of these consumer groups needs.
+    Unfinished(Vec<GroupPosition>),
 }
 
 /// The phase of the round.
@@ -88,7 +98,18 @@ enum RoundPhase {
 impl<S: BuildHasher> Cleaner<S> {
     /// Prepares the round that the state machine reported as due.
     pub(crate) fn new(dirty: Dirty, latest: Latest<S>) -> Self {
-        Self { dirty, latest, state: RoundPhase::Rest { is_before: true }, bytes: (0, 0) }
+        Self::keeping(dirty, RoundSurvivors::Latest(latest))
+    }
+
+    /// Prepares a round that discards what all consumer groups of a queue have finished.
+    pub(crate) fn of_queue(queue: PinnedQueue, groups: Vec<GroupPosition>) -> Self {
+        let PinnedQueue { topic, id, until, .. } = queue;
+        let dirty = Dirty { topic, id, from: until, until, tombstones: 0 };
+        Self::keeping(dirty, RoundSurvivors::Unfinished(groups))
+    }
+
+    fn keeping(dirty: Dirty, survivors: RoundSurvivors<S>) -> Self {
+        Self { dirty, survivors, state: RoundPhase::Rest { is_before: true }, bytes: (0, 0) }
     }
 
     pub(crate) fn step(&self) -> CleanerStep {
@@ -118,7 +139,12 @@ impl<S: BuildHasher> Cleaner<S> {
             (RoundPhase::Rest { is_before }, Answer::Spare(parts)) => {
                 match (parts.is_empty(), is_before) {
                     (false, is_before) => RoundPhase::Carry { is_before, parts },
-                    (true, true) => RoundPhase::Scan { from: self.dirty.from },
+                    (true, true) => match self.survivors {
+                        RoundSurvivors::Latest(_) => RoundPhase::Scan { from: self.dirty.from },
+                        RoundSurvivors::Unfinished(_) => {
+                            RoundPhase::Begin { until: self.dirty.until }
+                        }
+                    },
                     (true, false) => RoundPhase::Over,
                 }
             }
@@ -156,11 +182,12 @@ impl<S: BuildHasher> Cleaner<S> {
 
     /// Records the keys of a page. If the key limit is reached, the round ends at that batch.
     fn scan(&mut self, mut from: u64, page: &Page) -> Result<RoundPhase, RoundError> {
-        if page.batches.is_empty() {
+        let (RoundSurvivors::Latest(latest), [_, ..]) = (&mut self.survivors, &page.batches[..])
+        else {
             return Err(RoundError::UnexpectedAnswer);
-        }
+        };
         for batch in &page.batches {
-            if !self.latest.record_keys(batch).map_err(|_| RoundError::UnexpectedAnswer)? {
+            if !latest.record_keys(batch).map_err(|_| RoundError::UnexpectedAnswer)? {
                 return Ok(RoundPhase::Begin { until: batch.base });
             }
             from = batch.end().unwrap_or(u64::MAX);
@@ -177,7 +204,17 @@ impl<S: BuildHasher> Cleaner<S> {
             let batches = batches.map_err(|_| RoundError::UnexpectedAnswer)?;
             sources.push((part.index, batches.iter().fold(0, points::checksum)));
             for batch in &batches {
-                let put = self.latest.put_survivors(batch, self.dirty.tombstones, &mut left);
+                let put = match &self.survivors {
+                    RoundSurvivors::Latest(latest) => {
+                        latest.put_survivors(batch, self.dirty.tombstones, &mut left)
+                    }
+                    RoundSurvivors::Unfinished(groups) => {
+                        let is_needed = |record: &Record, offset| {
+                            groups.iter().any(|it| it.needs(offset, record.key.as_deref()))
+                        };
+                        put_survivors(batch, is_needed, &mut left)
+                    }
+                };
                 put.map_err(|_| RoundError::UnexpectedAnswer)?;
             }
         }

@@ -52,9 +52,14 @@ pub(super) async fn start(
         }
     }
     check_start(mirror, &clusters).await?;
+    let mut aside = None;
     let copy = match used {
         None => begin(mirror, topic, view.options).await?,
-        Some(old) if mirror.may_replace() => replace(mirror, topic, &old, &view).await?,
+        Some(old) if mirror.may_replace() => {
+            let (copy, name) = replace(mirror, topic, &old, &view).await?;
+            aside = Some(name);
+            copy
+        }
         Some(old) => {
             let contents = aside::describe(mirror, topic, &old).await?;
             tracing::warn!(what = %mirror.what, "replacing the topic would set aside {contents}");
@@ -81,6 +86,9 @@ pub(super) async fn start(
     if store.txn().when(is_wanted).then(write).await?.unmet.is_some() {
         target::mark(topic).clear().await?;
         return Err(MirrorError::Ended(what()));
+    }
+    if let Some(aside) = aside {
+        aside::move_waiting(store, topic, &aside).await?;
     }
     Ok(StartedCopy { origin, source: view, copy })
 }
@@ -181,13 +189,13 @@ async fn begin(
     Ok(view)
 }
 
-/// Sets the target's topic aside, and says what it holds.
+/// Sets the target's topic aside, and says what it holds. Returns the copy, and the new name.
 async fn replace(
     mirror: &Mirror,
     topic: &Topic,
     old: &TopicView,
     source: &TopicView,
-) -> Result<TopicView, MirrorError> {
+) -> Result<(TopicView, String), MirrorError> {
     // A source that never had a record was probably created by a stray consumer.
     if source.next == 0
         && target::used(&target::topic(&mirror.source, topic.name())).await?.is_none()
@@ -205,7 +213,7 @@ async fn replace(
         "replacing the target's topic, which has {contents}. It is kept as topic {aside} until you \
          delete that, and `zmesh mirror undo --topic {name}` brings it back"
     );
-    let action = MirrorAction::Begin { aside: Some(aside.into()), options: source.options };
+    let action = MirrorAction::Begin { aside: Some(aside.clone().into()), options: source.options };
     target::change(topic, old.id, action).await?;
-    Ok(topic.view().await?)
+    Ok((topic.view().await?, aside))
 }

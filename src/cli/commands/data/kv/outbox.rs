@@ -19,6 +19,12 @@ pub(crate) struct Args {
     /// Discard the topic's waiting records up to and including this revision.
     #[arg(long, value_name = "REVISION", requires = "topic")]
     discard_through: Option<u64>,
+    /// Count the records that transactions have scheduled and that are not due yet, by topic.
+    #[arg(long, conflicts_with = "topic")]
+    scheduled: bool,
+    /// Discard the topic's records that transactions have scheduled and that are not due yet.
+    #[arg(long, requires = "topic", conflicts_with = "discard_through")]
+    discard_scheduled: bool,
     #[command(flatten)]
     review: Review,
     #[command(flatten)]
@@ -57,17 +63,36 @@ impl TableRow for Row {
     }
 }
 
+#[derive(Serialize)]
+struct ScheduledRow {
+    topic: String,
+    scheduled: u64,
+}
+
+impl TableRow for ScheduledRow {
+    const COLUMNS: &'static [&'static str] = &["topic", "scheduled"];
+
+    fn cells(&self) -> Vec<String> {
+        vec![self.topic.clone(), self.scheduled.to_string()]
+    }
+}
+
 /// Runs `zmesh kv outbox`.
 pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let mut store = StoreSession::connect(&args.connect).await?;
     let done = match (&args.topic, args.discard_through) {
-        (Some(topic), Some(revision)) => {
-            discard(&mut store, topic, revision, &args.review, context).await
+        (Some(topic), through) if through.is_some() || args.discard_scheduled => {
+            discard(&mut store, topic, through, &args.review, context).await
         }
-        (Some(topic), None) => {
-            store.read(store.kv().pending_records(topic)).await.and_then(|all| {
-                let row = |pending: PendingRecord| Row { json: pending.to_json(), pending };
-                context.out.table_or_json(&Vec::from_iter(all.into_iter().map(row)))
+        (Some(topic), _) => store.read(store.kv().pending_records(topic)).await.and_then(|all| {
+            let row = |pending: PendingRecord| Row { json: pending.to_json(), pending };
+            context.out.table_or_json(&Vec::from_iter(all.into_iter().map(row)))
+        }),
+        (None, _) if args.scheduled => {
+            store.read(store.kv().scheduled_counts()).await.and_then(|all| {
+                let rows =
+                    all.into_iter().map(|(topic, scheduled)| ScheduledRow { topic, scheduled });
+                context.out.table_or_json(&Vec::from_iter(rows))
             })
         }
         (None, _) => {
@@ -78,20 +103,29 @@ pub(super) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     done
 }
 
+/// Discards the waiting records `through` a revision, or else the scheduled ones.
 async fn discard(
     store: &mut StoreSession,
     topic: &str,
-    revision: u64,
+    through: Option<u64>,
     review: &Review,
     context: &Context,
 ) -> Result<(), Failure> {
-    let loss = format!("discards the records that wait for {topic}, through revision {revision}");
+    let loss = match through {
+        Some(revision) => {
+            format!("discards the records that wait for {topic}, through revision {revision}")
+        }
+        None => format!("discards the records that transactions have scheduled for {topic}"),
+    };
     if review.dry_run {
-        return preview(&loss, json!({ "topic": topic, "through": revision }), context);
+        return preview(&loss, json!({ "topic": topic, "through": through }), context);
     }
     store.confirm(review, &loss)?;
     let kv = store.kv();
-    let discarded = store.write(&kv, kv.discard_pending(topic, revision)).await?;
+    let discarded = match through {
+        Some(revision) => store.write(&kv, kv.discard_pending(topic, revision)).await?,
+        None => store.write(&kv, kv.discard_scheduled(topic)).await?,
+    };
     if context.out.is_json() {
         context.out.json(&json!({ "topic": topic, "discarded": discarded }))
     } else {

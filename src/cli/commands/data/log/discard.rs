@@ -9,6 +9,7 @@ use std::time::Duration;
 use serde_json::json;
 use zmesh::ErrorCode;
 use zmesh::config::{Period, Size};
+use zmesh::kv::Kv;
 use zmesh::log::{Error, Topic, TopicOptions, TopicView};
 
 use super::{LogSession, topics};
@@ -53,6 +54,8 @@ pub(crate) struct TrimArgs {
     connect: Connect,
 }
 
+/// How long a deletion looks for the feeds of its topic.
+const FEEDS_TIMEOUT: Duration = Duration::from_millis(500);
 /// The offset that stands for the end of a topic.
 const END: u64 = u64::MAX;
 
@@ -84,7 +87,13 @@ pub(super) async fn delete(args: &DeleteArgs, context: &Context) -> Result<(), F
     let session = LogSession::open(&args.connect).await?;
     let topic = session.log.topic(args.topic.clone());
     let (session, found) = session.check(find(&topic)).await?;
-    let parts = found.map(|(view, scheduled)| whole(&view, scheduled)).unwrap_or_default();
+    let mut parts = found.map(|(view, scheduled)| whole(&view, scheduled)).unwrap_or_default();
+    // The deletion needs neither the store nor the right to read it.
+    let feeds = Kv::new(&session.client.node).with_timeout(FEEDS_TIMEOUT).feeds().await;
+    let feeds = feeds.into_iter().flatten().filter(|feed| feed.topic == args.topic);
+    parts.extend(feeds.map(|it| {
+        format!("the destination of feed {}, whose changes then fill the outbox", it.name)
+    }));
     let loss = TopicLoss { topic: &args.topic, parts };
     if args.dry_run {
         return loss.preview(session, context).await;

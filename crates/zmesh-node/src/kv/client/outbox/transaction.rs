@@ -2,19 +2,21 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use zmesh_base::feature::Feature;
 
 use crate::kv::client::write::issued_number;
-use crate::kv::client::{Fence, Task, Txn};
-use crate::kv::command::outbox::{Output, Transacted};
+use crate::kv::client::{Fence, Kv, Task, Txn};
+use crate::kv::command::outbox::{DelayedParcel, Output, Transacted};
 use crate::kv::command::{Condition, InvalidCommand, Operation, StepResult, Unmet};
 use crate::kv::error::Error;
-use crate::kv::table::TransactOutbox;
+use crate::kv::table::{TransactJobs, TransactOutbox};
+use crate::log::consumers::table::JobCheck;
 use crate::log::groups::Delivery;
 use crate::log::relayed::{Parcel, RelayedOffset};
+use crate::log::schedule::Due;
 use crate::log::{self, Claim, Topic, WithHeaders, is_name};
 
 /// A transaction that also appends records or acknowledges deliveries, created by
@@ -90,7 +92,25 @@ pub struct Committed {
 #[derive(Clone, Debug, Default)]
 struct Branch {
     appends: Vec<(Topic, Vec<WithHeaders>)>,
+    scheduled: Vec<(Topic, WithHeaders, Due)>,
     claims: Vec<Claim>,
+}
+
+/// When a record that a transaction schedules is appended.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct DeliveryTime(Due);
+
+impl From<Duration> for DeliveryTime {
+    /// This long after the transaction, on the cluster's clock.
+    fn from(delay: Duration) -> Self {
+        Self(Due::after(delay))
+    }
+}
+
+impl From<SystemTime> for DeliveryTime {
+    fn from(time: SystemTime) -> Self {
+        Self(Due::at(time))
+    }
 }
 
 impl Txn {
@@ -98,6 +118,17 @@ impl Txn {
     /// handle is for an [existing](Topic::existing) one: then the record waits for it.
     pub fn then_append(self, topic: &Topic, record: impl Into<WithHeaders>) -> OutboxTxn {
         OutboxTxn::from(self).then_append(topic, record)
+    }
+
+    /// Like [`then_append`](Self::then_append), after a [`Duration`] or at a [`SystemTime`]. The
+    /// record waits in the store, and counts against its limit. It needs feature level 5.
+    pub fn then_schedule(
+        self,
+        topic: &Topic,
+        record: impl Into<WithHeaders>,
+        when: impl Into<DeliveryTime>,
+    ) -> OutboxTxn {
+        OutboxTxn::from(self).then_schedule(topic, record, when)
     }
 
     /// Acknowledges a delivery if all conditions hold. The whole transaction is skipped if the
@@ -153,6 +184,28 @@ impl OutboxTxn {
         self
     }
 
+    /// See [`Txn::then_schedule`].
+    pub fn then_schedule(
+        mut self,
+        topic: &Topic,
+        record: impl Into<WithHeaders>,
+        when: impl Into<DeliveryTime>,
+    ) -> Self {
+        self.branches[0].scheduled.push((topic.clone(), record.into(), when.into().0));
+        self
+    }
+
+    /// Like [`then_schedule`](Self::then_schedule), if any condition fails.
+    pub fn otherwise_schedule(
+        mut self,
+        topic: &Topic,
+        record: impl Into<WithHeaders>,
+        when: impl Into<DeliveryTime>,
+    ) -> Self {
+        self.branches[1].scheduled.push((topic.clone(), record.into(), when.into().0));
+        self
+    }
+
     /// See [`Txn::then_ack`].
     pub fn then_ack(self, delivery: &Delivery) -> Self {
         self.then_claim(delivery.claim())
@@ -197,25 +250,24 @@ impl OutboxTxn {
         let Self { txn: Txn { kv, edit }, branches: [then, otherwise] } = self;
         let mut kv = issued_number(&edit).map_or_else(|| kv.clone(), |number| kv.of_number(number));
         kv.require(Feature::Outbox).await?;
-        let source = kv.client.node().unique_id();
-        let outputs = [then.output(true).await?, otherwise.output(true).await?];
-        let repeated =
-            then.repeated(&outputs[0], 0).chain(otherwise.repeated(&outputs[1], then.claims.len()));
-        let repeated = Vec::from_iter(repeated);
-        let mut command = TransactOutbox { source, checked: 0, edit, outputs };
+        let delayed = [then.delayed().await?, otherwise.delayed().await?];
+        if delayed.iter().any(|it| !it.is_empty()) {
+            kv.require(Feature::JobTransactions).await?;
+        }
+        let (source, outputs) = (kv.client.node().unique_id(), Default::default());
+        let base = TransactOutbox { source, checked: 0, edit, outputs };
+        let mut command = TransactJobs { revocations: Vec::new(), delayed, base };
+        let mut may_be_cached = true;
         loop {
-            let transacted = if repeated.is_empty() {
-                kv.command(&command).await?.found
+            let positions = prepare(&mut command, [&then, &otherwise], may_be_cached).await?;
+            let transacted = if positions.is_empty() {
+                submit(&kv, &command).await?
             } else {
-                Transacted::Processed {
-                    revision: kv.state().await?.revision,
-                    positions: repeated.clone(),
-                }
+                Transacted::Processed { revision: kv.state().await?.revision, positions }
             };
             match transacted {
                 Transacted::Unchecked { revision } => {
-                    command.checked = revision;
-                    command.outputs = [then.output(false).await?, otherwise.output(false).await?];
+                    (command.base.checked, may_be_cached) = (revision, false);
                     // An idempotency key would return the same response again.
                     kv.client = kv.client.without_key();
                 }
@@ -252,6 +304,46 @@ impl OutboxTxn {
     }
 }
 
+/// Fills in the outputs and the revocations. Returns the positions of the deliveries that are known
+/// to count as processed.
+async fn prepare(
+    command: &mut TransactJobs,
+    branches: [&Branch; 2],
+    may_be_cached: bool,
+) -> Result<Vec<u32>, Error> {
+    let (mut processed, mut first, mut revocations) = (Vec::new(), 0, BTreeMap::new());
+    for (branch, output) in branches.into_iter().zip(&mut command.base.outputs) {
+        *output = branch.output(may_be_cached).await?;
+        processed.extend(branch.repeated(output, first));
+        for (position, (claim, job)) in (first..).zip(branch.claims.iter().zip(&output.jobs)) {
+            let JobCheck { is_finished, revocations: count } = claim.check(may_be_cached).await?;
+            processed.extend(u32::try_from(position).ok().filter(|_| is_finished));
+            let Some(count) = count else { continue };
+            // A later job must fence all earlier ones, and an earlier one must be fenced.
+            if *revocations.entry(job.group.clone()).or_insert(count) != count && may_be_cached {
+                return Box::pin(prepare(command, branches, false)).await;
+            }
+        }
+        first += branch.claims.len();
+    }
+    command.revocations = revocations.into_iter().collect();
+    processed.sort_unstable();
+    processed.dedup();
+    Ok(processed)
+}
+
+/// Uses the command of feature level 4 if that is enough, or if the store has no other yet.
+async fn submit(kv: &Kv, command: &TransactJobs) -> Result<Transacted, Error> {
+    let is_plain = command.delayed.iter().all(Vec::is_empty)
+        && (command.revocations.is_empty()
+            || !Feature::JobTransactions.is_enabled_at(kv.client.agreed_level()));
+    Ok(if is_plain {
+        kv.command(&command.base).await?.found
+    } else {
+        kv.command(command).await?.found
+    })
+}
+
 impl IntoFuture for OutboxTxn {
     type Output = Result<Committed, Error>;
     type IntoFuture = Task<Committed>;
@@ -286,19 +378,39 @@ impl Branch {
     async fn output(&self, may_be_cached: bool) -> Result<Output, Error> {
         let mut output = Output::default();
         for (topic, records) in &self.appends {
-            if !is_name(topic.name().as_bytes()) {
-                return Err(InvalidCommand::Name.into());
-            }
-            let parcel = Parcel::new(topic.name_bytes(), topic.must_exist(), records);
-            let parcel = parcel.map_err(log::Error::from)?;
-            topic.check_parcel(&parcel).await?;
-            output.parcels.push(parcel);
+            output.parcels.push(checked_parcel(topic, records).await?);
         }
         for claim in &self.claims {
             output.jobs.push(claim.job(may_be_cached).await?);
         }
         Ok(output)
     }
+
+    async fn delayed(&self) -> Result<Vec<DelayedParcel>, Error> {
+        let mut delayed = Vec::new();
+        for (topic, record, due) in &self.scheduled {
+            let delay = match *due {
+                Due::After(delay) => delay,
+                Due::At(time) => time.saturating_sub(topic.unix_ms()),
+            };
+            if Duration::from_millis(delay) > log::SCHEDULE_DELAY_MAX {
+                return Err(log::Error::from(log::Refusal::ScheduleTooFar).into());
+            }
+            let parcel = checked_parcel(topic, std::slice::from_ref(record)).await?;
+            delayed.push(DelayedParcel { due: *due, parcel });
+        }
+        Ok(delayed)
+    }
+}
+
+async fn checked_parcel(topic: &Topic, records: &[WithHeaders]) -> Result<Parcel, Error> {
+    if !is_name(topic.name().as_bytes()) {
+        return Err(InvalidCommand::Name.into());
+    }
+    let parcel = Parcel::new(topic.name_bytes(), topic.must_exist(), records);
+    let parcel = parcel.map_err(log::Error::from)?;
+    topic.check_parcel(&parcel).await?;
+    Ok(parcel)
 }
 
 impl Committed {

@@ -101,6 +101,11 @@ impl Group {
         Ok(Feature::GroupChanges.is_enabled_at(self.topic().client().await?.agreed_level()))
     }
 
+    /// Whether all members count the records that were finished behind a consumer's back.
+    pub(super) async fn checks_jobs(&self) -> Result<bool, Error> {
+        Ok(Feature::JobTransactions.is_enabled_at(self.topic().client().await?.agreed_level()))
+    }
+
     async fn change<R>(&self, row: R) -> Result<R::Response, GroupError>
     where
         R: Row<Table = ConsumerCommand, Error = Malformed>,

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use super::error::GroupError;
 use super::group::Group;
 use crate::codec::{Name, Wire};
+use crate::log::consumers::table::{CheckJob, JobCheck};
 use crate::log::{Bookmark, Error, ReadLimits, Refusal};
 
 /// A delivery, without the right to settle it.
@@ -25,6 +26,7 @@ pub(super) enum Claimed {
     /// `is_processed` is shared with the delivery.
     Delivered {
         offset: u64,
+        revocations: Option<u64>,
         is_processed: Arc<AtomicBool>,
     },
     Receipt(Bookmark),
@@ -75,6 +77,23 @@ impl Claim {
         let lineage = lineage.ok_or(GroupError::Stale { offset })?;
         let group = GroupId { topic: topic.name_bytes(), name, id: lineage.id };
         Ok(ClaimedJob { group, epoch: lineage.epoch(offset), offset })
+    }
+
+    /// The state of the job: with `may_be_cached` as of its delivery, if that is known.
+    pub(crate) async fn check(&self, may_be_cached: bool) -> Result<JobCheck, GroupError> {
+        let offset = match self.record {
+            Claimed::Delivered { revocations, .. } if may_be_cached || revocations.is_none() => {
+                return Ok(JobCheck { is_finished: false, revocations });
+            }
+            Claimed::Delivered { offset, .. } | Claimed::Receipt(Bookmark { offset, .. }) => offset,
+        };
+        if !self.group.checks_jobs().await? {
+            return Ok(JobCheck::default());
+        }
+        self.group
+            .topic()
+            .query_groups(CheckJob { group: self.group.name().to_owned(), offset })
+            .await
     }
 
     /// Makes the delivery count as acknowledged, however it is settled or dropped.

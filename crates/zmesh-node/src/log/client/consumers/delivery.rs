@@ -67,6 +67,8 @@ pub(crate) struct DeliveryTicket {
     counted: Option<Counted>,
     /// Set by a store transaction that has acknowledged the record.
     is_processed: OnceLock<Arc<AtomicBool>>,
+    /// See [`JobCheck::revocations`](crate::log::consumers::table::JobCheck::revocations).
+    revocations: Option<u64>,
 }
 
 /// The sending end of the settlement queue. The queue needs no limit, because the number of
@@ -211,7 +213,11 @@ impl Delivery {
     #[doc(hidden)]
     pub fn claim(&self) -> Claim {
         let is_processed = Arc::clone(self.ticket.is_processed.get_or_init(Arc::default));
-        let record = Claimed::Delivered { offset: self.offset, is_processed };
+        let record = Claimed::Delivered {
+            offset: self.offset,
+            revocations: self.ticket.revocations,
+            is_processed,
+        };
         Claim {
             group: Arc::clone(&self.group),
             member: self.ticket.member,
@@ -268,7 +274,13 @@ impl DeliveryTicket {
             expires,
             counted: None,
             is_processed: OnceLock::new(),
+            revocations: None,
         }
+    }
+
+    pub(super) fn with_revocations(mut self, revocations: Option<u64>) -> Self {
+        self.revocations = revocations;
+        self
     }
 
     /// Acknowledges a record that the topic no longer contains.

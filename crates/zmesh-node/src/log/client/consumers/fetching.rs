@@ -21,7 +21,7 @@ use super::recent::{DecodedPage, LIFETIME, RecentPages};
 use crate::error::ErrorCode;
 use crate::id::NodeId;
 use crate::log::bookmark::TopicOrigin;
-use crate::log::consumers::table::{FetchRecords, KeepMember, LeaveGroup, RenewMember};
+use crate::log::consumers::table::{FetchJobs, FetchRecords, KeepMember, LeaveGroup, RenewMember};
 use crate::log::consumers::{Delivered, Refusal, Settlement};
 use crate::log::{self, Error, ReadLimits, Stored};
 use crate::node::lifecycle::Phase;
@@ -228,9 +228,16 @@ impl FetchTask {
         // This expiry errs on the early side: the consumer group starts the ack timeout later, when
         // it assigns the records.
         let expires = self.consumer.node.clock().now() + self.consumer.options().ack_timeout;
-        let answer = self.group.propose(FetchRecords { group, member, max }).await?;
-        *index = answer.1.index;
-        let (node, fetched) = (answer.0.clone(), decode::<FetchRecords>(answer)?);
+        let fetch = FetchRecords { group, member, max };
+        let (node, (fetched, revocations)) = if self.group.checks_jobs().await? {
+            let answer = self.group.propose(FetchJobs { fetch }).await?;
+            *index = answer.1.index;
+            (answer.0.clone(), decode::<FetchJobs>(answer)?)
+        } else {
+            let answer = self.group.propose(fetch).await?;
+            *index = answer.1.index;
+            (answer.0.clone(), (decode::<FetchRecords>(answer)?, None))
+        };
         let ticket = |delivered: &Delivered| {
             let Delivered { offset, delivery, .. } = *delivered;
             DeliveryTicket::new(
@@ -239,6 +246,7 @@ impl FetchTask {
                 expires,
                 self.settler.clone(),
             )
+            .with_revocations(revocations)
         };
         let mut fetched: Vec<_> = fetched.iter().map(|of| (*of, ticket(of))).collect();
         fetched.sort_by_key(|(delivered, _)| delivered.offset);

@@ -177,7 +177,7 @@ impl Member {
     }
 
     /// The options of the consumer group, as of the last heartbeat.
-    pub(super) fn options(&self) -> GroupOptions {
+    pub fn options(&self) -> GroupOptions {
         self.consumer.options()
     }
 

@@ -49,7 +49,7 @@ impl RightsCheck<'_, '_> {
                 return self.batch(RedisBatch::from_bytes(it.batch), false, RedisBatch::encode);
             }
 
-            Q::ListBacklogs(_) => {
+            Q::CountDelayed(_) | Q::ListBacklogs(_) => {
                 let topics = restriction::topics(self.rights(), &[Append, Consume, Manage]);
                 self.restrict().topics = topics;
                 Ok(())

@@ -37,6 +37,26 @@ pub(super) fn is_checked(store: &KeyStore, group: &GroupId, checked: u64) -> boo
         || checked >= number(store.get(FORGOTTEN).map(|it| it.value()))
 }
 
+/// Whether a job may have been revoked, and a later one of its key processed, since it was delivered
+/// with this count of `revocations` or was last `checked`.
+pub(super) fn is_overtaken(
+    store: &KeyStore,
+    group: &GroupId,
+    revocations: u64,
+    checked: u64,
+) -> bool {
+    store
+        .get(&mark(group))
+        .is_some_and(|it| revocations < number(Some(it.value())) && checked < it.revision)
+}
+
+/// Records the revocations that a transaction knew of. Only a recovery of the log lowers them.
+pub(super) fn note_revocations(draft: &mut Draft<'_>, group: &GroupId, revocations: u64) {
+    if draft.get(&mark(group)).is_some_and(|value| number(Some(value)) != revocations) {
+        draft.put(mark(group), Bytes::copy_from_slice(&revocations.to_le_bytes()));
+    }
+}
+
 /// The consumer groups that have rows.
 pub(in crate::kv::machine) fn groups(store: &KeyStore) -> Vec<GroupId> {
     let (mut groups, mut rest) = (Vec::new(), KeyRange::prefix(PROCESSED));

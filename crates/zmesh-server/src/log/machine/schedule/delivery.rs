@@ -29,12 +29,13 @@ impl LogMachine {
         self.with_schedule(name, |schedule| schedule.is_due = true).ok();
     }
 
-    /// The topics that wait for a release. A mirror waits for its source or its promotion instead.
+    /// The topics that wait for a release. A mirror waits for its source or its promotion instead,
+    /// and a full topic for its consumers.
     pub(in crate::log::machine) fn due_topics(
         &self,
     ) -> impl Iterator<Item = (&Bytes, &TopicState)> {
         let topics = self.schedules.due.iter().filter_map(|it| Some((it, &**self.topics.get(it)?)));
-        topics.filter(|(_, topic)| !topic.is_mirror())
+        topics.filter(|(_, topic)| !topic.is_mirror() && !topic.is_full())
     }
 
     /// Builds the next release, which is empty if nothing is due.

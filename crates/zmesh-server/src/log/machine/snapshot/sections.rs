@@ -1,4 +1,4 @@
-//! The tagged sections of a log snapshot, which hold the state that feature level 4 adds.
+//! The tagged sections of a log snapshot, which hold the state that feature levels 4 and 5 add.
 //!
 //! ```text
 //! sections  (tag u8 | bytes u64 | body)... | 0        by tag; an empty body is left out
@@ -7,6 +7,7 @@
 //! 3, 4      see `schedule.rs`
 //! 5 outbox  see `relayed.rs`                                                         of the machine
 //! 7 index   pages u64 | (position among the points u64 | log index u64)...           of a topic
+//! 8 queue   options | holds u32 | (name | offset u64 | until ms u64)...              of a topic
 //! ```
 //!
 //! Pure. A section is a row in [`OF_TOPIC`] or [`OF_MACHINE`].
@@ -17,12 +18,16 @@ use std::io::{self, Read, Write};
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{SnapshotInput, require, schedule};
+use crate::codec::{Encoding, List, Name, Plain};
 use crate::log::machine::LogMachine;
 use crate::log::machine::relayed::RelayState;
 use crate::log::machine::timers::LogTimer;
+use crate::log::machine::topic::queue::QueueState;
 use crate::log::machine::topic::{Copied, TopicState};
 use crate::log::name::put_name;
 use crate::replica::{InvalidSnapshot, Logged};
+
+type QueueEncoding = (Plain, List<(Name, Plain)>);
 
 /// A part of the state of a `T`.
 pub(super) struct Section<T> {
@@ -41,6 +46,8 @@ pub(super) const OF_TOPIC: &[Section<TopicState>] = &[
     Section { tag: 4, put: schedule::put_schedule, read: schedule::read_schedule },
     // The index points that stand for pages.
     Section { tag: 7, put: put_pages, read: read_pages },
+    // Queues.
+    Section { tag: 8, put: put_queue, read: read_queue },
 ];
 
 /// The sections that follow the last topic, sorted by tag.
@@ -113,6 +120,26 @@ fn read_pages(
         require(topic.points.restore_page(position, entry), "invalid index page")?;
     }
     require(count > 0, "empty index section")
+}
+
+fn put_queue(out: &mut BytesMut, topic: &TopicState) {
+    if topic.queue != QueueState::default() {
+        let holds = Vec::from_iter(topic.queue.holds.clone());
+        QueueEncoding::write(&(topic.queue.options, holds), out);
+    }
+}
+
+fn read_queue(
+    input: &mut SnapshotInput<'_>,
+    topic: &mut TopicState,
+) -> Result<(), InvalidSnapshot> {
+    let (mut section, mut canonical) = (Vec::new(), BytesMut::new());
+    input.0.read_to_end(&mut section)?;
+    if let Ok((options, holds)) = QueueEncoding::decode(Bytes::copy_from_slice(&section)) {
+        topic.queue = QueueState { options, holds: Vec::into_iter(holds).collect() };
+    }
+    put_queue(&mut canonical, topic);
+    require(canonical == section, "invalid queue section")
 }
 
 fn put_mirror(out: &mut BytesMut, topic: &TopicState) {

@@ -6,8 +6,11 @@
 use super::TopicState;
 
 impl TopicState {
-    /// Drops records beyond the size and count limits.
+    /// Drops records beyond the size and count limits, unless those reject appends instead.
     pub(crate) fn trim_to_size(&mut self) {
+        if self.queue.options.rejects_when_full {
+            return;
+        }
         if let Some(bytes) = self.options.bytes {
             while let Some(front) = self.points.front() {
                 if self.points.len() == 1 || self.bytes - u64::from(front.bytes) < bytes {

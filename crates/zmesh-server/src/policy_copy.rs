@@ -1,10 +1,6 @@
-//! Shell: Restores the access policy of a dump.
-//!
-//! It is restored before any data, so that no client sees what the policy would hide.
+//! Shell: Applies the access policy of a dump, or of the source of a mirror.
 
 use zmesh_node::access::{self, Access, Change, Definition, Rejected};
-
-use super::error::ImportError;
 
 /// How often a restore is repeated because somebody else has changed the policy meanwhile.
 const CONFLICTS_MAX: usize = 8;
@@ -13,11 +9,11 @@ const CONFLICTS_MAX: usize = 8;
 /// policy with rules or enforcement alone, because the dump would bring back what was withdrawn since.
 ///
 /// Join tokens are omitted: whoever held one for the lost cluster could join the new one.
-pub(super) async fn restore(
+pub(crate) async fn restore(
     access: &Access,
     mut backup: Definition,
     is_merge: bool,
-) -> Result<bool, ImportError> {
+) -> Result<bool, access::Error> {
     let join_tokens = std::mem::take(&mut backup.join_tokens).len();
     let mut conflicts = 0;
     loop {
@@ -31,7 +27,7 @@ pub(super) async fn restore(
             Err(access::Error::Rejected(Rejected::Conflict(_))) if conflicts < CONFLICTS_MAX => {
                 conflicts += 1;
             }
-            Err(error) => return Err(error.into()),
+            Err(error) => return Err(error),
             Ok(_) => {
                 if join_tokens > 0 {
                     tracing::warn!(

@@ -1,0 +1,50 @@
+//! Shell: Makes a topic a job queue, and reads its state as one.
+
+use zmesh_base::feature::Feature;
+
+use super::Topic;
+use crate::log::table::{ConfigureQueue, GetQueue};
+use crate::log::{Error, QueueOptions, QueueStatus, Refusal, request};
+
+impl Topic {
+    /// Replaces the queue options, and creates the topic if it is missing. They are independent of
+    /// its other [options](Self::configure).
+    ///
+    /// With [`until_consumed`](QueueOptions#structfield.until_consumed), this discards the records
+    /// that all consumer groups and cursors have finished already.
+    ///
+    /// # Errors
+    ///
+    /// [`Error`]; [`Refusal::Outdated`] if a member runs an earlier release. With
+    /// [`Effect::Unknown`](crate::error::Effect::Unknown) it may have taken effect.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future does not cancel the operation, which may still take effect.
+    pub async fn configure_queue(&self, options: QueueOptions) -> Result<QueueStatus, Error> {
+        if !self.gains(Feature::Queues).await? {
+            return Err(Refusal::Outdated.into());
+        }
+        let (topic, must_exist) = (self.valid_name()?, self.must_exist);
+        self.command(None, ConfigureQueue { topic, must_exist, options }).await
+    }
+
+    /// Returns the queue options, and what keeps the oldest record from being discarded.
+    ///
+    /// # Errors
+    ///
+    /// [`Error`]; a read has no side effects.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    pub async fn queue_status(&self) -> Result<QueueStatus, Error> {
+        match request::query(&*self.client().await?, GetQueue { topic: self.valid_name()? }).await {
+            // A leader of an earlier release does not know the query, and has no queues.
+            Err(Error::Refused(Refusal::Invalid)) => {
+                self.view().await.map(|_| QueueStatus::default())
+            }
+            status => status,
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! The records that transactions have scheduled.
+//!
+//! They wait in the store and not in the log's schedule, so that they are part of the same state as
+//! the keys in every copy. A tick moves them to their lane, as a transaction of its revision would.
+//!
+//! Pure.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::{BYTES_MAX, ENTRIES_MAX, EntryStamp, Maintained};
+use crate::codec::Wire;
+use crate::kv::command::outbox::{DelayedParcel, LaneEntry, LaneItem};
+use crate::kv::command::{KeyRange, LogTime};
+use crate::kv::machine::KvMachine;
+use crate::kv::machine::draft::Draft;
+use crate::kv::machine::version::Version;
+use crate::kv::outbox::{DELAYED, delayed_of, delayed_row};
+use crate::log::SCHEDULE_DELAY_MAX;
+use crate::log::relayed::sequence;
+use crate::log::schedule::Due;
+
+/// The number and the size of the delayed records of each topic, derived from their rows.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub(in crate::kv::machine) struct DelayedSizes(BTreeMap<Bytes, (u64, u64)>);
+
+impl DelayedSizes {
+    /// Updates the sizes when a row is written or deleted.
+    pub(in crate::kv::machine) fn replaced(
+        &mut self,
+        name: &[u8],
+        before: Option<&Version>,
+        after: Option<&Version>,
+    ) {
+        for (row, is_added) in [(before, false), (after, true)] {
+            let Some(row) = row.filter(|_| name.starts_with(DELAYED)) else { continue };
+            let topic = Bytes::copy_from_slice(topic_of(row.value()));
+            let (count, bytes) = self.0.remove(&topic).unwrap_or_default();
+            let change = if is_added { u64::saturating_add } else { u64::saturating_sub };
+            let size = (change(count, LaneEntry::count(row.value())), change(bytes, row.cost()));
+            self.0.extend((size.1 > 0).then_some((topic, size)));
+        }
+    }
+
+    /// Each topic with the number and the size of its records.
+    pub(in crate::kv::machine) fn iter(&self) -> impl Iterator<Item = (&Bytes, u64, u64)> {
+        self.0.iter().map(|(topic, (count, bytes))| (topic, *count, *bytes))
+    }
+}
+
+impl Draft<'_> {
+    pub(super) fn delay(&mut self, stamp: EntryStamp, ordinal: u64, delayed: DelayedParcel) {
+        let time = stamp.time;
+        let delay = match delayed.due {
+            Due::After(delay) => delay,
+            Due::At(at) => time.to_log(at).saturating_sub(time.now),
+        };
+        let longest = u64::try_from(SCHEDULE_DELAY_MAX.as_millis()).unwrap_or(u64::MAX);
+        // A stamp is rounded down.
+        let due = time.now + delay.min(longest) + 1;
+        let entry = LaneEntry { time: time.to_wall(due), item: LaneItem::Records(delayed.parcel) };
+        self.put(delayed_row(due, sequence(stamp.revision, ordinal)), entry.to_bytes());
+    }
+
+    /// Moves the first entries that are due to their lanes.
+    pub(in crate::kv::machine) fn release_due(&mut self, revision: u64, time: LogTime) {
+        let (store, mut bytes) = (self.store, 0);
+        let due = KeyRange::between(DELAYED, delayed_row(time.now + 1, 0));
+        for (ordinal, row) in (0..).zip(store.range(&due).take(ENTRIES_MAX)) {
+            self.change(Bytes::copy_from_slice(row.key()), None);
+            if let Ok(entry) = LaneEntry::from_bytes(Bytes::copy_from_slice(row.value())) {
+                self.enqueue(EntryStamp::new(revision, time), ordinal, entry.item);
+            }
+            bytes += row.value().len();
+            if bytes > BYTES_MAX {
+                break;
+            }
+        }
+    }
+}
+
+impl KvMachine {
+    /// The first time later than `after` at which an entry is due.
+    pub(in crate::kv::machine) fn next_delayed(&self, after: u64) -> Option<u64> {
+        self.index.delayed.0.first_key_value()?;
+        let later = KeyRange::between(
+            delayed_row(after.saturating_add(1), 0),
+            KeyRange::prefix(DELAYED).end,
+        );
+        self.store.range(&later).find_map(|row| delayed_of(row.key())).map(|(due, _)| due)
+    }
+
+    pub(in crate::kv::machine) fn discard_delayed(
+        &mut self,
+        revision: u64,
+        topic: &[u8],
+    ) -> Maintained {
+        self.maintain(revision, |machine, draft| {
+            let rows = machine.store.range(&KeyRange::prefix(DELAYED));
+            let discard = |row: &Version| {
+                draft.change(Bytes::copy_from_slice(row.key()), None);
+                LaneEntry::count(row.value())
+            };
+            Ok(rows
+                .filter(|row| topic_of(row.value()) == topic)
+                .take(ENTRIES_MAX)
+                .map(discard)
+                .sum())
+        })
+    }
+}
+
+/// The topic of an encoded entry, which follows its time and its kind.
+fn topic_of(entry: &[u8]) -> &[u8] {
+    let name = entry.get(size_of::<u64>() + 1..).and_then(<[u8]>::split_first);
+    name.and_then(|(length, rest)| rest.get(..usize::from(*length))).unwrap_or_default()
+}

@@ -1,0 +1,110 @@
+//! What a topic keeps and accepts as a job queue.
+//!
+//! The finished records before the first unfinished one are trimmed at once. Those behind it go in a
+//! compaction round, which the leader starts for a [pinned](PinnedQueue) queue.
+//!
+//! Pure and deterministic.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::TopicState;
+use crate::codec::{Name, Wire};
+use crate::log::control::MARK;
+use crate::log::{HolderKind, QueueHolder, QueueOptions, QueueStatus};
+
+/// The state of a topic as a queue.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub(crate) struct QueueState {
+    pub(crate) options: QueueOptions,
+    /// By the name of the mirror or dump.
+    pub(crate) holds: BTreeMap<Bytes, CopyHold>,
+}
+
+/// Keeps the records from an offset on, until a log time.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Wire)]
+pub(crate) struct CopyHold {
+    pub(crate) offset: u64,
+    pub(crate) until: u64,
+}
+
+/// A queue in which most offsets below `until` are finished, but not the first.
+#[derive(Clone, Debug, Eq, PartialEq, Wire)]
+pub(crate) struct PinnedQueue {
+    #[wire(with = Name)]
+    pub(crate) topic: Bytes,
+    pub(crate) id: u64,
+    pub(crate) until: u64,
+    /// Grows by one or more with every record that becomes dispensable.
+    pub(crate) progress: u64,
+    /// About how many records a round would rewrite.
+    pub(crate) survivors: u64,
+}
+
+impl TopicState {
+    /// Whether the topic rejects appends.
+    pub(crate) fn is_full(&self) -> bool {
+        let records = || match self.groups.unfinished_max(self.bounds()) {
+            Some(unfinished) if self.queue.options.until_consumed => {
+                let cursors = self.readers(u64::MAX).map(|(offset, ..)| offset);
+                let read = cursors.min().unwrap_or(self.next);
+                unfinished.max(self.next.saturating_sub(read.max(self.first)))
+            }
+            Some(_) | None => self.next - self.first,
+        };
+        self.queue.options.rejects_when_full
+            && (self.options.bytes.is_some_and(|limit| self.bytes >= limit)
+                || self.options.records.is_some_and(|limit| records() >= limit))
+    }
+
+    /// The lowest offset that is needed at log time `now`, and by whom.
+    fn oldest_need(&self, now: u64) -> Option<(u64, HolderKind, &[u8])> {
+        let of_groups = self.groups.oldest_unfinished().min()?;
+        self.readers(now).chain([of_groups]).min()
+    }
+
+    /// The offset below which the records are to be discarded, if there are such records.
+    pub(crate) fn consumed(&self, now: u64) -> Option<u64> {
+        let (offset, ..) = self.queue.options.until_consumed.then(|| self.oldest_need(now))??;
+        Some(offset.min(self.next)).filter(|offset| *offset > self.first)
+    }
+
+    pub(crate) fn queue_status(&self, now: u64) -> QueueStatus {
+        let holder = |(offset, kind, name): (u64, _, _)| {
+            QueueHolder::new(offset.max(self.first), kind, String::from_utf8_lossy(name).into())
+        };
+        let held_by = self.oldest_need(now).map(holder).filter(|it| it.offset < self.next);
+        QueueStatus::new(self.queue.options, self.is_full(), held_by)
+    }
+
+    /// Describes the topic if a round would discard much. Key compaction has rounds of its own.
+    pub(crate) fn pinned(&self, name: &Bytes, now: u64) -> Option<PinnedQueue> {
+        if !self.queue.options.until_consumed || self.options.compaction.is_some() {
+            return None;
+        }
+        let (read, finished) = self.groups.progress()?;
+        let until = self.readers(now).map(|(offset, ..)| offset).fold(read, u64::min);
+        let until = self.round_down(until.min(self.points.last()?.offset))?;
+        let unfinished = self.groups.unfinished_max(self.bounds())?;
+        let behind = unfinished.saturating_sub(self.next.saturating_sub(read));
+        (until.saturating_sub(self.first) > 2 * behind).then(|| PinnedQueue {
+            topic: name.clone(),
+            id: self.id,
+            until,
+            progress: finished.saturating_add(until),
+            survivors: behind + (self.next - until),
+        })
+    }
+
+    /// The cursors, and the holds that have not ended at log time `now`. Producers never wait for a
+    /// copy, so holds count only while a quarter of the size limit is free.
+    fn readers(&self, now: u64) -> impl Iterator<Item = (u64, HolderKind, &[u8])> {
+        let cursors = self.cursors.iter().filter(|(name, _)| *name != MARK);
+        let is_filling_up = self.options.bytes.is_some_and(|limit| self.bytes > limit - limit / 4);
+        let holds = self.queue.holds.iter().filter(move |it| it.1.until > now && !is_filling_up);
+        cursors
+            .map(|(name, offset)| (*offset, HolderKind::Cursor, &name[..]))
+            .chain(holds.map(|(name, hold)| (hold.offset, HolderKind::Copy, &name[..])))
+    }
+}

@@ -1,0 +1,249 @@
+//! The records that mirrored keys depend on, and that their topics may not have yet.
+//!
+//! A mirror of keys writes the source's outbox entries into the target's store before the keys of
+//! their revision. They stay until the mirrored topic has them. So the target has every record that
+//! its keys' transactions have emitted: in the topic, or in its [`HeldTail`].
+//!
+//! ```text
+//! _mirror/held/e/TOPIC/CLUSTER/LAST-FIRST    entries, by sequence number
+//! _mirror/held/p/TOPIC/CLUSTER/LAST-FIRST    where the cluster has appended them
+//! _mirror/held/d/TOPIC/CLUSTER/LAST-FIRST    an entry that is not due yet
+//! _mirror/held/f/CLUSTER/REVISION-SEQUENCE   the key of one that was released in this revision
+//! ```
+//!
+//! `CLUSTER` is the store that has committed them. A chain of mirrors passes the keys on unchanged.
+//!
+//! Pure.
+
+pub(super) mod holder;
+pub(super) mod store;
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use uuid::Uuid;
+
+use crate::codec::{Encoding, List, Plain, Wire};
+use crate::kv::OutboxCommand;
+use crate::kv::command::outbox::LaneEntry;
+use crate::kv::table::{RestoreDelayed, RestoreParcel};
+use crate::log::WithHeaders;
+use crate::log::relayed::{Parcel, Placements, revision_of};
+
+pub(super) const PREFIX: &str = "_mirror/held/";
+
+/// The encoding of the entries in one key.
+type AsEntries = List<(Plain, Plain)>;
+
+/// What a key holds.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum HeldKind {
+    Delayed,
+    Entries,
+    Placements,
+    Released,
+}
+
+/// The name of a key that belongs to a topic.
+#[derive(Clone, Debug, Eq, PartialEq)]
+pub(super) struct HeldName {
+    pub(super) kind: HeldKind,
+    pub(super) topic: String,
+    pub(super) cluster: Uuid,
+    /// The highest sequence number that the key is about.
+    pub(super) last: u128,
+}
+
+/// What a topic lacks of the records that the keys have emitted.
+#[derive(Debug, Default)]
+pub(crate) struct HeldTail {
+    /// The records that the source had appended, by offset.
+    pub(crate) placed: BTreeMap<u64, WithHeaders>,
+    /// The entries that it had not, in order, followed by those that were not due.
+    pub(crate) waiting: Vec<WaitingEntry>,
+    /// Whether the source had appended some at offsets that are not known. Those are left out.
+    pub(crate) is_partial: bool,
+}
+
+/// An entry of a source's outbox.
+#[derive(Clone, Debug)]
+pub(crate) struct WaitingEntry {
+    /// Stands for the source's store.
+    pub(crate) origin: u64,
+    pub(crate) sequence: u128,
+    /// In milliseconds since the Unix epoch.
+    pub(crate) due: Option<u64>,
+    pub(crate) parcel: Parcel,
+}
+
+/// What is held of one cluster for one topic.
+#[derive(Debug, Default)]
+pub(super) struct HeldLane {
+    entries: BTreeMap<u128, Parcel>,
+    placements: Vec<Placements>,
+    delayed: BTreeMap<u128, LaneEntry>,
+}
+
+impl HeldKind {
+    pub(super) const OF_TOPICS: [Self; 3] = [Self::Entries, Self::Delayed, Self::Placements];
+
+    /// The prefix of all keys of this kind.
+    pub(super) fn prefix(self) -> String {
+        let letter = match self {
+            Self::Delayed => 'd',
+            Self::Entries => 'e',
+            Self::Placements => 'p',
+            Self::Released => 'f',
+        };
+        format!("{PREFIX}{letter}/")
+    }
+
+    /// The prefix of a topic's keys of this kind.
+    pub(super) fn of_topic(self, topic: &str) -> String {
+        format!("{}{topic}/", self.prefix())
+    }
+
+    /// The key for the sequence numbers from `first` to `last`.
+    pub(super) fn key(self, topic: &str, cluster: Uuid, first: u128, last: u128) -> Bytes {
+        format!("{}{cluster}/{last:032x}-{first:032x}", self.of_topic(topic)).into()
+    }
+}
+
+impl HeldName {
+    pub(super) fn parse(key: &[u8]) -> Option<Self> {
+        let key = str::from_utf8(key).ok()?;
+        let kind = HeldKind::OF_TOPICS.into_iter().find(|it| key.starts_with(&it.prefix()))?;
+        let mut parts = key[kind.prefix().len()..].split('/');
+        let (topic, cluster) = (parts.next()?.to_owned(), parts.next()?.parse().ok()?);
+        let last = u128::from_str_radix(parts.next()?.split('-').next()?, 16).ok()?;
+        Some(Self { kind, topic, cluster, last })
+    }
+}
+
+/// The key which says that the delayed entry with this sequence number was released in a revision.
+pub(super) fn released_key(cluster: Uuid, revision: u64, sequence: u128) -> Bytes {
+    format!("{}{cluster}/{revision:016x}-{sequence:032x}", HeldKind::Released.prefix()).into()
+}
+
+/// Whether keys at these revisions are past the release that a [`released_key`] stands for.
+pub(super) fn is_released(key: &[u8], revisions: &BTreeMap<Uuid, u64>) -> bool {
+    let is_past = || {
+        let name = str::from_utf8(key).ok()?.strip_prefix(&HeldKind::Released.prefix())?;
+        let (cluster, rest) = name.split_once('/')?;
+        let revision = u64::from_str_radix(rest.split('-').next()?, 16).ok()?;
+        Some(*revisions.get(&cluster.parse().ok()?)? >= revision)
+    };
+    is_past().unwrap_or(false)
+}
+
+pub(super) fn encode_entries(entries: &Vec<(u128, Parcel)>) -> Bytes {
+    AsEntries::encode(entries)
+}
+
+impl WaitingEntry {
+    /// The command that adds the entry to the outbox of a store, once. For `source`, see
+    /// [`TransactOutbox`](crate::kv::table::TransactOutbox).
+    pub(crate) fn into_command(self, source: u64) -> OutboxCommand {
+        let Self { origin, sequence, due, parcel } = self;
+        // Delayed entries have an order of their own.
+        let origin = if due.is_some() { !origin } else { origin };
+        let restore = RestoreParcel { source, origin, sequence, parcel };
+        match due {
+            Some(due) => OutboxCommand::RestoreDelayed(RestoreDelayed { due, restore }),
+            None => OutboxCommand::RestoreParcel(restore),
+        }
+    }
+}
+
+impl HeldLane {
+    /// Takes in a key. One that cannot be decoded counts as missing.
+    pub(super) fn add(&mut self, name: &HeldName, value: Bytes) {
+        match name.kind {
+            HeldKind::Delayed => {
+                self.delayed.extend(LaneEntry::from_bytes(value).map(|it| (name.last, it)))
+            }
+            HeldKind::Entries => {
+                let entries: Vec<(u128, Parcel)> = AsEntries::decode(value).unwrap_or_default();
+                self.entries.extend(entries);
+            }
+            HeldKind::Placements => self.placements.extend(Placements::from_bytes(value)),
+            HeldKind::Released => {}
+        }
+    }
+
+    /// The sequence number up to which a copy that ends at `end` is known to have all entries.
+    pub(super) fn copied(&self, end: u64) -> u128 {
+        self.placements.iter().filter(|it| it.end <= end).map(|it| it.through).max().unwrap_or(0)
+    }
+
+    /// Adds to `tail` what keys at `revision` depend on, and a copy that ends at `end` lacks.
+    pub(super) fn add_to(self, tail: &mut HeldTail, cluster: Uuid, revision: u64, end: u64) {
+        let (copied, origin) = (self.copied(end), cluster.as_u64_pair().1);
+        let appended = self.placements.iter().map(|it| it.through).max().unwrap_or(0);
+        let is_wanted = |sequence: &u128| revision_of(*sequence) <= revision;
+        // The append that the previous entry belongs to, and the offset after that entry.
+        let mut previous = None;
+        for (sequence, parcel) in
+            self.entries.into_iter().filter(|it| it.0 > copied && is_wanted(&it.0))
+        {
+            if sequence > appended {
+                tail.waiting.push(WaitingEntry { origin, sequence, due: None, parcel });
+                continue;
+            }
+            let Some((append, start)) = append_of(&self.placements, sequence) else {
+                tail.is_partial = true;
+                continue;
+            };
+            let first =
+                previous.filter(|(other, _)| *other == append).map_or(start, |(_, next)| next);
+            previous = Some((append, first + u64::from(parcel.count)));
+            let records = (first..).zip(parcel.decode_records().unwrap_or_default());
+            tail.placed.extend(records.filter(|(offset, _)| *offset >= end));
+        }
+        for (sequence, entry) in self.delayed.into_iter().filter(|it| is_wanted(&it.0)) {
+            let due = Some(entry.time);
+            tail.waiting.extend(entry.parcel().cloned().map(|parcel| WaitingEntry {
+                origin,
+                sequence,
+                due,
+                parcel,
+            }));
+        }
+    }
+}
+
+/// The append that has an entry: the sequence number before it, and its first offset.
+fn append_of(placements: &[Placements], sequence: u128) -> Option<(u128, u64)> {
+    placements.iter().filter(|it| sequence <= it.through).find_map(|it| {
+        it.appends[..it.appends.partition_point(|(before, _)| *before < sequence)].last().copied()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::log::Record;
+    use crate::log::relayed::sequence;
+
+    #[test]
+    fn tail_has_what_the_keys_emitted_at_the_offsets_of_the_source() {
+        let record = |value: u64| WithHeaders::from(Record::new(value.to_string()));
+        let entry = |revision| {
+            let parcel = Parcel::new("t".into(), false, &[record(revision), record(0)]).unwrap();
+            (sequence(revision, 0), parcel)
+        };
+        // Revisions 1 and 2 are at offsets 10 to 13, and revision 3 follows another producer.
+        let appends = vec![(0, 10), (sequence(2, 0), 20)];
+        let placements = vec![Placements { through: sequence(3, 0), end: 22, appends }];
+        let lane =
+            HeldLane { entries: (1..=5).map(entry).collect(), placements, ..HeldLane::default() };
+        let mut tail = HeldTail::default();
+        lane.add_to(&mut tail, Uuid::nil(), 4, 13);
+        assert_eq!(
+            tail.placed,
+            BTreeMap::from([(13, record(0)), (20, record(3)), (21, record(0))])
+        );
+        assert_eq!(Vec::from_iter(tail.waiting.iter().map(|it| it.sequence)), [sequence(4, 0)]);
+        assert!(!tail.is_partial);
+    }
+}

@@ -1,0 +1,31 @@
+//! What a mirror of a whole cluster stores in the target, beside the checkpoints of its parts.
+//!
+//! Pure.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use zmesh_node::access::Definition;
+
+/// The value of the key [`CLUSTER`](super::checkpoint::CLUSTER).
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
+#[serde(default)]
+pub(super) struct ClusterNotes {
+    /// The source's access policy, without join tokens. In force it could lock the mirror out, so
+    /// only a promotion applies it.
+    pub(super) policy: Option<Definition>,
+    /// What is not being copied, such as `topic orders`, and why.
+    pub(super) omitted: BTreeMap<String, String>,
+}
+
+impl ClusterNotes {
+    /// Parses the value. An invalid one has nothing.
+    pub(super) fn of(value: &[u8]) -> Self {
+        serde_json::from_slice(value).unwrap_or_default()
+    }
+
+    pub(super) fn to_bytes(&self) -> Bytes {
+        serde_json::to_vec(self).unwrap_or_default().into()
+    }
+}

@@ -1,0 +1,229 @@
+//! Shell: What a cluster that mirrors another has, as one consistent state.
+//!
+//! The keys decide: they are the source's at one revision. The state consists of
+//!
+//! - those keys, and the jobs that were processed up to that revision;
+//! - each topic's records, none of which a later transaction has emitted, and its [`HeldTail`];
+//! - positions of consumer groups that are not ahead of the keys.
+//!
+//! The mirrors keep the last two true by [waiting](super::topic::gate) for the keys. A promotion, a
+//! dump and a further mirror all read the state from here.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, UNIX_EPOCH};
+
+use uuid::Uuid;
+use zmesh_node::access::Definition;
+
+use super::checkpoint::{self, MirrorCheckpoint, Promoted};
+use super::held::{self, HeldTail};
+use super::{OPERATION_TIMEOUT, What, notes, target};
+use crate::kv::command::outbox::GroupId;
+use crate::kv::whole::PinnedView;
+use crate::kv::{self, KeyRange};
+use crate::log::relayed::Run;
+use crate::log::{PAGE_ROWS_MAX, Topic};
+use crate::node::Node;
+
+/// The present and promoted mirrors of a cluster.
+#[derive(Debug, Default)]
+pub(crate) struct Standby {
+    mirrors: BTreeMap<What, StandbyMirror>,
+}
+
+#[derive(Debug)]
+pub(super) struct StandbyMirror {
+    pub(super) record: Promoted,
+    pub(super) is_promoted: bool,
+}
+
+/// A mirror of keys and one of a topic with the same source.
+pub(super) struct MirrorPair<'a> {
+    pub(super) keys: &'a Promoted,
+    pub(super) name: &'a str,
+    pub(super) topic: &'a Promoted,
+}
+
+/// The jobs that the keys have the effects of, by the consumer groups of this cluster.
+#[derive(Debug, Default)]
+pub(crate) struct CopiedJobs {
+    pub(crate) runs: BTreeMap<GroupId, Vec<Run>>,
+    /// Whether some are missing.
+    pub(crate) is_partial: bool,
+}
+
+impl Standby {
+    pub(crate) async fn read(view: &PinnedView) -> Result<Self, kv::Error> {
+        let [keys, topics] = checkpoint::PREFIXES;
+        let mut rows = view.rows([checkpoint::LOCKS, keys, topics].map(KeyRange::prefix));
+        let mut mirrors = BTreeMap::new();
+        while let Some(row) = rows.next().await? {
+            if let Some(what) = checkpoint::what_was_promoted(&row.key) {
+                mirrors.insert(
+                    what,
+                    StandbyMirror { record: Promoted::of(&row.value), is_promoted: true },
+                );
+            } else if let Some(what) = checkpoint::what_of(&row.key) {
+                let record = Promoted::at(&what, MirrorCheckpoint::of(&row.value));
+                mirrors.insert(what, StandbyMirror { record, is_promoted: false });
+            }
+        }
+        Ok(Self { mirrors })
+    }
+
+    /// Replaces what is known about a mirror that is being promoted.
+    pub(super) fn with(mut self, what: &What, record: &Promoted) -> Self {
+        self.mirrors
+            .insert(what.clone(), StandbyMirror { record: record.clone(), is_promoted: false });
+        self
+    }
+
+    pub(super) fn mirrors(&self) -> &BTreeMap<What, StandbyMirror> {
+        &self.mirrors
+    }
+
+    /// The pairs of which a mirror `is_wanted`.
+    pub(super) fn pairs(
+        &self,
+        is_wanted: impl Fn(&What, &StandbyMirror) -> bool,
+    ) -> Vec<MirrorPair<'_>> {
+        let cluster_of =
+            |it: &Option<String>| it.as_deref().and_then(checkpoint::cluster_of).map(str::to_owned);
+        let mirrors = || self.mirrors.iter().filter(|(_, it)| !it.record.is_undo);
+        let mut pairs = Vec::new();
+        for (prefix, keys) in mirrors().filter(|(what, _)| matches!(what, What::Keys(_))) {
+            let Some(source) = cluster_of(&keys.record.position) else { continue };
+            let related = mirrors()
+                .filter(|(_, it)| cluster_of(&it.record.outbox.through).as_ref() == Some(&source));
+            let related =
+                related.filter(|(what, topic)| is_wanted(prefix, keys) || is_wanted(what, topic));
+            pairs.extend(related.map(|(what, it)| MirrorPair {
+                keys: &keys.record,
+                name: what.name(),
+                topic: &it.record,
+            }));
+        }
+        pairs
+    }
+
+    /// The revision that the mirrored keys have of each cluster that they came through.
+    pub(super) fn revisions(&self) -> BTreeMap<Uuid, u64> {
+        let keys = self
+            .mirrors
+            .iter()
+            .filter(|(what, it)| matches!(what, What::Keys(_)) && !it.is_promoted);
+        latest(keys.map(|(_, it)| &it.record))
+    }
+
+    /// The offset up to which a mirrored topic belongs to the state, if it waits for the keys.
+    pub(crate) fn end_of(&self, topic: &str) -> Option<u64> {
+        let mirror = self.mirrors.get(&What::Topic(topic.to_owned()))?;
+        let is_guarded = !mirror.is_promoted && mirror.record.outbox.has_placements;
+        is_guarded.then(|| checkpoint::number_of(mirror.record.position.as_deref()))
+    }
+
+    /// What a topic that ends at `end` lacks.
+    pub(crate) async fn tail(
+        &self,
+        view: &PinnedView,
+        topic: &str,
+        end: u64,
+    ) -> Result<HeldTail, kv::Error> {
+        let revisions = match self.mirrors.get(&What::Topic(topic.to_owned())) {
+            Some(mirror) if mirror.is_promoted || !mirror.record.outbox.has_placements => {
+                return Ok(HeldTail::default());
+            }
+            Some(_) => {
+                let pairs =
+                    self.pairs(|what, _| matches!(what, What::Topic(name) if name == topic));
+                latest(pairs.iter().map(|pair| pair.keys))
+            }
+            // A mirror of a whole cluster has not begun to copy the topic.
+            None => latest(
+                self.mirrors.get(&What::Keys(String::new())).map(|it| &it.record).into_iter(),
+            ),
+        };
+        held::store::tail(view, topic, &revisions, end).await
+    }
+
+    /// The topics that may have a [tail](Self::tail).
+    pub(crate) async fn held_topics(&self, view: &PinnedView) -> Result<Vec<String>, kv::Error> {
+        if self.mirrors.is_empty() {
+            return Ok(Vec::new());
+        }
+        Ok(held::store::topics(view).await?.into_iter().collect())
+    }
+
+    /// The source's access policy, if all of a cluster is mirrored.
+    pub(crate) async fn policy(&self, view: &PinnedView) -> Result<Option<Definition>, kv::Error> {
+        if self.mirrors.is_empty() {
+            return Ok(None);
+        }
+        let row = view.rows([KeyRange::key(checkpoint::CLUSTER)]).next().await?;
+        Ok(row.and_then(|row| notes::ClusterNotes::of(&row.value).policy))
+    }
+
+    /// The jobs of the topics that are not promoted yet. The store itself knows those of the others.
+    pub(crate) async fn jobs(&self, node: &Node) -> Result<CopiedJobs, kv::Error> {
+        let pairs = self.pairs(|what, it| matches!(what, What::Topic(_)) && !it.is_promoted);
+        CopiedJobs::of(node, &pairs, |_| u64::MAX).await
+    }
+}
+
+impl CopiedJobs {
+    /// Translates the jobs of each pair, below the offset that `end_of` gives for its topic.
+    pub(super) async fn of(
+        node: &Node,
+        pairs: &[MirrorPair<'_>],
+        end_of: impl Fn(&Promoted) -> u64,
+    ) -> Result<Self, kv::Error> {
+        let mut all = Self::default();
+        for MirrorPair { keys, name, topic: record } in pairs {
+            all.is_partial |= keys.outbox.lacks_jobs;
+            let topic = target::topic(node, name);
+            let jobs = Vec::from_iter(keys.outbox.jobs.iter().filter(|it| it.topic == *name));
+            if jobs.is_empty()
+                || target::view(&topic).await?.is_none_or(|it| it.id != record.outbox.copy_id)
+            {
+                continue;
+            }
+            for jobs in jobs {
+                let source = record.outbox.groups.get(&jobs.group);
+                // The consumer group was created or moved after its position was copied.
+                all.is_partial |= source.is_none_or(|source| source.id < jobs.id);
+                let Some(source) = source.filter(|source| source.id == jobs.id) else { continue };
+                // A job that was not copied may be one that is still scheduled here.
+                let copied = checkpoint::number_of(record.position.as_deref());
+                if jobs.runs.iter().any(|run| source.surviving(run).end > copied) {
+                    all.is_partial |= has_due(&topic, keys.told).await?;
+                }
+                let Some(copy) = topic.lineage(&jobs.group).await? else { continue };
+                let (end, offsets) =
+                    (end_of(record), jobs.runs.iter().map(|run| source.surviving(run)));
+                let group =
+                    GroupId { topic: topic.name_bytes(), name: jobs.group.clone(), id: copy.id };
+                all.runs
+                    .entry(group)
+                    .or_default()
+                    .extend(offsets.flat_map(|it| copy.runs(it.start..it.end.min(end))));
+            }
+        }
+        Ok(all)
+    }
+}
+
+/// Whether a scheduled record may have been due at the source when the keys last reported.
+async fn has_due(topic: &Topic, told_ms: u64) -> Result<bool, kv::Error> {
+    let time = UNIX_EPOCH + Duration::from_millis(told_ms) + OPERATION_TIMEOUT;
+    let pending = topic.scheduled(0, PAGE_ROWS_MAX).await?;
+    Ok(pending.len() == usize::from(PAGE_ROWS_MAX) || pending.iter().any(|it| it.due <= time))
+}
+
+/// The highest revision of each cluster that any of these mirrors of keys has.
+fn latest<'a>(mirrors: impl Iterator<Item = &'a Promoted>) -> BTreeMap<Uuid, u64> {
+    let mut all = BTreeMap::<Uuid, u64>::new();
+    for (cluster, revision) in mirrors.flat_map(Promoted::revisions) {
+        all.entry(cluster).and_modify(|it| *it = revision.max(*it)).or_insert(revision);
+    }
+    all
+}

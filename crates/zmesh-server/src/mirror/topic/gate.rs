@@ -1,0 +1,229 @@
+//! Shell: Keeps a mirrored topic from getting ahead of the keys that are mirrored from its source.
+//!
+//! A job that the keys lack runs again after a promotion. So the copy must not have the records that
+//! it has emitted, nor count it as acknowledged.
+
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use uuid::Uuid;
+use zmesh_base::feature::Feature;
+
+use crate::kv::{self, Kv, Revision};
+use crate::log::Topic;
+use crate::log::relayed::revision_of;
+use crate::mirror::checkpoint::{self, MirrorCheckpoint, OutboxCheckpoint};
+use crate::mirror::held::store;
+use crate::mirror::{Mirror, MirrorError, REPORT_INTERVAL, What, outbox, status};
+
+/// How long records wait for a separate mirror of keys that has no contact. A standby process takes
+/// over within a third of that.
+const PATIENCE: Duration = Duration::from_secs(30);
+/// How often the keys are checked meanwhile.
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+
+/// What the two tasks of a topic's mirror know about the keys.
+pub(super) struct KeysGate<'a> {
+    mirror: &'a Mirror,
+    target: &'a Kv,
+    source: Kv,
+    topic: &'a Topic,
+    known: Mutex<GateState>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct GateState {
+    /// The source's store, and its id in the log if it has one.
+    cluster: Option<Uuid>,
+    store_id: Option<u64>,
+    /// Whether the source's topic is a mirror itself.
+    is_chained: bool,
+    keys: Option<KeysProgress>,
+    /// The offset below which records may be copied.
+    open_below: u64,
+    /// The sequence number up to which placements were noted. Once that has begun it goes on, because
+    /// held entries may outlast the mirror of keys.
+    placed: Option<u128>,
+    unguarded_through: u64,
+}
+
+/// The slowest mirror of keys.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+struct KeysProgress {
+    revision: u64,
+    is_silent: bool,
+}
+
+impl<'a> KeysGate<'a> {
+    /// `stored` are the notes of the previous run.
+    pub(super) fn new(
+        mirror: &'a Mirror,
+        target: &'a Kv,
+        topic: &'a Topic,
+        stored: &OutboxCheckpoint,
+    ) -> Self {
+        let through = stored.through.as_deref().and_then(|it| it.parse::<Revision>().ok());
+        let known = GateState {
+            cluster: through.and_then(|it| it.cluster),
+            placed: stored.has_placements.then_some(0),
+            unguarded_through: stored
+                .unguarded_through
+                .or_else(|| through.map(|it| it.number))
+                .unwrap_or(0),
+            ..GateState::default()
+        };
+        let source = Kv::new(&mirror.source).with_timeout(REPORT_INTERVAL);
+        Self { mirror, target, source, topic, known: Mutex::new(known) }
+    }
+
+    /// Reads the state of the keys. Returns the revision that the positions which were read before
+    /// depend on, or 0 if they depend on none.
+    pub(super) async fn observe(&self) -> Result<u64, MirrorError> {
+        let inspected = self.inspect_source().await;
+        if self.read_keys().await?.is_some() || self.mirror.cluster.is_some() {
+            if self.known.lock().placed.is_none() {
+                self.sample().await?;
+            }
+            return Ok(inspected?);
+        }
+        // A topic that is mirrored alone needs neither the source's store nor the right to read it.
+        let Ok(revision) = inspected else { return Ok(0) };
+        let _optional = self.admit(0, false).await;
+        Ok(revision)
+    }
+
+    /// Whether keys are mirrored that have not reached this revision. If none are, notes the risk.
+    pub(super) fn awaits(&self, revision: u64) -> bool {
+        let mut known = self.known.lock();
+        match known.keys {
+            Some(keys) => keys.revision < revision,
+            None if self.mirror.cluster.is_some() => revision > 0,
+            None => {
+                known.unguarded_through = known.unguarded_through.max(revision);
+                false
+            }
+        }
+    }
+
+    /// Waits until the records below `end` may be copied or, if they `are_gone`, be skipped.
+    pub(super) async fn pass(&self, end: u64, are_gone: bool) -> Result<(), MirrorError> {
+        let open_below = self.known.lock().open_below;
+        if self.is_held() && (end > open_below || are_gone) {
+            // The source has lost records, which the next report finds.
+            while self.admit(end, are_gone).await? < end {
+                tokio::time::sleep(REPORT_INTERVAL).await;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn note(&self, notes: &mut OutboxCheckpoint) {
+        let GateState { placed, unguarded_through, .. } = *self.known.lock();
+        (notes.has_placements, notes.unguarded_through) =
+            (placed.is_some(), Some(unguarded_through));
+    }
+
+    /// Whether the target may hold entries for the topic.
+    fn is_held(&self) -> bool {
+        let GateState { keys, placed, .. } = *self.known.lock();
+        keys.is_some() || placed.is_some() || self.mirror.cluster.is_some()
+    }
+
+    /// Waits for the keys that the source's present records depend on. Returns their end.
+    async fn admit(&self, wanted: u64, are_gone: bool) -> Result<u64, MirrorError> {
+        'sample: loop {
+            let (end, emitted) = self.sample().await?;
+            let is_chained = self.known.lock().is_chained;
+            let revision =
+                if are_gone { self.inspect_source().await?.max(emitted) } else { emitted };
+            let revision = if is_chained { self.source.state().await?.revision } else { revision };
+            let mut keys = self.known.lock().keys;
+            while self.awaits(revision) {
+                if self.mirror.cluster.is_none() && keys.is_some_and(|it| it.is_silent) {
+                    let mut known = self.known.lock();
+                    known.unguarded_through = known.unguarded_through.max(revision);
+                    break;
+                }
+                let before = std::mem::replace(&mut keys, self.read_keys().await?);
+                // The keys were promoted. Only a source that still answers is followed further.
+                if before.is_some() && keys.is_none() {
+                    continue 'sample;
+                }
+                if self.awaits(revision) {
+                    tokio::time::sleep(CHECK_INTERVAL).await;
+                }
+            }
+            if wanted > 0 {
+                self.known.lock().open_below = end;
+            }
+            return Ok(end);
+        }
+    }
+
+    /// Returns the end of the source's topic, and the last revision that has emitted a record of it.
+    async fn sample(&self) -> Result<(u64, u64), MirrorError> {
+        let is_held = self.is_held();
+        if self.known.lock().store_id.is_none() {
+            // The end comes first: a store that has no id afterwards has emitted nothing below it.
+            let end = self.topic.view().await?.next;
+            let id = outbox::store_id(&self.source).await?;
+            self.known.lock().store_id = id;
+            if id.is_none() {
+                let has_feature =
+                    Feature::Queues.is_enabled_at(self.topic.client().await?.agreed_level());
+                self.known.lock().placed = (has_feature && is_held).then_some(0);
+                return Ok((end, 0));
+            }
+        }
+        let GateState { cluster, store_id, placed, .. } = *self.known.lock();
+        let (id, after) = (store_id.unwrap_or(0), placed.unwrap_or(0));
+        let Some(found) =
+            store::placements(self.topic, id, if is_held { after } else { u128::MAX }).await?
+        else {
+            let intake = self.topic.intake(id).await?;
+            return Ok((intake.view.map_or(0, |view| view.next), revision_of(intake.through)));
+        };
+        let noted = cluster.filter(|_| is_held && found.through > after);
+        if let Some(cluster) = noted {
+            self.target.txn().then(store::note(self.topic.name(), cluster, &found)).await?;
+        }
+        self.known.lock().placed = is_held.then(|| noted.map_or(after, |_| found.through));
+        Ok((found.end, revision_of(found.through)))
+    }
+
+    /// Returns the source's revision if transactions, there or upstream, may process the topic's jobs.
+    async fn inspect_source(&self) -> Result<u64, kv::Error> {
+        let what = What::Topic(self.topic.name().to_owned());
+        let is_chained =
+            self.source.list(kv::KeyRange::key(checkpoint::key(&what))).keys_only().await?;
+        let has_jobs = outbox::has_jobs(&self.source, Some(what.name())).await?;
+        let (revision, is_chained) = (is_chained.revision, !is_chained.entries.is_empty());
+        let mut known = self.known.lock();
+        (known.cluster, known.is_chained) =
+            (self.source.client().cluster().or(known.cluster), is_chained);
+        Ok(if has_jobs || is_chained { revision } else { 0 })
+    }
+
+    async fn read_keys(&self) -> Result<Option<KeysProgress>, kv::Error> {
+        let entries = status::entries_of(self.target, checkpoint::PREFIXES[0]).await?;
+        let mut known = self.known.lock();
+        let progress = |entry: &kv::Entry| {
+            let MirrorCheckpoint { position, told, .. } = MirrorCheckpoint::of(&entry.value);
+            let position =
+                position?.parse::<Revision>().ok().filter(|it| it.cluster == known.cluster)?;
+            let is_silent = Duration::from_millis(self.mirror.now().abs_diff(told)) > PATIENCE;
+            Some(KeysProgress { revision: position.number, is_silent })
+        };
+        let slowest = entries.iter().filter_map(progress).min();
+        let was_silent = known.keys.is_some_and(|it| it.is_silent);
+        if slowest.is_some_and(|it| it.is_silent) && !was_silent {
+            tracing::warn!(
+                what = %self.mirror.what,
+                "a mirror of keys has no contact: restart or promote it; until then, the positions of \
+                 consumer groups that use transactions are not copied"
+            );
+        }
+        known.keys = slowest;
+        Ok(slowest)
+    }
+}

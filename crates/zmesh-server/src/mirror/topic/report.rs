@@ -1,0 +1,163 @@
+//! Shell: Copies the positions of the source's readers, and stores the progress of a topic's mirror.
+
+use std::convert::Infallible;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use super::scheduled::ScheduleVersion;
+use super::{POLL_INTERVAL, TopicMirror, start};
+use crate::kv;
+use crate::log::position::client::hold;
+use crate::log::{Error, QueueOptions};
+use crate::mirror::checkpoint::{self, MirrorCheckpoint, OutboxCheckpoint};
+use crate::mirror::outbox::RelayedRevision;
+use crate::mirror::positions::{PositionSender, Positions};
+use crate::mirror::{MirrorError, REPORT_INTERVAL, held, target};
+
+/// How long a queue keeps its consumed records for a mirror that has stopped: a day, so that the
+/// operator has time to notice. The hold is renewed after a tenth of that.
+const HOLD_DURATION: Duration = Duration::from_secs(24 * 3600);
+
+/// The task of a topic's mirror that runs in rounds.
+pub(super) struct Reporter<'a> {
+    copy: &'a TopicMirror<'a>,
+    positions: Positions,
+    /// Earlier positions, and the revision that the keys must reach before they are copied.
+    awaited: Option<(Positions, u64)>,
+    sender: PositionSender,
+    relayed: RelayedRevision,
+    stored: MirrorCheckpoint,
+    initial_end: u64,
+    had_controls: Option<bool>,
+    /// The offset from which the source keeps its records, and when it was asked to.
+    held: Option<(u64, u64)>,
+}
+
+impl<'a> Reporter<'a> {
+    pub(super) fn new(copy: &'a TopicMirror<'a>, stored: MirrorCheckpoint) -> Self {
+        let relayed = RelayedRevision::new(kv::Kv::new(&copy.mirror.source), copy.source.name());
+        let (positions, awaited, sender, had_controls, held) = Default::default();
+        let initial_end = copy.end.load(Ordering::Relaxed);
+        Self { copy, positions, awaited, sender, relayed, stored, initial_end, had_controls, held }
+    }
+
+    pub(super) async fn repeat(&mut self) -> Result<Infallible, MirrorError> {
+        loop {
+            tokio::time::sleep(self.copy.mirror.pace(POLL_INTERVAL)).await;
+            self.round().await?;
+        }
+    }
+
+    pub(super) async fn round(&mut self) -> Result<(), MirrorError> {
+        let (copy, has_controls) = (self.copy, self.check_controls().await?);
+        self.positions.update(&copy.source).await?;
+        self.follow_queue().await?;
+        let revision = copy.gate.observe().await?;
+        self.relayed.read().await;
+        let (schedule, copied) = (ScheduleVersion::of(&copy.source).await?, copy.next());
+        // Read last, which proves that the positions belong to the same topic.
+        let (view, told) = (copy.source_view().await?, copy.mirror.now());
+        if view.next < copied {
+            start::record_rewound(copy.mirror, copy.store).await?;
+            return Err(copy.mirror.rewound());
+        }
+        copy.end.store(view.next, Ordering::Relaxed);
+        let lacks_scheduled = !copy.copied_schedule.borrow().includes(schedule);
+        copy.schedule.send_replace(schedule);
+        let (next, interval) = (copy.next(), copy.mirror.pace(POLL_INTERVAL).max(REPORT_INTERVAL));
+        let mut latest = MirrorCheckpoint {
+            position: Some(copy.origin.at(next).to_string()),
+            end: view.next,
+            is_catching_up: next < self.initial_end,
+            lacks_scheduled,
+            interval_ms: u64::try_from(interval.as_millis()).unwrap_or(u64::MAX),
+            ..self.stored.clone()
+        };
+        if has_controls {
+            self.send_positions(revision, next, &mut latest.outbox).await?;
+        }
+        self.relayed.note(&mut latest.outbox, view.next, next);
+        copy.gate.note(&mut latest.outbox);
+        latest.outbox.copy_id = copy.id;
+        if Duration::from_millis(told.abs_diff(self.stored.told)) >= interval
+            || latest != self.stored
+        {
+            self.stored = MirrorCheckpoint { told, ..latest };
+            self.store().await?;
+            // A dump takes the topic up to the stored position, and the rest from what is held.
+            held::store::trim(copy.store, copy.source.name(), next).await?;
+        }
+        Ok(())
+    }
+
+    /// Copies the latest positions that the keys have reached. The present ones need `revision`.
+    async fn send_positions(
+        &mut self,
+        revision: u64,
+        end: u64,
+        notes: &mut OutboxCheckpoint,
+    ) -> Result<(), MirrorError> {
+        let TopicMirror { gate, target, id, .. } = self.copy;
+        let earlier;
+        let reached = if gate.awaits(revision) {
+            earlier = self.awaited.take_if(|(_, revision)| !gate.awaits(*revision));
+            self.awaited.get_or_insert_with(|| (self.positions.clone(), revision));
+            earlier.as_ref().map(|(positions, _)| positions)
+        } else {
+            self.awaited = None;
+            Some(&self.positions)
+        };
+        if let Some(positions) = reached {
+            self.sender.send(positions, target, *id, end).await?;
+            notes.groups.clone_from(&positions.lineages);
+        }
+        Ok(self.positions.introduce(&mut notes.groups, target, *id).await?)
+    }
+
+    /// Keeps both topics from dropping records that a promotion may need, if the source is a queue.
+    async fn follow_queue(&mut self) -> Result<(), MirrorError> {
+        let TopicMirror { mirror, source, target, store, .. } = self.copy;
+        let (QueueOptions { until_consumed, rejects_when_full, .. }, now) =
+            (self.positions.queue, mirror.now());
+        if rejects_when_full && self.held.is_none() {
+            let options = target.queue_status().await?.options.rejects_when_full(true);
+            target.clone().existing().configure_queue(options).await?;
+        }
+        let is_current = |(offset, at): (u64, u64)| {
+            offset == self.copy.next()
+                && Duration::from_millis(now.abs_diff(at)) < HOLD_DURATION / 10
+        };
+        if self.held.is_some_and(is_current) || !(until_consumed || rejects_when_full) {
+            return Ok(());
+        }
+        self.held = Some((self.copy.next(), now));
+        if until_consumed {
+            let name = format!("mirror-{}", store.client().cluster().unwrap_or_default());
+            hold(source, &name, self.copy.next(), HOLD_DURATION).await?;
+        }
+        Ok(())
+    }
+
+    async fn check_controls(&mut self) -> Result<bool, Error> {
+        let has_controls = target::has_controls(&self.copy.target).await?;
+        match (self.had_controls.replace(has_controls), has_controls) {
+            (None | Some(false), true) => start::guard(&self.copy.target).await?,
+            (None, false) => tracing::warn!(
+                what = %self.copy.mirror.what,
+                "cursors, consumer groups and scheduled records are not copied until the target is \
+                 upgraded"
+            ),
+            (Some(_), _) => {}
+        }
+        Ok(has_controls)
+    }
+
+    async fn store(&self) -> Result<(), MirrorError> {
+        let what = &self.copy.mirror.what;
+        match self.copy.store.set(checkpoint::key(what), self.stored.to_bytes()).if_exists().await {
+            Ok(_) => Ok(()),
+            Err(kv::Error::Conflict { .. }) => Err(MirrorError::Ended(what.clone())),
+            Err(error) => Err(error.into()),
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! `zmesh log queue`: makes a topic a job queue, and shows what keeps its records.
+
+use serde_json::json;
+use zmesh::log::{QueueOptions, QueueStatus};
+
+use super::LogSession;
+use crate::cli::output::failure::Failure;
+use crate::cli::{Connect, Context};
+
+/// Subcommands of `zmesh log queue`.
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Command {
+    /// Discard finished records, and reject appends at the topic's size limit; creates the topic.
+    Enable(EnableArgs),
+    /// Make it a plain topic again, whose size limit drops the oldest records.
+    Disable(TopicArgs),
+    /// Print the queue options, and what keeps the oldest record.
+    Status(TopicArgs),
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct EnableArgs {
+    #[command(flatten)]
+    of: TopicArgs,
+    /// Keep the records that all consumer groups and cursors have finished.
+    #[arg(long, conflicts_with = "drop_when_full")]
+    keep_finished: bool,
+    /// At the size limit, drop the oldest records even if they are unprocessed.
+    #[arg(long)]
+    drop_when_full: bool,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct TopicArgs {
+    /// Topic name.
+    topic: String,
+    #[command(flatten)]
+    connect: Connect,
+}
+
+/// Runs `zmesh log queue`.
+pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Failure> {
+    let (Command::Enable(EnableArgs { of: args, .. })
+    | Command::Disable(args)
+    | Command::Status(args)) = command;
+    let session = LogSession::open(&args.connect).await?;
+    let (topic, plain) = (session.log.topic(args.topic.clone()), QueueOptions::default());
+    let status = match command {
+        Command::Enable(EnableArgs { keep_finished, drop_when_full, .. }) => {
+            let options = plain.until_consumed(!keep_finished).rejects_when_full(!drop_when_full);
+            session.change(topic.configure_queue(options)).await?
+        }
+        Command::Disable(_) => session.change(topic.existing().configure_queue(plain)).await?,
+        Command::Status(_) => session.read(topic.queue_status()).await.map_err(Failure::unread)?,
+    };
+    if !context.out.is_json() {
+        return context.out.text(&describe(&status));
+    }
+    let mut found = json!(status);
+    found["topic"] = args.topic.as_str().into();
+    context.out.json(&found)
+}
+
+fn describe(QueueStatus { options, is_full, held_by, .. }: &QueueStatus) -> String {
+    let finished = if options.until_consumed { "discarded" } else { "kept" };
+    let at_limit = match (options.rejects_when_full, is_full) {
+        (true, true) => "appends are rejected, and it is full now",
+        (true, false) => "appends are rejected",
+        (false, _) => "the oldest records are dropped",
+    };
+    let held_by = held_by.as_ref().map_or_else(|| "-".to_owned(), ToString::to_string);
+    format!(
+        "finished records   {finished}\nat the size limit  {at_limit}\nheld back by       {held_by}"
+    )
+}

@@ -1,0 +1,191 @@
+//! Queues keep what is unprocessed and nothing else, and transactions schedule their follow-ups.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+use zmesh::ErrorCode;
+use zmesh::kv::Operation;
+use zmesh::log::groups::{Group, GroupOptions, GroupPolicy};
+use zmesh::log::{self, HolderKind, QueueOptions, Record, Refusal, Start, Topic, TopicOptions};
+use zmesh::mirror::{self, ClusterMirror, State};
+use zmesh_testkit::waiting::until;
+
+use super::operations::{dump, merge};
+use super::{Site, join};
+
+impl Site {
+    /// Creates the queue `jobs`, with a consumer group that is ordered by key.
+    async fn queue(&self, options: TopicOptions) -> (Topic, Group) {
+        let (topic, policy) = (self.log.topic("jobs"), GroupPolicy::default().ordered_by_key(true));
+        topic.create(options).await.unwrap();
+        topic.configure_queue(QueueOptions::JOBS).await.unwrap();
+        let group = topic.group("workers");
+        group.create_with(Start::First, GroupOptions::default(), policy).await.unwrap();
+        (topic, group)
+    }
+}
+
+async fn until_first_is(topic: &Topic, first: u64) {
+    until("the first offset", async || (topic.view().await.unwrap().first == first).then_some(()))
+        .await;
+}
+
+async fn holder(topic: &Topic) -> Option<(HolderKind, String, u64)> {
+    topic.queue_status().await.unwrap().held_by.map(|it| (it.kind, it.name, it.offset))
+}
+
+#[tokio::test(start_paused = true)]
+async fn record_stays_until_every_consumer_group_and_cursor_has_finished_it() {
+    let site = Site::start().await;
+    let topic = site.log.topic("jobs");
+    topic.configure_queue(QueueOptions::JOBS).await.unwrap();
+    topic.append_batch(vec![Record::new("job"); 3]).await.unwrap();
+    sleep(Duration::from_secs(60)).await;
+    assert_eq!((topic.view().await.unwrap().first, holder(&topic).await), (0, None));
+
+    let (fast, slow) = (topic.group("fast"), topic.group("slow"));
+    topic.cursor("audit").store(2).await.unwrap();
+    slow.create(Start::First, GroupOptions::default()).await.unwrap();
+    let mut member = join(&fast, "ada").await;
+    for _ in 0..3 {
+        member.next().await.unwrap().ack().await.unwrap();
+    }
+    assert_eq!(holder(&topic).await, Some((HolderKind::Group, "slow".to_owned(), 0)));
+    slow.delete().await.unwrap();
+    until_first_is(&topic, 2).await;
+    assert_eq!(holder(&topic).await, Some((HolderKind::Cursor, "audit".to_owned(), 2)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn blocked_key_does_not_pin_later_records() {
+    let site = Site::start().await;
+    let (topic, group) =
+        site.queue(TopicOptions { bytes: Some(1 << 20), ..TopicOptions::default() }).await;
+    let mut member = join(&group, "ada").await;
+    topic
+        .append_batch(vec![Record::with_key("bad", "first"), Record::with_key("bad", "second")])
+        .await
+        .unwrap();
+    member.next().await.unwrap().bury().await.unwrap();
+    // Five times the limit.
+    for _ in 0..100 {
+        until("space", async || {
+            topic.append(Record::with_key("good", vec![0; 50 << 10])).await.ok()
+        })
+        .await;
+        member.next().await.unwrap().ack().await.unwrap();
+    }
+    assert_eq!(holder(&topic).await, Some((HolderKind::DeadLetter, "workers".to_owned(), 0)));
+    group.requeue(&[0]).await.unwrap();
+    for value in ["first", "second"] {
+        let job = member.next().await.unwrap();
+        assert_eq!(job.record.value, value);
+        job.ack().await.unwrap();
+    }
+    until_first_is(&topic, 102).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn full_queue_rejects_appends_while_the_outbox_and_scheduled_records_wait() {
+    let site = Site::start().await;
+    let (topic, group) =
+        site.queue(TopicOptions { records: Some(2), ..TopicOptions::default() }).await;
+    topic.append(Record::new("scheduled")).deliver_after(Duration::from_secs(5)).await.unwrap();
+    topic.append_batch(vec![Record::new("plain"); 2]).await.unwrap();
+    let refused = topic.append(Record::new("refused")).await.unwrap_err();
+    assert_eq!(refused, log::Error::Refused(Refusal::TopicFull));
+    site.kv.txn().then_append(&topic, Record::new("emitted")).await.unwrap();
+    site.blocked("jobs").await;
+    sleep(Duration::from_secs(10)).await;
+    assert!(topic.queue_status().await.unwrap().is_full);
+    assert_eq!((topic.view().await.unwrap().next, topic.scheduled_count().await.unwrap()), (2, 1));
+
+    let (mut member, mut values) = (join(&group, "ada").await, Vec::new());
+    for _ in 0..4 {
+        let job = member.next().await.unwrap();
+        values.push(job.record.value.clone());
+        job.ack().await.unwrap();
+    }
+    values.sort();
+    assert_eq!(values, ["emitted", "plain", "plain", "scheduled"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn late_worker_cannot_undo_a_later_job_of_its_key() {
+    let site = Site::start().await;
+    let (topic, group) = site.queue(TopicOptions::default()).await;
+    let keys = ["blocked", "blocked", "a", "a"];
+    topic.append_batch(keys.map(|key| Record::with_key(key, key)).into()).await.unwrap();
+    let mut late = join(&group, "ada").await;
+    late.next().await.unwrap().bury().await.unwrap();
+    let stale = late.next().await.unwrap();
+    let mut member = join(&group, "ada").await;
+    member.next().await.unwrap().ack().await.unwrap();
+    assert!(!site.process(&member.next().await.unwrap()).await.unwrap().was_processed);
+    assert!(site.process(&stale).await.unwrap().was_processed);
+    assert_eq!(site.count().await, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn transaction_schedules_a_record_once_and_never_early() {
+    let (site, delay) = (Site::start().await, Duration::from_secs(20));
+    let (group, reminders) = (site.jobs(&["a"]).await, site.log.topic("reminders"));
+    let mut member = join(&group, "ada").await;
+    let (job, start) = (member.next().await.unwrap(), Instant::now());
+    for _ in 0..2 {
+        site.process(&job).then_schedule(&reminders, Record::new("pay"), delay).await.unwrap();
+    }
+    site.kv.txn().then_schedule(&site.log.topic("other"), Record::new("x"), delay).await.unwrap();
+    assert_eq!(site.kv.discard_scheduled("other").await.unwrap(), 1);
+    assert_eq!(site.kv.scheduled_counts().await.unwrap(), [("reminders".to_owned(), 1)].into());
+
+    let restored = Site::start().await;
+    merge(&restored, &dump(&site).await).await;
+    until("the record", async || reminders.view().await.ok().filter(|it| it.next > 0)).await;
+    assert!(start.elapsed() >= delay);
+    sleep(delay * 2).await;
+    for site in [site, restored] {
+        assert_eq!(site.values("reminders").await, ["pay"]);
+        assert_eq!(
+            site.log.topic("other").view().await.unwrap_err().code(),
+            ErrorCode::TopicUnknown
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn whole_cluster_is_promoted_with_its_queue_pause_feed_and_waiting_records() {
+    let (source, target) = (Site::start().await, Site::start().await);
+    let (topic, group) = source.queue(TopicOptions::default()).await;
+    source.kv.create_feed("feed", "count", &source.log.topic("changes")).await.unwrap();
+    topic.append_batch(vec![Record::new("job"); 2]).await.unwrap();
+    let missing = source.log.topic("missing").existing();
+    source
+        .kv
+        .txn()
+        .then(Operation::add("count", 1))
+        .then_append(&missing, Record::new("waits"))
+        .await
+        .unwrap();
+    group.pause().await.unwrap();
+    let mirror = ClusterMirror::new(&source.node, &target.node);
+    let running = tokio::spawn(async move { mirror.run().await });
+    until("the copies", async || {
+        let reports = mirror::reports(&target.node).await.unwrap();
+        (reports.iter().filter(|it| it.state == State::Following).count() == 3).then_some(())
+    })
+    .await;
+    sleep(Duration::from_secs(5)).await;
+
+    let promotion = mirror::promote_all(&target.node).await.unwrap();
+    assert!(promotion.is_consistent(), "{promotion:?}");
+    assert!(matches!(running.await.unwrap(), mirror::MirrorError::Ended(_)));
+    let copy = target.log.topic("jobs");
+    assert_eq!(copy.queue_status().await.unwrap().options, QueueOptions::JOBS);
+    assert!(copy.group("workers").policy_status().await.unwrap().is_paused);
+    target.kv.add("count", 1).await.unwrap();
+    target.log.topic("missing").create(TopicOptions::default()).await.unwrap();
+    target.drained().await;
+    assert_eq!(target.values("changes").await, ["1", "2"]);
+    assert_eq!(target.values("missing").await, ["waits"]);
+}
