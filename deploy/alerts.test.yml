@@ -191,3 +191,15 @@ tests:
             exp_annotations:
               summary: "The state outside the store has used more than 80% of its memory on a"
               next: "Find the largest part with zmesh status, then shrink it or raise --memory-max."
+  - interval: 1m
+    input_series:
+      - {series: 'zmesh_group_skipped_records_total{job="zmesh", topic="jobs", group="g"}', values: '3x4 9x5'}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: ZmeshRecordsSkipped, exp_alerts: []}
+      - eval_time: 6m
+        alertname: ZmeshRecordsSkipped
+        exp_alerts:
+          - exp_labels: {severity: critical, job: zmesh, topic: jobs, group: g}
+            exp_annotations:
+              summary: "Consumer group g has lost unprocessed records of jobs"
+              next: "Unless it was moved on purpose, make the topic a queue: zmesh log queue enable."

@@ -144,3 +144,9 @@ groups:
         annotations:
           summary: "Consumer group {{ $labels.group }} has new dead letters on {{ $labels.topic }}"
           next: "Find out why the records fail, then requeue them: zmesh log groups."
+      - alert: ZmeshRecordsSkipped
+        expr: increase(zmesh_group_skipped_records_total[15m]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "Consumer group {{ $labels.group }} has lost unprocessed records of {{ $labels.topic }}"
+          next: "Unless it was moved on purpose, make the topic a queue: zmesh log queue enable."

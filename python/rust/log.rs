@@ -7,7 +7,7 @@ use std::time::UNIX_EPOCH;
 
 use pyo3::prelude::*;
 use zmesh::log::groups::{GroupError, GroupPolicy, Outcome};
-use zmesh::log::{self, PAGE_ROWS_MAX, ReadLimits, Refusal, Start, Topic};
+use zmesh::log::{self, PAGE_ROWS_MAX, QueueOptions, ReadLimits, Refusal, Start, Topic};
 use zmesh::replica::Acks;
 use zmesh::{Effect, ErrorCode};
 
@@ -27,7 +27,7 @@ mod worker;
 
 use consumer::Consumer;
 pub(crate) use job::{Delivery, Job};
-use rows::{Backoff, GroupOptions, TopicOptions, record, topic_row};
+use rows::{Backoff, GroupOptions, TopicOptions, queue_row, record, topic_row};
 pub(crate) use rows::{NewRecord, content};
 use worker::Worker;
 
@@ -161,6 +161,25 @@ impl Log {
         let engine = self.log.engine();
         self.on_topic(topic, None, |topic| async move {
             Ok(tail::Tail::start(topic, start(offset, only_new)).await?.into_source(engine))
+        })
+    }
+
+    /// Returns the state of the queue, after setting its `options` if there are any.
+    fn queue(
+        &self,
+        topic: &str,
+        options: Option<(bool, bool)>,
+        timeout: Option<Seconds>,
+    ) -> PyResult<Operation> {
+        self.on_topic(topic, timeout, |topic| async move {
+            let status = match options {
+                Some((until_consumed, rejects)) => {
+                    let options = QueueOptions::default().until_consumed(until_consumed);
+                    topic.configure_queue(options.rejects_when_full(rejects)).await?
+                }
+                None => topic.queue_status().await?,
+            };
+            Ok(queue_row(status))
         })
     }
 

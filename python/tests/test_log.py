@@ -153,6 +153,30 @@ def test_consumer_group_is_changed_in_place(node: zmesh.Node) -> None:
         assert job.record.text == "b"
 
 
+def test_queue_keeps_a_job_until_its_transaction_schedules_the_next(node: zmesh.Node) -> None:
+    log = node.log
+    log.create("queue", zmesh.TopicOptions(max_records=1))
+    log.configure_queue("queue")
+    log.create_group("queue", "g")
+    log.append("queue", "first")
+    with pytest.raises(zmesh.Error) as refused:
+        log.append("queue", "refused")
+    assert refused.value.code == "LOG_LIMIT"
+    assert log.queue_status("queue") == zmesh.QueueStatus(
+        True, True, True, zmesh.QueueHolder("group", "g", 0)
+    )
+    with log.join("queue", "g", timeout=30) as member:
+        follow_ups = [
+            zmesh.txn.schedule("queue", "second", after=0.1),
+            zmesh.txn.schedule("never", "x", after=1e6),
+        ]
+        node.store.transact([*follow_ups, zmesh.txn.ack(next(member))])
+        with next(member) as job:
+            assert job.record.text == "second"
+    assert node.outbox.scheduled() == {"never": 1}
+    assert node.outbox.discard_scheduled("never") == 1
+
+
 def test_headers_reach_every_kind_of_reader(node: zmesh.Node) -> None:
     """A record without headers has an empty mapping."""
     log = node.log

@@ -12,7 +12,7 @@ use std::time::Duration;
 use pyo3::prelude::*;
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use zmesh::log::groups::{Group, GroupError, Member};
 
 use super::job::{Delivery, Job, Membership};
@@ -26,6 +26,8 @@ use crate::source::Source;
 
 /// Extensions per `record_time`, for a record that waits for its turn.
 const EXTENSIONS: u32 = 3;
+/// The least `record_time`, which the consumer group may be changed to at any moment.
+const RECORD_TIME_MIN: Duration = Duration::from_secs(1);
 /// How long an iteration outlasts its timeout for records that are available. Other consumers may
 /// take them, and limits may withhold them.
 const OVERDUE_MAX: Duration = Duration::from_secs(2);
@@ -187,9 +189,19 @@ impl Feed for Jobs {
 /// Extends the time of the waiting records, and returns them once `ending` is complete.
 async fn keep(jobs: Arc<Mutex<Jobs>>, record_time: Duration, ending: impl Future<Output = ()>) {
     let extend = async {
+        let mut last = Instant::now();
         loop {
-            tokio::time::sleep(record_time / EXTENSIONS).await;
-            let waiting = jobs.lock().await.collect().await;
+            tokio::time::sleep(RECORD_TIME_MIN / EXTENSIONS).await;
+            let waiting = {
+                let mut jobs = jobs.lock().await;
+                let record_time =
+                    jobs.member.as_ref().map_or(record_time, |it| it.options().ack_timeout);
+                if last.elapsed() < record_time / EXTENSIONS {
+                    continue;
+                }
+                last = Instant::now();
+                jobs.collect().await
+            };
             let extend = |job: Arc<Job>| async move { (job.extend().await, job) };
             let extensions: JoinSet<_> = waiting.into_iter().map(extend).collect();
             for (extended, job) in extensions.join_all().await {

@@ -136,3 +136,11 @@ fn rounded(Seconds(time): Seconds, unit_nanos: u32) -> Duration {
     let nanos = time.subsec_nanos() / unit_nanos * unit_nanos;
     if time == Duration::MAX { time } else { Duration::new(time.as_secs(), nanos) }
 }
+
+/// The fields of `zmesh.QueueStatus`, whose holder is a tuple too.
+type QueueRow = (bool, bool, bool, Option<(&'static str, String, u64)>);
+
+pub(super) fn queue_row(status: log::QueueStatus) -> QueueRow {
+    let held_by = status.held_by.map(|it| (it.kind.name(), it.name, it.offset));
+    (status.options.until_consumed, status.options.rejects_when_full, status.is_full, held_by)
+}

@@ -109,6 +109,14 @@ impl Outbox {
         })
     }
 
+    fn scheduled(&self, timeout: Option<Seconds>) -> PyResult<Operation> {
+        self.run(timeout, |kv| async move { kv.scheduled_counts().await })
+    }
+
+    fn discard_scheduled(&self, topic: String, timeout: Option<Seconds>) -> PyResult<Operation> {
+        self.run(timeout, |kv| async move { kv.discard_scheduled(&topic).await })
+    }
+
     fn discard(
         &self,
         topic: String,

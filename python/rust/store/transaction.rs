@@ -1,11 +1,11 @@
 //! Shell: Transactions, from the conditions and operations that `zmesh.txn` describes.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
-use zmesh::kv::{self, Comparison, Field, KeyRange, Kv, OutboxTxn, StepResult};
+use zmesh::kv::{self, Comparison, DeliveryTime, Field, KeyRange, Kv, OutboxTxn, StepResult};
 use zmesh::log::{Log, WithHeaders};
 
 use super::entry::{Entry, cluster_of};
@@ -63,6 +63,7 @@ pub(super) struct Operation {
 enum Output {
     Ack(Arc<Job>),
     Append(String, WithHeaders),
+    Schedule(String, WithHeaders, DeliveryTime),
 }
 
 impl From<Output> for Operation {
@@ -89,6 +90,18 @@ impl<'py> FromPyObject<'_, 'py> for Operation {
             "append" => {
                 let (topic, NewRecord(record)) = object.getattr("subject")?.extract()?;
                 return Ok(Output::Append(topic, record).into());
+            }
+            "schedule" => {
+                let (topic, NewRecord(record), Seconds(time), is_delay) =
+                    object.getattr("subject")?.extract::<(_, _, _, bool)>()?;
+                // A time that cannot be represented is as far away as the longest delay.
+                let at = UNIX_EPOCH.checked_add(time).filter(|_| !is_delay);
+                return Ok(Output::Schedule(
+                    topic,
+                    record,
+                    at.map_or_else(|| time.into(), Into::into),
+                )
+                .into());
             }
             "add" => kv::Operation::Add { key, delta: operand.extract()? },
             "clear" => kv::Operation::Clear { key, wants_previous },
@@ -178,10 +191,16 @@ async fn commit(
     let txn = then.iter().fold(OutboxTxn::from(txn), |txn, output| match output {
         Output::Ack(job) => txn.then_claim(job.claim.clone()),
         Output::Append(topic, record) => txn.then_append(&log.topic(topic), record.clone()),
+        Output::Schedule(topic, record, when) => {
+            txn.then_schedule(&log.topic(topic), record.clone(), *when)
+        }
     });
     let txn = otherwise.iter().fold(txn, |txn, output| match output {
         Output::Ack(job) => txn.otherwise_claim(job.claim.clone()),
         Output::Append(topic, record) => txn.otherwise_append(&log.topic(topic), record.clone()),
+        Output::Schedule(topic, record, when) => {
+            txn.otherwise_schedule(&log.topic(topic), record.clone(), *when)
+        }
     });
     let mut committed = txn.await?;
     for output in then.into_iter().chain(otherwise) {

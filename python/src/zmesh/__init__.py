@@ -15,7 +15,7 @@ from ._group import Backoff, DeadLetter, GroupOptions
 from ._outbox import Backlog, Feed, PendingRecord
 from ._payload import Raw
 from ._peers import Event, Peer
-from ._records import Record, ScheduledRecord, Topic, TopicOptions
+from ._records import QueueHolder, QueueStatus, Record, ScheduledRecord, Topic, TopicOptions
 from ._subscription import Publication
 from ._sync import (
     Delivery,
@@ -75,6 +75,8 @@ __all__ = [
     "Peer",
     "PendingRecord",
     "Publication",
+    "QueueHolder",
+    "QueueStatus",
     "Raw",
     "Record",
     "Replies",

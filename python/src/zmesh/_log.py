@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Callable, Literal
 from . import _native
 from ._entries import Text
 from ._group import GROUP_DEFAULTS, Backoff, DeadLetter, GroupOptions, Member
-from ._records import Item, Record, ScheduledRecord, Topic, TopicOptions
+from ._records import Item, QueueHolder, QueueStatus, Record, ScheduledRecord, Topic, TopicOptions
 from ._stream import Stream
 from ._worker import Worker
 
@@ -176,6 +176,34 @@ class Log:
         >>> await log.configure("events", zmesh.TopicOptions(max_records=1_000))
         """
         await self._runtime.wait(self._native.configure(topic, options, timeout))
+
+    async def configure_queue(
+        self,
+        topic: str,
+        *,
+        until_consumed: bool = True,
+        rejects_when_full: bool = True,
+        timeout: float | None = None,
+    ) -> QueueStatus:
+        """Makes a topic a job queue, and creates it if it is missing.
+
+        :param until_consumed: discard a record once all consumer groups and cursors have finished it
+        :param rejects_when_full: reject appends at ``max_bytes`` or ``max_records``, instead of dropping
+            the oldest records
+
+        >>> (await log.configure_queue("events")).is_full
+        False
+        """
+        options = bool(until_consumed), bool(rejects_when_full)
+        return _queue(await self._runtime.wait(self._native.queue(topic, options, timeout)))
+
+    async def queue_status(self, topic: str, *, timeout: float | None = None) -> QueueStatus:
+        """Returns the queue options, and what keeps the oldest record from being discarded.
+
+        >>> (await log.queue_status("events")).until_consumed
+        True
+        """
+        return _queue(await self._runtime.wait(self._native.queue(topic, None, timeout)))
 
     async def delete(self, topic: str, *, timeout: float | None = None) -> None:
         """Deletes a topic with all its records.
@@ -426,3 +454,7 @@ def _row(record: Item) -> tuple[Text | None, Text, Mapping[str, str] | None]:
 
 def _topic(row: _native._TopicRow) -> Topic:
     return Topic(row[0], TopicOptions(*row[1]), *row[2:])
+
+
+def _queue(row: _native._QueueRow) -> QueueStatus:
+    return QueueStatus(*row[:3], row[3] and QueueHolder(*row[3]))

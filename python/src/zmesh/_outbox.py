@@ -127,3 +127,19 @@ class Outbox:
         0
         """
         return await self._runtime.wait(self._native.discard(topic, revision, timeout))
+
+    async def scheduled(self, *, timeout: float | None = None) -> dict[str, int]:
+        """Counts the records that transactions have scheduled and that are not due yet, by topic.
+
+        >>> await node.outbox.scheduled()
+        {}
+        """
+        return await self._runtime.wait(self._native.scheduled(timeout))
+
+    async def discard_scheduled(self, topic: str, *, timeout: float | None = None) -> int:
+        """Discards those records of a topic. Returns their number.
+
+        >>> await node.outbox.discard_scheduled("jobs")
+        0
+        """
+        return await self._runtime.wait(self._native.discard_scheduled(topic, timeout))

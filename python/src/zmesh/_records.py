@@ -71,3 +71,24 @@ class Topic:
     """The offset of the next record to be appended."""
     bytes: int
     cursors: int
+
+
+@dataclass(frozen=True)
+class QueueHolder:
+    """What keeps a record in its topic."""
+
+    kind: str
+    """``group``, ``dead_letter``, ``cursor``, or ``copy`` for a mirror or a dump."""
+    name: str
+    offset: int
+
+
+@dataclass(frozen=True)
+class QueueStatus:
+    """The state of a topic as a job queue; see :meth:`Log.configure_queue`."""
+
+    until_consumed: bool
+    rejects_when_full: bool
+    is_full: bool
+    held_by: QueueHolder | None
+    """What needs the oldest record that is still needed."""

@@ -304,6 +304,8 @@ class Outbox(_Counterpart[aio.Outbox]):
     feeds = blocking(aio.Outbox.feeds)
     offsets = blocking(aio.Outbox.offsets)
     pending = blocking(aio.Outbox.pending)
+    scheduled = blocking(aio.Outbox.scheduled)
+    discard_scheduled = blocking(aio.Outbox.discard_scheduled)
 
 
 class Log(_Counterpart[aio.Log]):
@@ -313,6 +315,7 @@ class Log(_Counterpart[aio.Log]):
     cancel = blocking(aio.Log.cancel)
     clear_cursor = blocking(aio.Log.clear_cursor)
     configure = blocking(aio.Log.configure)
+    configure_queue = blocking(aio.Log.configure_queue)
     create = blocking(aio.Log.create)
     create_group = blocking(aio.Log.create_group)
     cursor = blocking(aio.Log.cursor)
@@ -327,6 +330,7 @@ class Log(_Counterpart[aio.Log]):
     pause_group = blocking(aio.Log.pause_group)
     resume_group = blocking(aio.Log.resume_group)
     offset_at = blocking(aio.Log.offset_at)
+    queue_status = blocking(aio.Log.queue_status)
     read = blocking(aio.Log.read)
     retry_dead_letters = blocking(aio.Log.retry_dead_letters)
     schedule = blocking(aio.Log.schedule)

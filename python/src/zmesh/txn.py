@@ -167,6 +167,23 @@ def append(
     return Operation("append", b"", subject=(topic, record))
 
 
+def schedule(
+    topic: str,
+    value: Text,
+    *,
+    after: float | None = None,
+    at: float | None = None,
+    key: Text | None = None,
+    headers: Mapping[str, str] | None = None,
+) -> Operation:
+    """Appends a record ``after`` some seconds or ``at`` a Unix time, exactly once. The result is None."""
+    when = at if after is None else after
+    if when is None or None not in (after, at):
+        raise TypeError("give either `after` or `at`")
+    record = None if key is None else encoded(key), encoded(value), dict(headers or {})
+    return Operation("schedule", b"", subject=(topic, record, when, at is None))
+
+
 def ack(job: _sync.Delivery | aio.Delivery) -> Operation:
     """Acknowledges a delivery. The result is None.
 

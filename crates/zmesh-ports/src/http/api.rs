@@ -20,6 +20,7 @@ mod idempotency;
 mod keys;
 mod leases;
 mod messages;
+mod mirrors;
 mod monitor;
 mod outbox;
 mod publications;
@@ -76,6 +77,9 @@ pub(super) async fn handle(
         HttpRoute::OpenApi => Ok(response::buffered(StatusCode::OK, response::JSON, OPENAPI)),
         HttpRoute::Console => page::respond(page::INDEX),
         HttpRoute::ConsoleFile { path } => page::respond(path),
+        HttpRoute::Mirrors => mirrors::list(mesh).await,
+        HttpRoute::Promotion => mirrors::promote(mesh, request).await,
+        HttpRoute::Queue { topic } => topics::queue(mesh, request, topic).await,
         HttpRoute::MonitorHistory => monitor::history(mesh, request),
         HttpRoute::MonitorNodes => monitor::nodes(mesh, request).await,
         HttpRoute::MonitorRules => Ok(monitor::rules()),

@@ -68,6 +68,8 @@ const GROUP_CHANGES: &[&str] = &[
     "backoff_jitter",
 ];
 
+const QUEUE_OPTIONS: &[&str] = &["until_consumed", "rejects_when_full"];
+
 /// Returns the contract of each method of a route.
 fn contracts(route: HttpRoute<'_>) -> Vec<Contract> {
     let [get, put, post, delete] =
@@ -93,14 +95,16 @@ fn contracts(route: HttpRoute<'_>) -> Vec<Contract> {
         HttpRoute::Feed { .. } => {
             vec![get(&[]), put(&["prefix", "topic", "current_keys"]), delete(&[])]
         }
-        HttpRoute::Feeds | HttpRoute::Outbox => vec![get(&[])],
+        HttpRoute::Feeds | HttpRoute::Mirrors | HttpRoute::Outbox => vec![get(&[])],
+        HttpRoute::Promotion => vec![post(&[])],
+        HttpRoute::Queue { .. } => vec![get(&[]), put(QUEUE_OPTIONS), delete(&[])],
         HttpRoute::MonitorHistory => vec![get(&["node", "topic", "group"])],
         HttpRoute::MonitorNodes | HttpRoute::MonitorRules | HttpRoute::MonitorTopics => {
             vec![get(&[])]
         }
         HttpRoute::Tree => vec![get(&["prefix", "from", "limit"])],
         HttpRoute::Whoami => vec![get(&["key", "topic"])],
-        HttpRoute::OutboxTopic { .. } => vec![get(&[]), delete(&["through"])],
+        HttpRoute::OutboxTopic { .. } => vec![get(&[]), delete(&["through", "scheduled"])],
         HttpRoute::Key { .. } => vec![
             get(&["at"]).guards(CONDITIONAL_READ).stream(&["after"]),
             put(&["ttl", "lease"]).guards(CONDITIONAL_WRITE).body(),

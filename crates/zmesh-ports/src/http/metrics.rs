@@ -229,6 +229,15 @@ impl Numbers {
         for (topic, cursor, records) in cursors {
             lag.with(&[("topic", topic), ("cursor", cursor)], *records);
         }
+        let help = "Records that retention or a move took from a consumer group before it had finished them.";
+        let mut skipped = text.counter("zmesh_group_skipped_records_total", help);
+        // Compaction skips records by design.
+        let is_plain = |name| {
+            topics.iter().any(|(topic, view)| topic == name && view.options.compaction.is_none())
+        };
+        for (topic, group) in groups.iter().filter(|(topic, _)| is_plain(topic)) {
+            skipped.with(&[("topic", topic), ("group", &group.name)], group.counts.skipped);
+        }
         for (name, help, value) in GROUP_GAUGES {
             let mut metric = text.gauge(name, help);
             for (topic, group) in groups {

@@ -41,6 +41,7 @@ const FILES: &[(&str, &str)] = files![
     "/views/locks.js",
     "/views/login.js",
     "/views/members.js",
+    "/views/mirrors.js",
     "/views/node.js",
     "/views/overview.js",
     "/views/services.js",

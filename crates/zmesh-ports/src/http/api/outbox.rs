@@ -44,7 +44,8 @@ pub(super) async fn feed(
 
 /// Lists the topics for which something waits.
 pub(super) async fn backlogs(mesh: &Mesh) -> Result<Response<Body>, HttpProblem> {
-    Ok(response::json(StatusCode::OK, &json!({ "topics": mesh.kv.outbox().await? })))
+    let (topics, scheduled) = (mesh.kv.outbox().await?, mesh.kv.scheduled_counts().await?);
+    Ok(response::json(StatusCode::OK, &json!({ "topics": topics, "scheduled": scheduled })))
 }
 
 /// Returns or discards the oldest records that wait for a topic.
@@ -62,8 +63,15 @@ pub(super) async fn pending(
             });
         })?);
     }
-    let revision = request.query()?.parsed("through")?;
-    let missing = || HttpProblem::invalid("?through= must be the last revision to discard");
-    let discarded = mesh.kv.discard_pending(&topic, revision.ok_or_else(missing)?).await?;
+    let parameters = request.query()?;
+    let discarded = match (parameters.parsed("through")?, parameters.flag("scheduled")?) {
+        (Some(revision), false) => mesh.kv.discard_pending(&topic, revision).await?,
+        (None, true) => mesh.kv.discard_scheduled(&topic).await?,
+        _ => {
+            return Err(HttpProblem::invalid(
+                "give either ?through=, the last revision to discard, or ?scheduled",
+            ));
+        }
+    };
     Ok(response::json(StatusCode::OK, &json!({ "discarded": discarded })))
 }

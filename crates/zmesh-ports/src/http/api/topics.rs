@@ -17,7 +17,7 @@ use crate::http::problem::HttpProblem;
 use crate::http::request::{Form, Request, decode_text};
 use crate::http::response::{self, BYTES, Body};
 use crate::log::{
-    Bookmark, Error, PAGE_ROWS_MAX, ReadLimits, Start, Stored, Tail, Topic, TopicView,
+    Bookmark, Error, PAGE_ROWS_MAX, QueueOptions, ReadLimits, Start, Stored, Tail, Topic, TopicView,
 };
 use crate::protocol::headers::Headers;
 use crate::replica::until_caller_leaves;
@@ -54,6 +54,7 @@ pub(super) async fn list(mesh: &Mesh, request: &Request) -> Result<Response<Body
 pub(super) async fn one(mesh: &Mesh, name: &str) -> Result<Response<Body>, HttpProblem> {
     let topic = mesh.log.topic(decode_text(name)?);
     let mut found = view(topic.name(), &topic.view().await?);
+    found["queue"] = json!(topic.queue_status().await?);
     found["scheduled"] = topic.scheduled_count().await?.into();
     let cursors = topic.cursors("", PAGE_ROWS_MAX).await?;
     let cursors =
@@ -68,6 +69,27 @@ pub(super) async fn one(mesh: &Mesh, name: &str) -> Result<Response<Body>, HttpP
     });
     found["groups"] = groups.collect();
     Ok(response::json(StatusCode::OK, &found))
+}
+
+/// Returns a topic's state as a job queue, after making it one or a plain topic.
+pub(super) async fn queue(
+    mesh: &Mesh,
+    request: &Request,
+    name: &str,
+) -> Result<Response<Body>, HttpProblem> {
+    let (topic, plain) = (mesh.log.topic(decode_text(name)?), QueueOptions::default());
+    let status = if request.is_read() {
+        topic.queue_status().await?
+    } else if request.method == Method::DELETE {
+        topic.existing().configure_queue(plain).await?
+    } else {
+        let parameters = request.query()?;
+        let is_on = |name| parameters.get(name)?.map_or(Ok(true), |_| parameters.flag(name));
+        let options = plain.until_consumed(is_on("until_consumed")?);
+        let options = options.rejects_when_full(is_on("rejects_when_full")?);
+        topic.configure_queue(options).await?
+    };
+    Ok(response::json(StatusCode::OK, &status))
 }
 
 /// Reads, tails or appends to a topic.

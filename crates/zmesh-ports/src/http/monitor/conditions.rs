@@ -222,9 +222,18 @@ pub(super) fn group_behind(facts: &Facts<'_>) -> Vec<Finding> {
 }
 
 pub(super) fn dead_letters(facts: &Facts<'_>) -> Vec<Finding> {
+    groups_with_more(facts, "dead")
+}
+
+pub(super) fn records_skipped(facts: &Facts<'_>) -> Vec<Finding> {
+    groups_with_more(facts, "skipped")
+}
+
+/// Finds the consumer groups of which a figure has grown.
+fn groups_with_more(facts: &Facts<'_>, figure: &str) -> Vec<Finding> {
     let failing = facts.lags.groups().filter_map(|(topic, group)| {
-        let before = facts.history.window(&group.subject(topic), "dead", 15).oldest()?;
-        let new = group.status.dead as f64 - before;
+        let before = facts.history.window(&group.subject(topic), figure, 15).oldest()?;
+        let new = group.figures.get(figure)? - before;
         let labels = [("topic", topic), ("group", group.status.name.as_str())];
         (new > 0.0).then(|| Finding::new(&labels, format!("{new} in 15 minutes")))
     });

@@ -35,6 +35,8 @@ pub(in crate::http) struct TopicLags {
     end: u64,
     bytes: u64,
     scheduled: u64,
+    #[serde(skip)]
+    is_compacted: bool,
     figures: NamedFigures,
     pub(super) groups: Vec<GroupLag>,
 }
@@ -44,7 +46,7 @@ pub(in crate::http) struct TopicLags {
 pub(super) struct GroupLag {
     #[serde(flatten)]
     pub(super) status: GroupStatus,
-    figures: NamedFigures,
+    pub(super) figures: NamedFigures,
 }
 
 impl Lags {
@@ -61,6 +63,7 @@ impl Lags {
                 end: view.next,
                 bytes: view.bytes,
                 scheduled: found.scheduled.get(&name).copied().unwrap_or(0),
+                is_compacted: view.options.compaction.is_some(),
                 figures: NamedFigures::new(),
                 groups: Vec::new(),
             };
@@ -68,8 +71,9 @@ impl Lags {
         }
         for (name, status) in found.groups {
             let Some(topic) = self.topics.get_mut(&name) else { continue };
-            let gauges = [("dead", status.dead), ("lag", status.lag)];
-            let figures = gauges.map(|(name, value)| (name.to_owned(), value as f64)).into();
+            let skipped = (!topic.is_compacted).then_some(("skipped", status.counts.skipped));
+            let gauges = [("dead", status.dead), ("lag", status.lag)].into_iter().chain(skipped);
+            let figures = gauges.map(|(name, value)| (name.to_owned(), value as f64)).collect();
             let group = GroupLag { status, figures };
             self.counts.insert(group.subject(&name), (now, group.status.counts.acked));
             topic.groups.push(group);

@@ -230,4 +230,13 @@ pub(in crate::http) const RULES: &[AlertRule] = &[
         next: "Find out why the records fail, then requeue them: zmesh log groups.",
         check: conditions::dead_letters,
     },
+    AlertRule {
+        alert: "ZmeshRecordsSkipped",
+        expr: "increase(zmesh_group_skipped_records_total[15m]) > 0",
+        for_seconds: 0,
+        severity: "critical",
+        summary: "Consumer group {{ $labels.group }} has lost unprocessed records of {{ $labels.topic }}",
+        next: "Unless it was moved on purpose, make the topic a queue: zmesh log queue enable.",
+        check: conditions::records_skipped,
+    },
 ];

@@ -15,6 +15,7 @@ import { keys } from "./views/keys.js";
 import { locks } from "./views/locks.js";
 import { login } from "./views/login.js";
 import { members } from "./views/members.js";
+import { mirrors } from "./views/mirrors.js";
 import { node } from "./views/node.js";
 import { overview } from "./views/overview.js";
 import { services } from "./views/services.js";
@@ -22,10 +23,10 @@ import { sites } from "./views/sites.js";
 import { topic } from "./views/topic.js";
 import { topics } from "./views/topics.js";
 
-const VIEWS = { alerts, group, groups, keys, locks, members, node, overview, services, sites, topic, topics };
+const VIEWS = { alerts, group, groups, keys, locks, members, mirrors, node, overview, services, sites, topic, topics };
 const MENU = [
   ["Health", { overview: "Overview", alerts: "Alerts" }],
-  ["Mesh", { members: "Members", services: "Services", sites: "Sites" }],
+  ["Mesh", { members: "Members", services: "Services", sites: "Sites", mirrors: "Mirrors" }],
   ["Log", { topics: "Topics", groups: "Consumer groups" }],
   ["Store", { keys: "Keys", locks: "Locks" }],
 ];

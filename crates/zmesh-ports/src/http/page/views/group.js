@@ -5,7 +5,7 @@ import { query } from "../bytes.js";
 import { charts } from "../chart.js";
 import { h } from "../dom.js";
 import { count, duration, plural, rate } from "../format.js";
-import { button, card, confirmed, facts, heading, href, link, quiet, table, tiles, topicLink } from "../parts.js";
+import { badge, button, card, confirmed, facts, form, heading, href, link, quiet, table, tiles, topicLink } from "../parts.js";
 import { warningList } from "./alerts.js";
 import { groupsOf } from "./groups.js";
 import { recordColumns } from "./topic.js";
@@ -39,6 +39,31 @@ export function group(app, { topic = "", group = "", from = 0 }) {
     });
   }
 
+  const change = (parameters, done) => app.act(async () => {
+    await send("POST", base() + query(parameters));
+    return done;
+  });
+
+  async function move({ to }) {
+    const from = to.trim().toLowerCase();
+    const question = `Move ${group} to ${from}? Every record from there on runs again, and earlier ones are skipped.`;
+    if (await confirmed(question, "Move")) await change({ from }, `Moved to ${from}.`);
+  }
+
+  function controls() {
+    const isPaused = status.policy?.is_paused;
+    const field = (name, label, props) => h("input", { name, placeholder: label, "aria-label": label, ...props });
+    const configure = (fields) => change(Object.fromEntries(Object.entries(fields).filter((it) => it[1])), "Changed.");
+    const toggle = () => change({ paused: String(!isPaused) }, isPaused ? "Resumed." : "Paused.");
+    return card("Change", [
+      button(isPaused ? "Resume" : "Pause", toggle),
+      form({ class: "tools" }, move, field("to", "Offset, first or end", { required: true }), h("button", null, "Move")),
+      form({ class: "tools" }, configure,
+        field("timeout", "Timeout, such as 2min"), field("tries", "Tries"), field("backoff", "Backoff, such as 5s"),
+        h("button", null, "Apply")),
+    ]);
+  }
+
   function deadLetters() {
     const actions = (offset, suffix = "") => may.includes("consume") && [
       button(`Requeue${suffix}`, () => settle("POST", offset), { class: suffix && "primary" }),
@@ -61,7 +86,7 @@ export function group(app, { topic = "", group = "", from = 0 }) {
     const warnings = app.mesh.warnings.filter(({ labels }) => labels.topic === topic && labels.group === group);
     const it = status ?? surveyed;
     return [
-      heading(group, quiet("consumer group of ", topicLink(topic))),
+      heading(group, quiet("consumer group of ", topicLink(topic)), status?.policy?.is_paused && badge("paused", "warning")),
       warnings.length > 0 && h("section.card", null, warningList(warnings)),
       tiles(
         ["Lag", count(it?.lag), it && `done below offset ${count(it.floor)}`,
@@ -75,6 +100,7 @@ export function group(app, { topic = "", group = "", from = 0 }) {
         ["Processed", rate, ["acked", "acknowledged"]],
         ["Dead letters", count, ["dead", "records", "critical"]]),
       dead && deadLetters(),
+      may.includes("consume") && controls(),
       it && card("Totals and settings", null, totals(it)),
     ];
   }

@@ -2,11 +2,13 @@
 //
 // The tail polls for the newest records, so that a busy topic cannot flood the browser.
 
-import { find, get, path } from "../api.js";
+import { find, get, path, send } from "../api.js";
 import { charts } from "../chart.js";
 import { h } from "../dom.js";
 import { count, moment, rate, size } from "../format.js";
-import { badge, card, chips, code, empty, facts, form, heading, href, link, quiet, table, tiles } from "../parts.js";
+import {
+  badge, button, card, chips, code, confirmed, empty, facts, form, groupLink, heading, href, link, quiet, table, tiles,
+} from "../parts.js";
 import { excerpt, valueOf } from "../value.js";
 import { groupTable, groupsOf } from "./groups.js";
 
@@ -31,11 +33,11 @@ export function topic(app, { topic = "", ...position }) {
   const base = () => path`v1/topics/${topic}`;
   const read = async (from, limit) => (await get(`${base()}/records`, { from, limit })).records;
   const from = position.from === undefined ? null : Number(position.from);
-  let view, selected, scheduled = [], records = [];
+  let view, selected, may = [], scheduled = [], records = [];
 
   async function load() {
     await graphs.load();
-    view = await get(base());
+    [view, { may }] = await Promise.all([get(base()), get("v1/whoami", { topic })]);
     if (position.offset && selected === undefined) {
       const isKept = Number(position.offset) >= view.first;
       selected = isKept ? await find(base() + path`/records/${position.offset}`) : null;
@@ -89,6 +91,19 @@ export function topic(app, { topic = "", ...position }) {
     return card("Records", tools, table(rows, (it) => it.offset, recordColumns(topic, start), "No records here."));
   }
 
+  function queueCard({ until_consumed, rejects_when_full, is_full, held_by }) {
+    const [action, method, question] = until_consumed || rejects_when_full
+      ? ["Make it a plain topic", "DELETE", "At its size limit, it will drop records even if they are unprocessed."]
+      : ["Make it a queue", "PUT", "It will discard the records that all consumer groups and cursors have finished."];
+    const toggle = async () => (await confirmed(`Change ${topic}? ${question}`, action)) &&
+      app.act(() => send(method, `${base()}/queue`).then(() => "Changed."));
+    const tools = [is_full && badge("full", "critical"), may.includes("manage") && button(action, toggle)];
+    return card("Retention", tools, facts(
+      ["Finished records", until_consumed ? "discarded" : "kept"],
+      ["At the size limit", rejects_when_full ? "appends are rejected" : "the oldest records are dropped"],
+      ["Held back by", held_by && holder(topic, held_by)]));
+  }
+
   function render() {
     const groups = groupsOf(app).filter((it) => it.topic === topic);
     return [
@@ -103,6 +118,7 @@ export function topic(app, { topic = "", ...position }) {
         card(`Record ${position.offset}`, link("topic", { topic, from }, "Close"), recordDetails(selected)),
       view && recordCard(),
       groups.length > 0 && card("Consumer groups", null, groupTable(app, groups)),
+      view?.queue && queueCard(view.queue),
       view?.cursors.length > 0 && card("Cursors", null, cursorTable(topic, view)),
       scheduled.length > 0 && card("Scheduled records", quiet(`${scheduled.length} of ${count(view.scheduled)}`),
         table(scheduled, (it) => it.id, [["Id", (it) => it.id, "number"], ["Due", (it) => moment(it.due)], ...CONTENT])),
@@ -110,6 +126,13 @@ export function topic(app, { topic = "", ...position }) {
   }
 
   return { load, render, section: "topics" };
+}
+
+const HOLDERS = { dead_letter: "a dead letter of ", group: "consumer group ", cursor: "cursor ", copy: "the copy " };
+
+function holder(topic, { kind, name, offset }) {
+  const who = kind === "group" || kind === "dead_letter" ? groupLink(topic, name) : name;
+  return [HOLDERS[kind], who, " at offset ", link("topic", { topic, from: offset, offset }, offset)];
 }
 
 function recordDetails(record) {
