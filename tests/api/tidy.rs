@@ -32,6 +32,7 @@ const LAYERS: &[&[&str]] = &[
     &["access", "call", "document", "service"],
     &["join", "status", "relay"],
     &["host", "start"],
+    &["feed_repair", "policy_copy"],
     &["backup", "dump", "mirror", "port"],
     &["nats", "redis", "simple", "zeromq"],
     &["tcp"],

@@ -437,7 +437,7 @@ fn check_rows(heading: &str, expected: impl Iterator<Item = Bytes>) {
 fn table_of_refusals_of_the_log_is_complete() {
     use zmesh::log::Answer;
     let rows = table("Answers of the log");
-    let refusals = &rows[rows.len() - 22..];
+    let refusals = &rows[rows.len() - 23..];
     for (number, row) in (1_u8..).zip(refusals) {
         assert_eq!(row[1], number.to_string());
         let mut bytes = vec![0xff, number];
@@ -447,7 +447,7 @@ fn table_of_refusals_of_the_log_is_complete() {
         };
         assert_eq!(row[2], refusal.code().name(), "{}", row[0]);
     }
-    let mut beyond = vec![0xff, 23];
+    let mut beyond = vec![0xff, 24];
     beyond.extend([0; 8]);
     assert!(Answer::decode(&Bytes::from(beyond)).is_err(), "a refusal has no row");
 }

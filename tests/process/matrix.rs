@@ -42,6 +42,8 @@ axis!(Data {
     ConsumerGroup: "Consumer group",
     Cursor: "Cursor",
     ScheduledRecord: "Scheduled record",
+    Queue: "Queue, with a paused and a deleted consumer group",
+    FollowUp: "Record that a transaction has scheduled",
 });
 
 axis!(Operation {
@@ -99,18 +101,17 @@ fn outcome(data: Data, operation: Operation) -> Outcome {
     };
     let needs_level_4 = NotApplicable("It needs feature level 4, so it cannot exist before.");
     let of_outbox = |when_full| match operation {
-        Dump | Restore | Merge | CatchUp | Recovery => Kept,
+        Dump | Restore | Merge | Failover | CatchUp | Recovery => Kept,
         PrefixDump => only_keys,
-        Failover => NotApplicable(
-            "Mirrors copy neither feeds nor the outbox. `zmesh mirror promote` reports the \
-                 records that waited in it.",
-        ),
         Upgrade => needs_level_4,
         FullStore => when_full,
     };
     match data {
+        Data::FollowUp | Data::Queue if operation == Upgrade => {
+            NotApplicable("It needs feature level 5, so it cannot exist before.")
+        }
         Data::Feed => of_outbox(Kept),
-        Data::PendingRecord => of_outbox(Refused),
+        Data::FollowUp | Data::PendingRecord => of_outbox(Refused),
         Data::PlainKey
         | Data::ExpiringKey
         | Data::Hash
@@ -146,7 +147,7 @@ fn outcome(data: Data, operation: Operation) -> Outcome {
              acquire their locks again.",
         )),
         Data::ScheduledRecord if operation == Upgrade => needs_level_4,
-        Data::ScheduledRecord | Data::Topic => of_log(Kept),
+        Data::Queue | Data::ScheduledRecord | Data::Topic => of_log(Kept),
         Data::CompactedTopic => of_log(LeftOut(Omission::Offsets)),
         Data::ConsumerGroup => of_log(Kept),
         Data::Cursor => of_log(LeftOut(Omission::Cursor)),

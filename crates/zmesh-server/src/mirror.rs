@@ -25,6 +25,7 @@ mod aside;
 mod checkpoint;
 mod checks;
 mod cluster;
+mod cluster_promotion;
 mod compare;
 mod held;
 mod json;
@@ -45,7 +46,8 @@ mod topic;
 mod upstream;
 
 use checks::Clusters;
-pub use cluster::{ClusterMirror, ClusterPromotion, promote_all};
+pub use cluster::ClusterMirror;
+pub use cluster_promotion::{ClusterPromotion, promote_all};
 pub(crate) use held::WaitingEntry;
 pub use promotion::{Promotion, Undone, end, force_undo, promote, undo};
 pub use revisions::get;
@@ -122,6 +124,8 @@ pub struct Mirror {
     started_at: Arc<AtomicU64>,
     /// In a part of a [`ClusterMirror`], the number of its topics.
     cluster: Option<Arc<AtomicUsize>>,
+    /// A revision of the source that the mirrored keys had reached before the topic existed.
+    absent_at: u64,
 }
 
 /// The error that stopped a mirror. The data already copied remains.
@@ -263,6 +267,7 @@ impl Mirror {
             replaces: Arc::default(),
             started_at: Arc::default(),
             cluster: None,
+            absent_at: 0,
         }
     }
 

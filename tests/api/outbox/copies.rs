@@ -95,7 +95,8 @@ async fn promotion_applies_no_job_twice_and_supplies_or_reports_missing_records(
         (reports.iter().filter(|it| it.state == State::Following).count() == 3).then_some(())
     })
     .await;
-    // The keys get ahead of both topics.
+    // The keys get ahead of both topics, whose mirrors have noticed them.
+    tokio::time::sleep(Duration::from_secs(5)).await;
     running[..2].iter().for_each(|task| task.abort());
     let late = source.log.topic("late").existing();
     source.kv.txn().then_append(&late, Record::new("waits")).await.unwrap();

@@ -2,12 +2,15 @@
 
 use std::time::Duration;
 
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
-use zmesh::ErrorCode;
+use zmesh::access::{Account, Change};
+use zmesh::keys::Role;
 use zmesh::kv::Operation;
 use zmesh::log::groups::{Group, GroupOptions, GroupPolicy};
 use zmesh::log::{self, HolderKind, QueueOptions, Record, Refusal, Start, Topic, TopicOptions};
 use zmesh::mirror::{self, ClusterMirror, State};
+use zmesh::{ErrorCode, NodeId};
 use zmesh_testkit::waiting::until;
 
 use super::operations::{dump, merge};
@@ -76,6 +79,12 @@ async fn blocked_key_does_not_pin_later_records() {
         member.next().await.unwrap().ack().await.unwrap();
     }
     assert_eq!(holder(&topic).await, Some((HolderKind::DeadLetter, "workers".to_owned(), 0)));
+    let later = topic.group("later");
+    let mut reader = join(&later, "bob").await;
+    while later.status().await.unwrap().lag > 0 {
+        reader.next().await.unwrap().ack().await.unwrap();
+    }
+    assert_eq!(later.status().await.unwrap().counts.skipped, 0, "a gap is no loss");
     group.requeue(&[0]).await.unwrap();
     for value in ["first", "second"] {
         let job = member.next().await.unwrap();
@@ -108,6 +117,19 @@ async fn full_queue_rejects_appends_while_the_outbox_and_scheduled_records_wait(
     }
     values.sort();
     assert_eq!(values, ["emitted", "plain", "plain", "scheduled"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn queue_over_its_limit_loses_no_job_to_a_restore_or_to_plain_retention() {
+    let (source, target) = (Site::start().await, Site::start().await);
+    let options = TopicOptions { records: Some(2), ..TopicOptions::default() };
+    let (topic, _) = source.queue(options).await;
+    topic.append_batch(vec![Record::new("job"); 5]).await.unwrap();
+    let refused = topic.configure_queue(QueueOptions::default()).await.unwrap_err();
+    assert_eq!(refused, log::Error::Refused(Refusal::TopicFull));
+    merge(&target, &dump(&source).await).await;
+    let view = target.log.topic("jobs").view().await.unwrap();
+    assert_eq!((view.first, view.next, view.options), (0, 5, options));
 }
 
 #[tokio::test(start_paused = true)]
@@ -153,6 +175,65 @@ async fn transaction_schedules_a_record_once_and_never_early() {
     }
 }
 
+fn mirror_all(mirror: ClusterMirror) -> JoinHandle<mirror::MirrorError> {
+    tokio::spawn(async move { mirror.run().await })
+}
+
+/// The source is lost at each moment of the first copy of a topic.
+#[tokio::test(start_paused = true)]
+async fn promotion_has_the_records_of_its_keys_or_says_so() {
+    for steps in 0..12 {
+        let (source, target) = (Site::start().await, Site::start().await);
+        let emit = source.kv.txn().then(Operation::add("count", 1));
+        emit.then_append(&source.log.topic("events"), Record::new("added")).await.unwrap();
+        source.drained().await;
+        let running = mirror_all(ClusterMirror::new(&source.node, &target.node));
+        while target.log.topic("events").view().await.is_err() {
+            sleep(Duration::from_millis(1)).await;
+        }
+        for _ in 0..steps {
+            target.kv.get("count").await.unwrap();
+        }
+        running.abort();
+        mirror::promote_all(&target.node).await.unwrap();
+        let is_consistent = mirror::promote_all(&target.node).await.unwrap().is_consistent();
+        let next = target.log.topic("events").append(Record::new("writable")).await.unwrap();
+        assert!(
+            !is_consistent || target.values("events").await.len() == 2,
+            "after {steps} steps: {next:?}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn failback_keeps_what_the_other_cluster_has_deleted_and_revoked() {
+    let (east, west) = (Site::start().await, Site::start().await);
+    let fired = NodeId::new("fired").unwrap();
+    east.jobs(&["a"]).await;
+    east.node
+        .access()
+        .change([Change::AddIdentity(fired.clone(), Account::new(Role::Client))])
+        .await
+        .unwrap();
+    let refused = ClusterMirror::new(&west.node, &east.node).run().await;
+    assert!(matches!(refused, mirror::MirrorError::InUse(_)), "{refused}");
+
+    west.kv.set("count", "1").await.unwrap();
+    west.node
+        .access()
+        .change([Change::AddIdentity(NodeId::new("hired").unwrap(), Account::new(Role::Client))])
+        .await
+        .unwrap();
+    let _running = mirror_all(ClusterMirror::new(&west.node, &east.node).replace());
+    sleep(Duration::from_secs(5)).await;
+    assert!(mirror::promote_all(&east.node).await.unwrap().is_consistent());
+    assert_eq!(east.log.topic("jobs").view().await.unwrap_err().code(), ErrorCode::TopicUnknown);
+    let policy = east.node.access().read().await.unwrap();
+    assert_eq!(Vec::from_iter(policy.identities.keys().map(NodeId::as_str)), ["hired"]);
+    mirror::force_undo(&east.node, &mirror::What::Topic("jobs".to_owned())).await.unwrap();
+    assert_eq!(east.values("jobs").await, ["a"]);
+}
+
 #[tokio::test(start_paused = true)]
 async fn whole_cluster_is_promoted_with_its_queue_pause_feed_and_waiting_records() {
     let (source, target) = (Site::start().await, Site::start().await);
@@ -168,8 +249,7 @@ async fn whole_cluster_is_promoted_with_its_queue_pause_feed_and_waiting_records
         .await
         .unwrap();
     group.pause().await.unwrap();
-    let mirror = ClusterMirror::new(&source.node, &target.node);
-    let running = tokio::spawn(async move { mirror.run().await });
+    let running = mirror_all(ClusterMirror::new(&source.node, &target.node));
     until("the copies", async || {
         let reports = mirror::reports(&target.node).await.unwrap();
         (reports.iter().filter(|it| it.state == State::Following).count() == 3).then_some(())

@@ -9,8 +9,12 @@ use zmesh::Headers;
 use zmesh::document::Documents;
 use zmesh::kv::{Backlog, Entry};
 use zmesh::log::groups::{GroupError, GroupOptions, GroupPolicy};
-use zmesh::log::{Compaction, ReadLimits, Record, Start, Topic, TopicOptions};
+use zmesh::log::{Compaction, QueueOptions, ReadLimits, Record, Start, Topic, TopicOptions};
 use zmesh::replica::FEATURE_LEVEL;
+use zmesh_node::log::consumers::table::ListDeleted;
+use zmesh_node::log::request;
+use zmesh_node::log::table::QueryGroups;
+use zmesh_protocol::codec::Row;
 use zmesh_server::kv::redis::script_cache::name_of;
 use zmesh_testkit::waiting::until;
 
@@ -53,10 +57,12 @@ enum Recipe {
     DatabaseKey,
     Document,
     Feed,
+    FollowUp,
     LeasedKey,
     Lock,
     PendingRecord,
     PlainKey,
+    Queue,
     Redis { commands: Commands, expires: bool },
     ScheduledRecord,
     Script,
@@ -122,6 +128,10 @@ impl Data {
             Recipe::DatabaseKey => drop(to.redis(&name, "SELECT 3\r\nHSET KEY name ann").await?),
             Recipe::Script => drop(to.redis(&name, "SCRIPT LOAD --KEY").await?),
             Recipe::Feed => to.kv.create_feed(&name, format!("{name}/"), &topic).await?,
+            Recipe::FollowUp => {
+                drop(to.kv.txn().then_schedule(&topic, Record::new("later"), TTL).await?)
+            }
+            Recipe::Queue => write_queue(&topic).await?,
             Recipe::PendingRecord => {
                 to.kv
                     .txn()
@@ -155,9 +165,13 @@ impl Data {
         let name = self.name(set);
         match self.recipe() {
             Recipe::CompactedTopic | Recipe::LeasedKey | Recipe::Lock => {}
-            Recipe::Feed | Recipe::PendingRecord | Recipe::Script => {}
+            Recipe::Feed | Recipe::FollowUp | Recipe::PendingRecord | Recipe::Script => {}
             Recipe::DatabaseKey => drop(to.redis(&name, "SELECT 3\r\nSET KEY x").await?),
-            Recipe::ConsumerGroup | Recipe::Cursor | Recipe::ScheduledRecord | Recipe::Topic => {
+            Recipe::ConsumerGroup
+            | Recipe::Cursor
+            | Recipe::Queue
+            | Recipe::ScheduledRecord
+            | Recipe::Topic => {
                 write_topic(&to.log.topic(name), 2).await?;
             }
             Recipe::Document => {
@@ -210,6 +224,10 @@ impl Data {
                     .filter(|it| it.ends_with(":1"))
                     .map(of)
             }
+            Recipe::FollowUp => {
+                from.kv.scheduled_counts().await.unwrap().get(&name).map(|it| of(it.to_string()))
+            }
+            Recipe::Queue => read_queue(&existing(from, &name).await?).await.map(of),
             Recipe::Document => read_document(from, &name).await.map(of),
             Recipe::Feed => {
                 let feed = from.kv.feeds().await.unwrap().into_iter().find(|it| it.name == name)?;
@@ -243,12 +261,14 @@ impl Data {
         }
     }
 
-    fn needs_level_4(self) -> bool {
+    fn needs_upgrade(self) -> bool {
         matches!(
             self,
             Self::DatabaseKey
                 | Self::Script
                 | Self::Feed
+                | Self::FollowUp
+                | Self::Queue
                 | Self::PendingRecord
                 | Self::ScheduledRecord
         )
@@ -275,6 +295,8 @@ impl Data {
             Self::Document => Recipe::Document,
             Self::Lock => Recipe::Lock,
             Self::Feed => Recipe::Feed,
+            Self::FollowUp => Recipe::FollowUp,
+            Self::Queue => Recipe::Queue,
             Self::PendingRecord => Recipe::PendingRecord,
             Self::Topic => Recipe::Topic,
             Self::CompactedTopic => Recipe::CompactedTopic,
@@ -288,7 +310,7 @@ impl Data {
 /// Writes one item of each kind, and returns how they read.
 pub(super) async fn write_all(to: &mut Clients, set: &str) -> BTreeMap<Data, Reading> {
     let (mut written, is_outdated) = (0, to.kv.client().agreed_level() < FEATURE_LEVEL);
-    for data in Data::ALL.iter().filter(|data| !(is_outdated && data.needs_level_4())) {
+    for data in Data::ALL.iter().filter(|data| !(is_outdated && data.needs_upgrade())) {
         data.write(to, set).await.unwrap_or_else(|error| panic!("writing {data:?}: {error}"));
         written += 1;
     }
@@ -343,6 +365,28 @@ async fn write_group(topic: &Topic) -> Result<(), Box<dyn Error>> {
     consumer.next().await?.ack().await?;
     consumer.next().await?.bury().await?;
     Ok(consumer.leave().await?)
+}
+
+async fn write_queue(topic: &Topic) -> Result<(), Box<dyn Error>> {
+    write_topic(topic, 4).await?;
+    topic.configure_queue(QueueOptions::JOBS).await?;
+    for name in [READER, "gone"] {
+        topic.group(name).create(Start::First, GroupOptions::default()).await?;
+    }
+    topic.group("gone").delete().await?;
+    Ok(topic.group(READER).pause().await?)
+}
+
+async fn read_queue(topic: &Topic) -> Option<String> {
+    let is_paused = topic.group(READER).policy_status().await.ok()?.is_paused;
+    let query = QueryGroups {
+        topic: topic.name_bytes().try_into().unwrap(),
+        query: ListDeleted {}.request().unwrap(),
+    };
+    let deleted = ListDeleted::response(
+        &request::query(&topic.client().await.unwrap(), query).await.unwrap(),
+    );
+    Some(format!("{:?}", (topic.queue_status().await.unwrap(), is_paused, deleted)))
 }
 
 /// Schedules two records for the year 2100, and cancels the first.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use zmesh::dump::{Import, Reader};
 use zmesh::kv::{self, Failure, Limits};
 use zmesh::log::Record;
-use zmesh::mirror::{self, Mirror, State, What};
+use zmesh::mirror::{self, ClusterMirror, State};
 use zmesh::replica::{Admin, FEATURE_LEVEL, Options, Replica};
 use zmesh::testing::TestCluster;
 use zmesh::wal;
@@ -121,31 +121,26 @@ async fn failover() -> Evidence {
     let (mut source, target) = tokio::join!(Site::start(), Site::start());
     let mut evidence = Evidence::begin(&mut source).await;
     let topics = source.clients.log.topics("", "", 100).await.unwrap();
-    let topics = topics.into_iter().map(|(name, _)| What::Topic(name));
-    let all: Vec<_> = topics.chain([What::Keys(String::new())]).collect();
     let (node, mut running) = (target.cluster.client(), tokio::task::JoinSet::new());
-    for what in &all {
-        let mirror = Mirror::new(source.cluster.client(), node, what.clone());
-        running.spawn(async move { mirror.run().await });
-    }
+    let mirror = ClusterMirror::new(source.cluster.client(), node);
+    running.spawn(async move { mirror.run().await });
     until("the copies", async || {
         let exited = running.try_join_next();
         assert!(exited.is_none(), "a mirror has exited: {exited:?}");
         let reports = mirror::reports(node).await.unwrap();
         let current =
             reports.iter().filter(|it| it.state == State::Following && it.status.lag == 0);
-        (current.count() == all.len()).then_some(())
+        (current.count() == topics.len() + 1).then_some(())
     })
     .await;
-    // The lag does not cover positions, which follow the records.
-    for data in [Data::ConsumerGroup, Data::Cursor] {
+    // The lag does not cover what follows the records.
+    for data in [Data::ConsumerGroup, Data::Cursor, Data::Feed, Data::Queue] {
         let copy = async || data.read(&target.clients, OLD).await;
-        let what = format!("the position of the {data:?}");
+        let what = format!("the copy of the {data:?}");
         until(&what, async || copy().await.filter(|it| *it == evidence.before[&data])).await;
     }
     source.cluster.kill(0);
-    for what in &all {
-        let promotion = mirror::promote(node, what).await.unwrap().unwrap();
+    for promotion in mirror::promote_all(node).await.unwrap().mirrors.into_values() {
         assert!(promotion.not_copied.is_empty(), "{promotion:?}");
         *evidence.reported.entry(Omission::Lease).or_default() += promotion.expiring_keys;
     }

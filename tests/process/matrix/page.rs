@@ -76,8 +76,8 @@ fn meaning(operation: Operation) -> &'static str {
              names, and the start of the topics. The dump's data is kept."
         }
         Operation::Failover => {
-            "[Mirrors](../operating/mirrors.md) of all keys and of each topic catch up, the source \
-             is lost, and the copies are promoted."
+            "A [mirror](../operating/mirrors.md) of the whole cluster catches up, the source is lost, \
+             and the copy is promoted."
         }
         Operation::CatchUp => {
             "A member that was down receives a snapshot, and then becomes the leader."

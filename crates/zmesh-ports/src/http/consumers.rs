@@ -70,7 +70,7 @@ impl Consumers {
                     self.is_cut = true;
                     return;
                 }
-                self.add_groups(source, &name).await;
+                self.add_groups(source, &name, view.first).await;
                 if view.cursors > 0 {
                     self.add_cursors(source, &name, &view).await;
                 }
@@ -90,7 +90,7 @@ impl Consumers {
         }
     }
 
-    async fn add_groups(&mut self, source: &GroupSource, topic: &Bytes) {
+    async fn add_groups(&mut self, source: &GroupSource, topic: &Bytes, first: u64) {
         #[expect(clippy::cast_possible_truncation, reason = "it is a small constant")]
         let query = GroupQuery::Groups { after: String::new(), max: BATCH_MAX as u32 };
         let query = Query::Group { topic: topic.clone(), query: query.encode() };
@@ -98,7 +98,8 @@ impl Consumers {
         let Ok(GroupResponse::Groups(groups)) = GroupResponse::decode(&response) else { return };
         let room = ROWS_MAX - self.groups.len();
         self.is_cut |= groups.len() > room;
-        self.groups.extend(groups.into_iter().take(room).map(|group| (text(topic), group)));
+        self.groups
+            .extend(groups.into_iter().take(room).map(|it| (text(topic), trimmed(it, first))));
     }
 
     async fn add_cursors(&mut self, source: &GroupSource, topic: &Bytes, view: &TopicView) {
@@ -113,10 +114,46 @@ impl Consumers {
     }
 }
 
+/// Counts the unfinished records below `first` as skipped. A consumer group does so at its next
+/// command, and gets none while its consumers are down.
+fn trimmed(mut group: GroupStatus, first: u64) -> GroupStatus {
+    group.counts.skipped += match first.checked_sub(group.next) {
+        Some(unread) => unread + group.in_flight + group.available + group.delayed + group.dead,
+        None => u64::from(group.floor < first),
+    };
+    group
+}
+
 async fn ask(source: &GroupSource, query: &Query) -> Option<Answer> {
     source.ask(query.encode().ok()?).await
 }
 
 fn text(name: &Bytes) -> String {
     String::from_utf8_lossy(name).into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::log::groups::{Counts, GroupOptions};
+
+    #[test]
+    fn idle_consumer_group_reports_what_retention_has_dropped() {
+        let (name, options, counts) = ("g".to_owned(), GroupOptions::default(), Counts::default());
+        let group = GroupStatus {
+            name,
+            options,
+            floor: 4,
+            next: 6,
+            lag: 46,
+            in_flight: 2,
+            available: 0,
+            delayed: 0,
+            dead: 0,
+            members: 0,
+            counts,
+        };
+        let skipped = [4, 5, 45].map(|first| trimmed(group.clone(), first).counts.skipped);
+        assert_eq!(skipped, [0, 1, 41]);
+    }
 }

@@ -32,7 +32,7 @@ use crate::port::output::Output;
 use crate::port::problem::Problem;
 use crate::port::subject::{escape, escape_pattern};
 use crate::publish::{self, Bridge, Loss, PatternId, Revision};
-pub(super) use handover::{Membership, RECONNECT_TIMEOUT};
+pub(super) use handover::{QueueMembership, RECONNECT_TIMEOUT};
 
 /// How long a publisher waits for a congested client. It waits again only after the client has
 /// caught up with its previous output.

@@ -23,7 +23,7 @@ use super::hub::{HubOutcome, QueueChooser};
 use super::inboxes::is_inbox;
 use super::info::{Connect, Notice};
 use super::outboxes::Pause;
-use super::router::{Destinations, Membership, RECONNECT_TIMEOUT};
+use super::router::{Destinations, QueueMembership, RECONNECT_TIMEOUT};
 use super::shared::Shared;
 use super::table::{self, Audience, ClientId};
 use super::trie::{is_pattern, is_subject, is_wildcard, words};
@@ -93,7 +93,7 @@ pub(super) struct Session<'a> {
     /// When the port began to stop.
     stop_began: Option<Time>,
     /// The queue groups that a stopping port stands in for until the client has reconnected.
-    held: Vec<Membership>,
+    held: Vec<QueueMembership>,
 }
 
 /// Why a connection closes: the error for the client, if any.

@@ -19,7 +19,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::Core;
-use super::snapshots::DiskPressure;
+use super::snapshots::{DiskPressure, LOW_BYTES};
 use crate::account::{AccountTotals, DiskUse, ReplicaUse, StatePart};
 use crate::consensus::Log;
 use crate::error::ReplicaError;
@@ -27,8 +27,6 @@ use crate::machine::Machine;
 use crate::time::Time;
 use crate::wal::WalSpace;
 
-/// With less than this beyond the reserve, the largest command may be refused.
-pub(super) const LOW_BYTES: u64 = crate::limit::VALUE_BYTES as u64 + (1 << 20);
 /// The part of the remainder that is kept for elections, and the part that ticks leave for commands.
 const ELECTION_BYTES: u64 = 16 << 10;
 const COMMAND_BYTES: u64 = 48 << 10;

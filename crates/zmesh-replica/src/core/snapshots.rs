@@ -14,7 +14,6 @@ use std::io::Read;
 use std::time::Duration;
 
 use super::Core;
-use super::free_space::LOW_BYTES;
 use super::transfer::{FileWork, PeerFrame, TransferEnd, Transfers};
 use crate::consensus::membership::Bootstrap;
 use crate::consensus::{Consensus, Log, Role, Snapshot};
@@ -27,6 +26,9 @@ use crate::wal::{Entry, HardState, Point};
 use retention::{Offered, Retention};
 
 mod retention;
+
+/// With less than this beyond the reserve, the largest command may be refused.
+pub(super) const LOW_BYTES: u64 = crate::limit::VALUE_BYTES as u64 + (1 << 20);
 
 /// The overhead of a log entry beyond its data, in bytes.
 const ENTRY_BYTES: u64 = 40;

@@ -388,11 +388,13 @@ async fn topics<W: Write>(
     report: &mut Report,
     progress: Progress<'_>,
 ) -> Result<(), ExportError> {
-    let mut groups = Vec::new();
+    let (mut groups, mut queues) = (Vec::new(), Vec::new());
     for (name, (noted, _)) in &cut.topics {
         let (topic, before) = (log.topic(name.clone()), writer.counts().records);
         let view = cut.latest(&topic).await?.unwrap_or(*noted);
-        writer.write(&Item::Topic { name: name.clone(), options: view.options })?;
+        let mut options = view.options;
+        queues.extend(cut.queues.line(name, &mut options));
+        writer.write(&Item::Topic { name: name.clone(), options })?;
         let mut numbering = cut.groups.numbering(name, view.id);
         let (mut removed, mut end) =
             records(&topic, &view, cut, writer, &mut numbering, progress).await?;
@@ -424,8 +426,7 @@ async fn topics<W: Write>(
         groups.extend(own);
     }
     let groups = groups.into_iter().map(|group| Line::ConsumerGroup(group.into_line().into()));
-    let mut lines = groups.chain(cut.queues.lines(|topic| cut.topics.contains_key(topic)));
-    Ok(lines.try_for_each(|line| writer.line(&line))?)
+    Ok(groups.chain(queues).try_for_each(|line| writer.line(&line))?)
 }
 
 /// Adds a topic's cursors and omitted consumer groups to the report.

@@ -109,13 +109,20 @@ pub(super) struct GroupLine {
     pub(super) processed: Vec<Range<u64>>,
 }
 
-/// The options of a topic that is a queue.
-#[derive(Debug, Deserialize, Serialize)]
+/// The queue options of a topic, and the consumer groups that a poll must not recreate.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct QueueLine {
     pub(super) topic: String,
     pub(super) until_consumed: bool,
     pub(super) rejects_when_full: bool,
+    /// The size limits of a queue. In its `topic` line they would drop records before it is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) bytes: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) records: Option<u64>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) deleted_groups: Vec<String>,
 }
 
 /// The unfinished records of one key in an ordered consumer group.

@@ -10,8 +10,9 @@ use crate::kv::command::outbox::{Feed, Lane};
 use crate::kv::outbox::{SOURCE, entry_row, number};
 use crate::kv::table::AddFeed;
 use crate::kv::{self, KeyRange, Kv, OutboxCommand};
+use crate::log::position::client::note_deleted;
 use crate::log::relayed::{Parcel, sequence};
-use crate::log::{Log, QueueOptions, Record, is_name};
+use crate::log::{Log, QueueOptions, Record, TopicOptions, is_name};
 use crate::mirror::WaitingEntry;
 
 /// A part of the outbox, as it is restored.
@@ -20,7 +21,7 @@ pub(super) enum OutboxPart {
     Feed(Feed),
     Group(Box<DumpedGroup>),
     Pending(Parcel, EntryOrigin),
-    Queue(String, QueueOptions),
+    Queue(QueueLine),
 }
 
 /// The entry that pending records were dumped from.
@@ -41,12 +42,12 @@ impl OutboxPart {
     }
 
     pub(super) fn of_queue(line: QueueLine) -> Result<Self, String> {
-        let options = QueueOptions::default().until_consumed(line.until_consumed);
-        let queue =
-            Self::Queue(line.topic.clone(), options.rejects_when_full(line.rejects_when_full));
-        is_name(line.topic.as_bytes())
-            .then_some(queue)
-            .ok_or_else(|| "the topic name is invalid".to_owned())
+        let are_names =
+            line.deleted_groups.iter().chain([&line.topic]).all(|it| is_name(it.as_bytes()));
+        let limits =
+            TopicOptions { bytes: line.bytes, records: line.records, ..TopicOptions::default() };
+        limits.check().map_err(|error| error.to_string())?;
+        are_names.then_some(Self::Queue(line)).ok_or_else(|| "a name is invalid".to_owned())
     }
 
     pub(super) fn of_pending(line: PendingLine) -> Result<Self, String> {
@@ -70,7 +71,7 @@ impl OutboxPart {
         let bytes = match self {
             Self::Feed(feed) => feed.prefix.len() + feed.topic.len() + 2 * feed.name.len(),
             Self::Group(group) => group.processed.len() * (150 + group.topic.len()),
-            Self::Queue(..) => return 0,
+            Self::Queue(_) => return 0,
             Self::Pending(parcel, _) => parcel.records.len() + 2 * parcel.topic.len(),
         };
         bytes as u64 + 150
@@ -108,10 +109,28 @@ impl OutboxPart {
                 }
                 return Ok(count.into());
             }
-            Self::Queue(topic, options) => drop(log.topic(topic).configure_queue(options).await?),
+            Self::Queue(line) => restore_queue(log, line).await?,
         }
         Ok(0)
     }
+}
+
+async fn restore_queue(log: &Log, line: QueueLine) -> Result<(), kv::Error> {
+    let QueueLine { topic, until_consumed, rejects_when_full, bytes, records, deleted_groups } =
+        line;
+    let (topic, queue) = (log.topic(topic), QueueOptions::default().until_consumed(until_consumed));
+    if until_consumed || rejects_when_full {
+        topic.configure_queue(queue.rejects_when_full(rejects_when_full)).await?;
+        // A merge leaves the limits of a topic that has more records than the dump.
+        let options = topic.view().await?.options;
+        if options.bytes.or(options.records).is_none() && bytes.or(records).is_some() {
+            topic.configure(TopicOptions { bytes, records, ..options }).await?;
+        }
+    }
+    for group in deleted_groups {
+        note_deleted(&topic, group).await?;
+    }
+    Ok(())
 }
 
 impl EntryOrigin {

@@ -96,7 +96,7 @@ impl CorpusRun {
     fn query(&mut self, query: &Bytes) {
         // A query changes nothing, so one that is newer than the release is answered at any level.
         let unknown = Bytes::from_static(&[u8::MAX]);
-        let query = if matches!(query.first(), Some(24 | 25)) { &unknown } else { query };
+        let query = if matches!(query.first(), Some(24..=28)) { &unknown } else { query };
         let response = self.machine.query(query, &self.log);
         note(&mut self.applied, &(&response, self.machine.may_answer(query, 0)));
         self.requested.extend(corpus::requested(query, &response));

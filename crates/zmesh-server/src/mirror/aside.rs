@@ -152,6 +152,23 @@ pub(super) async fn move_waiting(
     Ok(())
 }
 
+/// Sets a topic aside that no copy replaces, and returns its new name.
+pub(super) async fn retire(
+    store: &Kv,
+    topic: &Topic,
+    view: &TopicView,
+) -> Result<String, MirrorError> {
+    let aside = Siblings::of(&Log::new(store.client().node()), topic.name()).await?.next_replaced();
+    // Only the start of a mirror renames a topic.
+    let action = MirrorAction::Begin { aside: Some(aside.clone().into()), options: view.options };
+    let empty = target::change(topic, view.id, action).await?;
+    move_waiting(store, topic, &aside).await?;
+    let topic = target::topic(store.client().node(), topic.name());
+    target::count(&topic, empty.id, MirrorAction::Promote { next: 0 }).await?;
+    topic.delete().await?;
+    Ok(aside)
+}
+
 /// Shortens a name so that a suffix fits, and keeps it distinct.
 fn stem(name: &str) -> String {
     match name.get(..STEM_BYTES_MAX - 9).filter(|_| name.len() > STEM_BYTES_MAX) {

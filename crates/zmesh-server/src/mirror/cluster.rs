@@ -1,4 +1,4 @@
-//! Shell: Mirrors and promotes a whole cluster: one mirror of all keys, and one of each topic.
+//! Shell: Mirrors a whole cluster: one mirror of all keys, and one of each topic.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -8,26 +8,21 @@ use std::time::Duration;
 
 use tokio::task::{AbortHandle, JoinSet};
 use zmesh_base::feature::Feature;
+use zmesh_base::time::Time;
 
 use super::checkpoint::{self, MirrorCheckpoint};
-use super::notes::ClusterNotes;
-use super::standby::Standby;
-use super::{Mirror, MirrorError, OPERATION_TIMEOUT, Promotion, RETRY_DELAY, What};
-use super::{held, is_of_cluster, promote, status, takeover, target};
+use super::checks::has_data;
+use super::notes::{ClusterNotes, NOT_YET};
+use super::{Mirror, MirrorError, OPERATION_TIMEOUT, RETRY_DELAY, What};
+use super::{aside, held, is_of_cluster, status, target};
 use crate::kv::table::AddFeed;
-use crate::kv::whole::PinnedView;
 use crate::kv::{self, Condition, Feed, Kv, Operation, OutboxCommand};
 use crate::log::control::MirrorAction;
 use crate::log::{self, Log, PAGE_ROWS_MAX};
 use crate::node::Node;
-use crate::policy_copy;
-use zmesh_base::time::Time;
 
 /// How long a topic that cannot be mirrored is left alone.
 const RESTART_DELAY: Duration = Duration::from_secs(30);
-
-/// Why a new topic is omitted.
-const NOT_YET: &str = "it was not copied yet";
 
 /// Copies the keys, topics, consumer groups, feeds and access policy of one cluster to another.
 ///
@@ -46,18 +41,6 @@ pub struct ClusterMirror {
     replaces: bool,
 }
 
-/// The outcome of [`promote_all`].
-#[derive(Clone, Debug, Default, Eq, PartialEq)]
-#[non_exhaustive]
-pub struct ClusterPromotion {
-    /// The outcome for the keys and for each topic.
-    pub mirrors: BTreeMap<What, Promotion>,
-    /// What the source had and the target lacks altogether, such as `topic orders`, and why.
-    pub omitted: BTreeMap<String, String>,
-    /// Whether this call applied the source's access policy.
-    pub has_applied_policy: bool,
-}
-
 /// The mirrors of the topics, and what is stored about the rest.
 struct Supervisor<'a> {
     whole: &'a ClusterMirror,
@@ -69,6 +52,8 @@ struct Supervisor<'a> {
     /// The topics whose mirror has failed: when, and why.
     failed: BTreeMap<String, (Time, String)>,
     is_first_round: bool,
+    /// The revision of the keys before the source's topics were last listed, and those topics.
+    listed: (u64, BTreeSet<String>),
     stored: Option<ClusterNotes>,
 }
 
@@ -79,7 +64,8 @@ impl ClusterMirror {
         Self { source: source.clone(), target: target.clone(), replaces: false }
     }
 
-    /// Does what [`Mirror::replace`] does, for the keys and for each topic that the source has now.
+    /// Does what [`Mirror::replace`] does, for the keys and for each topic of the target. The promotion
+    /// then replaces the access policy too.
     pub fn replace(self) -> Self {
         Self { replaces: true, ..self }
     }
@@ -92,6 +78,13 @@ impl ClusterMirror {
     /// As [`Mirror::run`].
     pub async fn run(&self) -> MirrorError {
         let store = |node| Kv::new(node).with_timeout(OPERATION_TIMEOUT);
+        while let Err(error) = self.check_start().await {
+            if !error.is_transient() {
+                return error;
+            }
+            tracing::warn!(%error, "waiting for the clusters");
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
         let mut supervisor = Supervisor {
             whole: self,
             source: store(&self.source),
@@ -101,6 +94,7 @@ impl ClusterMirror {
             running: BTreeMap::new(),
             failed: BTreeMap::new(),
             is_first_round: true,
+            listed: Default::default(),
             stored: None,
         };
         let keys = supervisor.mirror(What::Keys(String::new()));
@@ -110,12 +104,30 @@ impl ClusterMirror {
             never = supervisor.run() => match never {},
         }
     }
+
+    /// Checks what the mirror of the keys does not: a cluster may have nothing but topics.
+    async fn check_start(&self) -> Result<(), MirrorError> {
+        let (store, keys) = (Kv::new(&self.target), What::Keys(String::new()));
+        if store.get(checkpoint::key(&keys)).await?.is_some() {
+            return Ok(());
+        }
+        let Some(own) = first_own(&self.target, false).await? else { return Ok(()) };
+        if !self.replaces {
+            return Err(MirrorError::InUse(own));
+        }
+        if first_own(&self.source, true).await?.is_none() && !has_data(&self.source, &keys).await? {
+            return Err(MirrorError::SourceEmpty(own));
+        }
+        Ok(())
+    }
 }
 
 impl Supervisor<'_> {
     fn mirror(&self, what: What) -> Mirror {
         let ClusterMirror { source, target, replaces } = self.whole;
+        let (revision, topics) = &self.listed;
         let mirror = Mirror {
+            absent_at: if topics.contains(what.name()) { 0 } else { *revision },
             cluster: Some(Arc::clone(&self.topic_count)),
             ..Mirror::new(source, target, what)
         };
@@ -143,16 +155,14 @@ impl Supervisor<'_> {
         let position = keys
             .and_then(|it| MirrorCheckpoint::of(&it.value).position?.parse::<kv::Revision>().ok());
         let cluster = self.source.pinned().await?.client().cluster();
-        if position.is_none_or(|it| it.cluster != cluster) {
-            return Ok(());
-        }
+        let Some(position) = position.filter(|it| it.cluster == cluster) else { return Ok(()) };
         let mirrored = status::entries_of(&self.target, checkpoint::PREFIXES[1]).await?;
         let mirrored = mirrored.iter().filter_map(|it| {
             Some((checkpoint::what_of(&it.key)?, MirrorCheckpoint::of(&it.value)))
         });
         let mut mirrored =
             BTreeMap::from_iter(mirrored.map(|(what, it)| (what.name().to_owned(), it)));
-        let topics = list(&Log::new(&self.whole.source).with_timeout(OPERATION_TIMEOUT)).await?;
+        let topics = list(&self.whole.source).await?;
         self.topic_count.store(topics.len(), Ordering::Relaxed);
         self.collect_failures();
         for name in Vec::from_iter(mirrored.keys().cloned()) {
@@ -163,16 +173,51 @@ impl Supervisor<'_> {
             }
         }
         self.failed.retain(|name, _| topics.contains(name));
+        let strays =
+            self.strays(|name| topics.contains(name) || mirrored.contains_key(name)).await?;
         topics.iter().for_each(|name| self.start(name));
+        self.listed = (position.number, topics.clone());
         self.is_first_round = false;
         let missing = topics.iter().filter(|name| !mirrored.contains_key(*name));
         let missing = missing.map(|name| (name, NOT_YET));
         let failed = self.failed.iter().map(|(name, (_, reason))| (name, reason.as_str()));
+        let strays =
+            strays.iter().map(|name| (name, "it is the target's own, and the source lacks it"));
         let mut omitted = BTreeMap::from_iter(
-            missing.chain(failed).map(|(name, why)| (format!("topic {name}"), why.to_owned())),
+            missing
+                .chain(failed)
+                .chain(strays)
+                .map(|(name, why)| (format!("topic {name}"), why.to_owned())),
         );
         self.copy_feeds(|topic| mirrored.contains_key(topic), &mut omitted).await?;
         self.store_notes(omitted).await
+    }
+
+    /// Returns the target's own topics. A replacement sets them aside instead, with their feeds, as
+    /// their jobs would run again on keys that have their effects.
+    async fn strays(
+        &self,
+        is_of_source: impl Fn(&str) -> bool,
+    ) -> Result<Vec<String>, MirrorError> {
+        let mut strays = Vec::new();
+        for name in list(&self.whole.target).await? {
+            let topic = target::topic(&self.whole.target, &name);
+            let view = if is_of_source(&name) { None } else { target::used(&topic).await? };
+            let Some(view) = view else { continue };
+            if !(self.whole.replaces && self.is_first_round) {
+                strays.push(name);
+                continue;
+            }
+            for feed in self.target.feeds().await? {
+                if feed.topic == name {
+                    self.target.delete_feed(&feed.name).await?;
+                }
+            }
+            self.target.clear(checkpoint::promoted_key(&What::Topic(name.clone()))).await?;
+            let aside = aside::retire(&self.target, &topic, &view).await?;
+            tracing::warn!(topic = name, aside, "set aside a topic that the source lacks");
+        }
+        Ok(strays)
     }
 
     fn collect_failures(&mut self) {
@@ -287,7 +332,15 @@ impl Supervisor<'_> {
             .and_then(|it| ClusterNotes::of(&it.value).policy);
         let mut policy = upstream.or_else(|| (own.revision > 0).then_some(own));
         policy.iter_mut().for_each(|policy| policy.join_tokens.clear());
-        let notes = ClusterNotes { policy, omitted };
+        let replaces = match &self.stored {
+            Some(stored) => stored.replaces,
+            None => self
+                .target
+                .get(checkpoint::CLUSTER)
+                .await?
+                .is_some_and(|it| ClusterNotes::of(&it.value).replaces),
+        };
+        let notes = ClusterNotes { policy, replaces: replaces || self.whole.replaces, omitted };
         if self.stored.as_ref() != Some(&notes) {
             let is_mirror = Condition::exists(checkpoint::key(&What::Keys(String::new())));
             self.target
@@ -301,82 +354,22 @@ impl Supervisor<'_> {
     }
 }
 
-impl ClusterPromotion {
-    /// Whether the target is one state of the source: see [`Promotion::is_consistent`].
-    pub fn is_consistent(&self) -> bool {
-        self.omitted.is_empty() && self.mirrors.values().all(Promotion::is_consistent)
-    }
-}
-
-/// [Promotes](promote) every mirror in a cluster. After a [`ClusterMirror`], it also applies the
-/// source's access policy, without its join tokens. The source is not contacted.
-///
-/// # Errors
-///
-/// As [`promote`]: calling again completes the promotion.
-///
-/// # Cancel safety
-///
-/// Dropping the future is like an error.
-pub async fn promote_all(target: &Node) -> Result<ClusterPromotion, MirrorError> {
-    let (store, mut promotion) =
-        (Kv::new(target).with_timeout(OPERATION_TIMEOUT), ClusterPromotion::default());
-    // The keys come first, because they decide what the topics get. A topic may begin meanwhile.
-    loop {
-        let mut all = BTreeSet::from_iter(
-            status::reports(target).await?.into_iter().map(|it| it.status.what),
-        );
-        all.retain(|what| !promotion.mirrors.contains_key(what));
-        let before = promotion.mirrors.len();
-        for what in all {
-            promotion.mirrors.extend(promote(target, &what).await?.map(|it| (what, it)));
-        }
-        if promotion.mirrors.len() == before {
-            break;
+/// The first topic that has had a record, and is no mirror unless `mirrors_count`.
+async fn first_own(node: &Node, mirrors_count: bool) -> Result<Option<What>, log::Error> {
+    for name in list(node).await? {
+        let topic = target::topic(node, &name);
+        if target::used(&topic).await?.is_some()
+            && (mirrors_count || target::mark(&topic).load().await?.is_none())
+        {
+            return Ok(Some(What::Topic(name)));
         }
     }
-    // What is unmatched or repeated is final only now, and the topics have said it.
-    for (_, keys) in promotion.mirrors.iter_mut().filter(|(what, _)| matches!(what, What::Keys(_)))
-    {
-        (keys.unmatched, keys.ahead) = Default::default();
-    }
-    requeue_uncopied(&store, &mut promotion.omitted).await?;
-    if let Some(notes) = store.get(checkpoint::CLUSTER).await?.map(|it| ClusterNotes::of(&it.value))
-    {
-        let is_copied = |name: &str| promotion.mirrors.keys().any(|what| what.to_string() == name);
-        let omitted =
-            notes.omitted.into_iter().filter(|(name, why)| why != NOT_YET || !is_copied(name));
-        promotion.omitted.extend(Vec::from_iter(omitted));
-        if let Some(policy) = notes.policy {
-            let access = target.access().with_timeout(OPERATION_TIMEOUT);
-            promotion.has_applied_policy = policy_copy::restore(&access, policy, false).await?;
-        }
-        // The new policy may forbid this. Repeating the promotion would then apply it again.
-        let _denied = store.clear(checkpoint::CLUSTER).await;
-    }
-    Ok(promotion)
-}
-
-/// Hands the held records of the topics that were never copied to the outbox.
-async fn requeue_uncopied(
-    store: &Kv,
-    omitted: &mut BTreeMap<String, String>,
-) -> Result<(), MirrorError> {
-    let (view, pin) = PinnedView::pinned(store).await?;
-    let standby = Standby::read(&view).await?;
-    for topic in standby.held_topics(&view).await? {
-        let tail = standby.tail(&view, &topic, 0).await?;
-        if !tail.placed.is_empty() {
-            omitted.insert(format!("topic {topic}"), NOT_YET.to_owned());
-        }
-        takeover::requeue(store, tail.waiting).await?;
-    }
-    pin.release().await;
-    Ok(super::revisions::clear_range(store, &kv::KeyRange::prefix(held::PREFIX)).await?)
+    Ok(None)
 }
 
 /// The topics of a cluster that are mirrored with it.
-async fn list(log: &Log) -> Result<BTreeSet<String>, log::Error> {
+pub(super) async fn list(node: &Node) -> Result<BTreeSet<String>, log::Error> {
+    let log = Log::new(node).with_timeout(OPERATION_TIMEOUT);
     let (mut all, mut after) = (BTreeSet::new(), String::new());
     loop {
         let page = log.topics("", &after, PAGE_ROWS_MAX).await?;

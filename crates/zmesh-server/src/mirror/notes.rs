@@ -8,6 +8,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use zmesh_node::access::Definition;
 
+/// Why a new topic is omitted.
+pub(super) const NOT_YET: &str = "it was not copied yet";
+
 /// The value of the key [`CLUSTER`](super::checkpoint::CLUSTER).
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(default)]
@@ -15,6 +18,8 @@ pub(super) struct ClusterNotes {
     /// The source's access policy, without join tokens. In force it could lock the mirror out, so
     /// only a promotion applies it.
     pub(super) policy: Option<Definition>,
+    /// Whether the target's data was replaced, so that the policy is too.
+    pub(super) replaces: bool,
     /// What is not being copied, such as `topic orders`, and why.
     pub(super) omitted: BTreeMap<String, String>,
 }

@@ -9,9 +9,10 @@ use super::{MirrorError, What, target};
 use crate::log::control::MirrorAction;
 use crate::log::groups::{DeadLetter, GroupError, GroupStatus};
 use crate::log::position::GroupPosition;
-use crate::log::position::client::{paused, positions};
+use crate::log::position::client::{deleted, note_deleted, paused, positions};
 use crate::log::relayed::Lineage;
-use crate::log::{Error, QueueOptions, Topic};
+use crate::log::table::ConfigureQueue;
+use crate::log::{Error, QueueOptions, Topic, request};
 
 /// Every this many rounds, positions are sent even if they are unchanged: a local cursor or
 /// consumer group that was in their way may have been deleted.
@@ -24,6 +25,7 @@ pub(super) struct Positions {
     groups: BTreeMap<String, GroupPosition>,
     pub(super) lineages: BTreeMap<String, Lineage>,
     paused: Vec<String>,
+    deleted: Vec<String>,
     pub(super) queue: QueueOptions,
     /// What a source of an earlier release reported last.
     statuses: BTreeMap<String, (GroupStatus, Vec<DeadLetter>)>,
@@ -37,6 +39,8 @@ pub(super) struct PositionSender {
     rounds: u32,
     /// The paused consumer groups and the queue options of the copy, once they are known.
     settings: Option<(Vec<String>, QueueOptions)>,
+    /// The deleted consumer groups that the copy was told of.
+    deleted: Vec<String>,
 }
 
 struct SentPositions {
@@ -55,6 +59,7 @@ impl Positions {
             self.groups.insert(position.name.clone(), position);
         }
         self.paused = if self.groups.is_empty() { Vec::new() } else { paused(source).await? };
+        self.deleted = deleted(source).await?;
         self.queue = source.queue_status().await?.options;
         Ok(())
     }
@@ -154,7 +159,7 @@ impl PositionSender {
         self.send_settings(positions, topic, has_moved).await
     }
 
-    /// Copies the pauses and the queue options. The latter also make a copy discard what is consumed.
+    /// Copies the pauses, the deletions and the queue options. The latter also make a copy discard what is consumed.
     async fn send_settings(
         &mut self,
         positions: &Positions,
@@ -178,8 +183,17 @@ impl PositionSender {
                 return Err(error.into());
             }
         }
+        for name in &positions.deleted {
+            if !self.deleted.contains(name) {
+                note_deleted(topic, name.clone()).await?;
+            }
+        }
+        self.deleted.clone_from(&positions.deleted);
         if queue != positions.queue || has_moved && queue.until_consumed {
-            topic.clone().existing().configure_queue(positions.queue).await?;
+            let (name, options) =
+                (topic.name_bytes().try_into().map_err(Error::from)?, positions.queue);
+            let configure = ConfigureQueue { topic: name, must_exist: true, options };
+            request::command(&*topic.client().await?, configure).await?;
         }
         self.settings = Some((positions.paused.clone(), positions.queue));
         Ok(())

@@ -352,7 +352,9 @@ pub(super) async fn admit(
     }
     let clusters = first_contact(mirror, Clusters::of_mirror(mirror)).await?;
     check_start(mirror, &clusters).await?;
-    if is_in_use && !has_data(&mirror.source, what).await? {
+    // In a whole cluster, the keys show that the source is the right one.
+    let is_vouched_for = mirror.cluster.is_some() && matches!(what, What::Topic(_));
+    if is_in_use && !is_vouched_for && !has_data(&mirror.source, what).await? {
         return Err(MirrorError::SourceEmpty(what.clone()));
     }
     if let What::Topic(name) = what {

@@ -105,7 +105,7 @@ pub(super) async fn copy(
 impl TopicMirror<'_> {
     async fn run(&self, stored: MirrorCheckpoint) -> Result<Infallible, MirrorError> {
         // The first round finds out about the keys, and keeps a queue's records from being dropped.
-        let mut reporter = report::Reporter::new(self, stored);
+        let mut reporter = report::TopicReporter::new(self, stored);
         reporter.round().await?;
         tokio::select! {
             biased;

@@ -188,8 +188,10 @@ async fn promote_all(args: &NamedArgs, may_repeat: bool, context: &Context) -> R
 
 fn describe_all(promotion: &ClusterPromotion) -> Vec<String> {
     let parts = promotion.mirrors.iter().map(|(what, it)| describe(what, it).join("\n  "));
-    let omitted =
-        promotion.omitted.iter().map(|(what, why)| format!("{what} is missing or outdated: {why}"));
+    let omitted = promotion
+        .omitted
+        .iter()
+        .map(|(what, why)| format!("{what} differs from the source: {why}"));
     let policy = promotion.has_applied_policy.then_some("the source's access policy applies now");
     let result = promotion.is_consistent().then(|| {
         if promotion.mirrors.values().all(|it| it.not_copied.is_empty()) {

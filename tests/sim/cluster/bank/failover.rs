@@ -267,7 +267,7 @@ impl Story {
 
     /// Loses the active cluster while the staff works. Returns it if it can become a standby.
     async fn relocate(&mut self, staff: Process) -> Result<Option<Office>, Failure> {
-        let chosen = self.rng.usize(..self.offices.len());
+        let chosen = if self.rng.u8(..6) == 0 { 0 } else { self.rng.usize(1..self.offices.len()) };
         let promotes = chosen > 0 && self.rng.u8(..3) > 0;
         self.note(format_args!("move to office {chosen}, by promotion: {promotes}"));
         let backup = self.back_up(if promotes { 0 } else { chosen }).await?;

@@ -15,7 +15,8 @@ impl Topic {
     ///
     /// # Errors
     ///
-    /// [`Error`]; [`Refusal::Outdated`] if a member runs an earlier release. With
+    /// [`Error`]; [`Refusal::Outdated`] if a member runs an earlier release, and
+    /// [`Refusal::TopicFull`] if ending `rejects_when_full` would drop records at once. With
     /// [`Effect::Unknown`](crate::error::Effect::Unknown) it may have taken effect.
     ///
     /// # Cancel safety
@@ -25,8 +26,22 @@ impl Topic {
         if !self.gains(Feature::Queues).await? {
             return Err(Refusal::Outdated.into());
         }
+        if !options.rejects_when_full && self.exceeds_limit().await? {
+            return Err(Refusal::TopicFull.into());
+        }
         let (topic, must_exist) = (self.valid_name()?, self.must_exist);
         self.command(None, ConfigureQueue { topic, must_exist, options }).await
+    }
+
+    /// Whether it is a queue that has more than plain retention would keep.
+    async fn exceeds_limit(&self) -> Result<bool, Error> {
+        let (view, status) = match tokio::try_join!(self.view(), self.queue_status()) {
+            Err(Error::Refused(Refusal::TopicUnknown)) => return Ok(false),
+            found => found?,
+        };
+        Ok(status.options.rejects_when_full
+            && (view.options.bytes.is_some_and(|limit| view.bytes > limit)
+                || view.options.records.is_some_and(|limit| view.next - view.first > limit)))
     }
 
     /// Returns the queue options, and what keeps the oldest record from being discarded.

@@ -87,6 +87,8 @@ zmesh_protocol::table! {
     /// Like [`KeepMember`], and responds with the current options.
     [23] GroupChanges => RenewMember { group: String as GroupText, member: u64 }
         -> GroupOptions as Tagged<23>;
+    /// Has a consumer group that does not exist count as deleted, as it is in the source of a copy.
+    [25] GroupChanges => NoteDeleted { group: String as GroupText } -> () as AsDone;
     /// Like [`FetchRecords`], and responds with the [revocations](JobCheck::revocations) too.
     [24] JobTransactions => FetchJobs { fetch: FetchRecords }
         -> (Vec<Delivered>, Option<u64>) as Tagged<24, (Plain, Plain)>;
@@ -116,6 +118,8 @@ zmesh_protocol::table! {
     [17] MirrorPromotion => NextPosition { after: Bytes as Rest } -> Bytes as Tagged<17, Rest>;
     /// The names of the paused consumer groups.
     [96] GroupChanges => ListPaused {} -> Vec<String> as Tagged<96, List<GroupText>>;
+    /// The names of the consumer groups that were deleted last, and do not exist again.
+    [98] GroupChanges => ListDeleted {} -> Vec<String> as Tagged<98, List<GroupText>>;
     /// What a transaction must know about the record that it acknowledges.
     [97] JobTransactions => CheckJob { group: String as GroupText, offset: u64 }
         -> JobCheck as Tagged<97>;
@@ -159,6 +163,7 @@ impl ConsumerCommand {
             | Self::KeepMember(KeepMember { group, .. })
             | Self::LeaveGroup(LeaveGroup { group, .. })
             | Self::MoveGroup(MoveGroup { group, .. })
+            | Self::NoteDeleted(NoteDeleted { group })
             | Self::PauseGroup(PauseGroup { group, .. })
             | Self::RenewMember(RenewMember { group, .. })
             | Self::RequeueDead(RequeueDead { group, .. })
@@ -199,6 +204,7 @@ impl ConsumerCommand {
             | Self::KeepMember(_)
             | Self::LeaveGroup(_)
             | Self::MoveGroup(_)
+            | Self::NoteDeleted(_)
             | Self::PauseGroup(_)
             | Self::RenewMember(_)
             | Self::RetryRecords(_)
@@ -224,7 +230,10 @@ impl ConsumerQuery {
             | Self::ListConsumers(ListConsumers { group, .. })
             | Self::ListDead(ListDead { group, .. })
             | Self::ListGroups(ListGroups { after: group, .. }) => check_name(group)?,
-            Self::ListPaused(_) | Self::ListPolicies(_) | Self::NextPosition(_) => {}
+            Self::ListDeleted(_)
+            | Self::ListPaused(_)
+            | Self::ListPolicies(_)
+            | Self::NextPosition(_) => {}
         }
         Ok(query)
     }

@@ -23,6 +23,13 @@ pub(super) async fn promote(mesh: &Mesh, request: &Request) -> Result<Response<B
     // A missing right must not stop the promotion halfway.
     request.credentials.rights().check_unrestricted(Verb::Manage, "all mirrors")?;
     let promotion = mirror::promote_all(&mesh.node).await.map_err(unfinished)?;
+    if promotion.mirrors.is_empty() {
+        return Err(HttpProblem::new(
+            ErrorCode::NotFound,
+            Effect::None,
+            "this cluster has no mirror",
+        ));
+    }
     Ok(response::json(StatusCode::OK, &promotion.to_json()))
 }
 

@@ -13,6 +13,7 @@ struct World {
     status: Value,
     lag: u64,
     dead: u64,
+    skipped: u64,
 }
 
 /// Changes a healthy world at a step.
@@ -36,7 +37,7 @@ fn healthy(step: u64) -> World {
         "store": { "bytes": 90, "bytes_max": 100, "leases": 50_000 },
         "latencies": { "sync": { "count": 100 * step, "seconds": 1, "buckets": buckets } },
     });
-    World { status, lag: 20_000 - step, dead: 3 }
+    World { status, lag: 20_000 - step, dead: 3, skipped: 2 }
 }
 
 fn sighting(status: &Value) -> Sighting {
@@ -45,7 +46,7 @@ fn sighting(status: &Value) -> Sighting {
     Sighting { node, labels, via: None, answer: Answer::Report(Box::new(report)) }
 }
 
-fn consumers(World { lag, dead, .. }: &World) -> crate::http::consumers::Consumers {
+fn consumers(World { lag, dead, skipped, .. }: &World) -> crate::http::consumers::Consumers {
     let options = TopicOptions::default();
     let view = TopicView { id: 1, options, first: 0, next: 0, bytes: 0, timestamp: 0, cursors: 0 };
     let group = GroupStatus {
@@ -59,7 +60,7 @@ fn consumers(World { lag, dead, .. }: &World) -> crate::http::consumers::Consume
         delayed: 0,
         dead: *dead,
         members: 0,
-        counts: Counts::default(),
+        counts: Counts { skipped: *skipped, ..Counts::default() },
     };
     let (topics, groups) = (vec![("t".to_owned(), view)], vec![("t".to_owned(), group)]);
     crate::http::consumers::Consumers { topics, groups, ..Default::default() }
@@ -112,6 +113,7 @@ fn every_rule_warns_about_its_fault_and_no_other() {
         ("Losses", |it, step| it.status["drops"]["expired"] = json!(11 * step)),
         ("GroupBehind", |it, _| it.lag = 10_001),
         ("DeadLetters", |it, step| it.dead += step.min(1)),
+        ("RecordsSkipped", |it, step| it.skipped += step.min(1)),
     ];
     for rule in RULES.iter().filter(|rule| rule.alert != "ZmeshNoTargets") {
         let fault = faults.iter().find(|(name, _)| rule.alert == format!("Zmesh{name}"));

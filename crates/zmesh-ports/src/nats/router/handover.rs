@@ -20,7 +20,7 @@ pub(in crate::nats) const RECONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A client's subscription in a queue group.
-pub(in crate::nats) struct Membership {
+pub(in crate::nats) struct QueueMembership {
     id: InterestId,
     pattern: String,
     group: String,
@@ -38,11 +38,11 @@ impl Router {
 
     /// Takes a client out of all queue groups. Returns those for which the port now stands in,
     /// until they are [handed over](Self::hand_over).
-    pub(in crate::nats) fn hold_groups(&self, client: ClientId) -> Vec<Membership> {
+    pub(in crate::nats) fn hold_groups(&self, client: ClientId) -> Vec<QueueMembership> {
         let mut held = self.memberships(client);
         let can_move = || self.node.peers().iter().any(|it| it.labels.contains_key(LABEL));
         held.retain(|it| !self.is_shared(it) && can_move());
-        for Membership { id, .. } in &held {
+        for QueueMembership { id, .. } in &held {
             self.stands_in.store(true, Ordering::Relaxed);
             let state = &mut *self.state.lock();
             state.held.extend(state.announced.remove_entry(id));
@@ -52,7 +52,7 @@ impl Router {
     }
 
     /// Waits until the groups have members elsewhere, and passes on what has arrived for the client.
-    pub(in crate::nats) async fn hand_over(&self, held: &[Membership]) {
+    pub(in crate::nats) async fn hand_over(&self, held: &[QueueMembership]) {
         let _late =
             timeout(RECONNECT_TIMEOUT, until(|| held.iter().all(|it| self.is_shared(it)))).await;
         self.release(held);
@@ -61,8 +61,8 @@ impl Router {
     }
 
     /// Stops standing in for these groups.
-    pub(in crate::nats) fn release(&self, held: &[Membership]) {
-        for Membership { id, .. } in held {
+    pub(in crate::nats) fn release(&self, held: &[QueueMembership]) {
+        for QueueMembership { id, .. } in held {
             let state = &mut *self.state.lock();
             if let Some(announced) = state.held.remove(id) {
                 state.announced.insert(*id, announced);
@@ -77,19 +77,19 @@ impl Router {
         until(|| !self.state.lock().held.contains_key(&id)).await;
     }
 
-    fn memberships(&self, client: ClientId) -> Vec<Membership> {
+    fn memberships(&self, client: ClientId) -> Vec<QueueMembership> {
         self.with(|hub| {
-            let membership = |id| Membership::of(id, hub.table.interest(id)?);
+            let membership = |id| QueueMembership::of(id, hub.table.interest(id)?);
             hub.table.interests_of(client).filter_map(membership).collect()
         })
     }
 
-    fn is_shared(&self, membership: &Membership) -> bool {
+    fn is_shared(&self, membership: &QueueMembership) -> bool {
         self.bridge.has_member_elsewhere(&membership.pattern, &membership.group)
     }
 }
 
-impl Membership {
+impl QueueMembership {
     fn of(id: InterestId, interest: &SubjectInterest) -> Option<Self> {
         let group = String::from_utf8_lossy(interest.group.as_ref()?).into_owned();
         Some(Self { id, pattern: escape_pattern(&interest.pattern).to_string(), group })

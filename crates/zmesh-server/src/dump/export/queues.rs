@@ -6,82 +6,85 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tokio::task::AbortHandle;
+use parking_lot::Mutex;
+use tokio::task::JoinSet;
 
 use crate::dump::line::{Line, QueueLine};
 use crate::kv::whole::concurrently;
 use crate::kv::{self, Kv};
-use crate::log::position::client::hold;
-use crate::log::{self, Log, QueueOptions, Refusal, Topic};
+use crate::log::position::client::{deleted, hold};
+use crate::log::{self, Log, QueueOptions, Refusal, Topic, TopicOptions};
 
 /// How long a hold lasts. It is renewed four times within that.
 const HOLD_DURATION: Duration = Duration::from_secs(120);
 
-/// The topics that are queues. Dropping it ends the renewal of their holds.
+/// The topics that are queues, or have deleted consumer groups. Dropping it ends the renewal of their holds.
 #[derive(Debug)]
 pub(super) struct DumpedQueues {
-    options: BTreeMap<String, QueueOptions>,
+    lines: BTreeMap<String, QueueLine>,
     held: Vec<Topic>,
     name: String,
-    renewal: AbortHandle,
+    renewal: Mutex<JoinSet<()>>,
 }
 
 impl DumpedQueues {
     /// Finds the queues among these topics, and holds their records.
     pub(super) async fn hold(kv: &Kv, log: &Log, topics: Vec<String>) -> Result<Self, kv::Error> {
-        let read = |name: String| {
-            let topic = log.topic(name.clone());
-            async move {
-                match topic.queue_status().await {
-                    Err(log::Error::Refused(Refusal::TopicUnknown)) => {
-                        Ok((name, QueueOptions::default()))
-                    }
-                    status => Ok((name, status?.options)),
-                }
-            }
-        };
-        let mut options =
-            BTreeMap::from_iter(concurrently(Vec::from_iter(topics.into_iter().map(read))).await?);
-        options.retain(|_, options| *options != QueueOptions::default());
-        let held = options
-            .iter()
-            .filter(|(_, it)| it.until_consumed)
-            .map(|(name, _)| log.topic(name.clone()));
+        let reads = Vec::from_iter(topics.into_iter().map(|name| read(log.topic(name))));
+        let lines = concurrently(reads).await?.into_iter().flatten();
+        let lines = BTreeMap::from_iter(lines.map(|it| (it.topic.clone(), it)));
+        let held =
+            lines.values().filter(|it| it.until_consumed).map(|it| log.topic(it.topic.clone()));
         let (held, node) = (Vec::from_iter(held), kv.client().node());
         let name = format!("dump-{:016x}", node.unique_id());
         hold_all(&held, &name, HOLD_DURATION).await;
         let (topics, holder) = (held.clone(), name.clone());
-        let renewal = node.spawn(async move {
+        let mut renewal = JoinSet::new();
+        renewal.spawn(async move {
             loop {
                 tokio::time::sleep(HOLD_DURATION / 4).await;
                 hold_all(&topics, &holder, HOLD_DURATION).await;
             }
         });
-        Ok(Self { options, held, name, renewal: renewal.abort_handle() })
+        Ok(Self { lines, held, name, renewal: renewal.into() })
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.options.is_empty()
+        self.lines.is_empty()
     }
 
-    /// The lines of the queues among these topics.
-    pub(super) fn lines(&self, is_dumped: impl Fn(&str) -> bool) -> impl Iterator<Item = Line> {
-        self.options.iter().filter(move |(topic, _)| is_dumped(topic)).map(|(topic, options)| {
-            let QueueOptions { until_consumed, rejects_when_full, .. } = *options;
-            Line::Queue(QueueLine { topic: topic.clone(), until_consumed, rejects_when_full })
-        })
+    /// The line of a topic that needs one. A queue's size limits move there from its `options`.
+    pub(super) fn line(&self, topic: &str, options: &mut TopicOptions) -> Option<Line> {
+        let mut line = self.lines.get(topic)?.clone();
+        if line.until_consumed || line.rejects_when_full {
+            (line.bytes, line.records) = (options.bytes.take(), options.records.take());
+        }
+        Some(Line::Queue(line))
     }
 
     pub(super) async fn release(&self) {
-        self.renewal.abort();
+        self.renewal.lock().abort_all();
         hold_all(&self.held, &self.name, Duration::ZERO).await;
     }
 }
 
-impl Drop for DumpedQueues {
-    fn drop(&mut self) {
-        self.renewal.abort();
-    }
+/// Returns the line of a topic that needs one.
+async fn read(topic: Topic) -> Result<Option<QueueLine>, kv::Error> {
+    let (status, deleted_groups) = match tokio::try_join!(topic.queue_status(), deleted(&topic)) {
+        Err(log::Error::Refused(Refusal::TopicUnknown)) => return Ok(None),
+        found => found?,
+    };
+    let QueueOptions { until_consumed, rejects_when_full, .. } = status.options;
+    let is_needed = until_consumed || rejects_when_full || !deleted_groups.is_empty();
+    let (topic, bytes, records) = (topic.name().to_owned(), None, None);
+    Ok(is_needed.then_some(QueueLine {
+        topic,
+        until_consumed,
+        rejects_when_full,
+        bytes,
+        records,
+        deleted_groups,
+    }))
 }
 
 /// A cluster that accepts no writes must still be dumped. The report counts what is then removed.

@@ -10,7 +10,7 @@ use zmesh_protocol::access::Ranges;
 use super::KvMachine;
 use super::version::Version;
 use crate::kv::command::outbox::{Backlog, Lane, LaneEntry};
-use crate::kv::outbox::{entry_of, entry_rows, number};
+use crate::kv::outbox::{DELAYED, entry_of, entry_rows, number};
 
 /// The bytes of records that may be on their way to the log without counting against a quota, so
 /// that a burst of writes is not refused while the relay keeps up.
@@ -112,4 +112,38 @@ impl KvMachine {
         backlog.blocked = lanes.iter().find_map(|lane| self.blocked(lane));
         backlog
     }
+}
+
+/// The number and the size of the delayed records of each topic, derived from their rows.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub(super) struct DelayedSizes(BTreeMap<Bytes, (u64, u64)>);
+
+impl DelayedSizes {
+    /// Updates the sizes when a row is written or deleted.
+    pub(super) fn replaced(
+        &mut self,
+        name: &[u8],
+        before: Option<&Version>,
+        after: Option<&Version>,
+    ) {
+        for (row, is_added) in [(before, false), (after, true)] {
+            let Some(row) = row.filter(|_| name.starts_with(DELAYED)) else { continue };
+            let topic = Bytes::copy_from_slice(topic_of(row.value()));
+            let (count, bytes) = self.0.remove(&topic).unwrap_or_default();
+            let change = if is_added { u64::saturating_add } else { u64::saturating_sub };
+            let size = (change(count, LaneEntry::count(row.value())), change(bytes, row.cost()));
+            self.0.extend((size.1 > 0).then_some((topic, size)));
+        }
+    }
+
+    /// Each topic with the number and the size of its records.
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&Bytes, u64, u64)> {
+        self.0.iter().map(|(topic, (count, bytes))| (topic, *count, *bytes))
+    }
+}
+
+/// The topic of an encoded entry, which follows its time and its kind.
+pub(super) fn topic_of(entry: &[u8]) -> &[u8] {
+    let name = entry.get(size_of::<u64>() + 1..).and_then(<[u8]>::split_first);
+    name.and_then(|(length, rest)| rest.get(..usize::from(*length))).unwrap_or_default()
 }

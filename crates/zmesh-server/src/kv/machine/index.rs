@@ -3,12 +3,11 @@
 //! Pure. Invariant: the index depends only on the current rows, leases and eviction policy, so a
 //! replica that restores a snapshot builds the same index as one that applied every command.
 
-use super::backlogs::Backlogs;
+use super::backlogs::{Backlogs, DelayedSizes};
 use super::feed_index::Feeds;
 use super::key::Key;
 use super::moment::Moment;
 use super::notifications::Flags;
-use super::outbox::delayed::DelayedSizes;
 use super::scan_order::ScanOrder;
 use super::store::KeyStore;
 use super::timers::{ExpiryTimer, ExpiryTimers};

@@ -66,8 +66,13 @@ mod tests {
         ];
         for (index, command) in (1..).zip(&commands) {
             let bounds = Bounds { first: 0, next: 9 };
-            let context =
-                GroupContext { index, bounds, now: Some(index), counts_revocations: true };
+            let context = GroupContext {
+                index,
+                bounds,
+                now: Some(index),
+                counts_revocations: true,
+                counts_gaps: true,
+            };
             groups.apply_in(context, command, &mut Vec::new()).unwrap();
         }
         groups.note_deleted("old");

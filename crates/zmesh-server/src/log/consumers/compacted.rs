@@ -12,6 +12,19 @@ use super::keys::ScannedKeys;
 use super::response::{Outcome, Settlement};
 
 impl GroupState {
+    /// Runs a `step` over offsets that have no record, which may be exempt from being counted.
+    pub(super) fn pass_gaps<T>(
+        &mut self,
+        are_counted: bool,
+        step: impl FnOnce(&mut Self) -> T,
+    ) -> T {
+        let (before, result) = (self.counts.skipped, step(self));
+        if !are_counted {
+            self.counts.skipped = before;
+        }
+        result
+    }
+
     /// Skips deliveries whose records are gone, and the unassigned offsets in `gap`, where the topic
     /// has no record. Other deliveries stay: their records may have been read in time.
     pub(super) fn skip(&mut self, deliveries: &[Settlement], gap: Range<u64>) -> Vec<Outcome> {

@@ -12,7 +12,9 @@ use super::group::{GroupMap, GroupState};
 use super::keys::ScannedKeys;
 use super::legacy::{AlarmChange, GroupAlarm, alarms_of, compare};
 use super::order::KeyOrder;
-use super::table::{ConsumerCommand, FetchRecords, RetryRecords, SettleRecords, SkipRecords};
+use super::table::{
+    ConsumerCommand, FetchRecords, RetryRecords, SettleRecords, SkipRecords, TurnWheel,
+};
 use super::{
     BATCH_MAX, Bounds, DeadLetter, Delivered, GROUPS_MAX, GroupCommand, GroupOptions, GroupPolicy,
     GroupQuery, GroupResponse, GroupStatus, MemberStatus, Outcome, PolicyStatus, Refusal, Start,
@@ -42,6 +44,8 @@ pub(in crate::log) struct GroupContext {
     /// Log time, if the log has a clock.
     pub(in crate::log) now: Option<u64>,
     pub(in crate::log) counts_revocations: bool,
+    /// Whether the offsets without a record count as skipped.
+    pub(in crate::log) counts_gaps: bool,
 }
 
 impl Groups {
@@ -70,6 +74,10 @@ impl Groups {
         self.deleted.retain(|other| other != name);
         self.deleted.push(name.to_owned());
         self.deleted.drain(..self.deleted.len().saturating_sub(GROUPS_MAX));
+    }
+
+    pub(in crate::log) fn deleted(&self) -> Vec<String> {
+        self.deleted.iter().filter(|name| !self.contains(name)).cloned().collect()
     }
 
     pub(in crate::log) fn paused(&self) -> Vec<String> {
@@ -105,7 +113,8 @@ impl Groups {
         command: &GroupCommand,
         alarms: &mut Vec<AlarmChange>,
     ) -> GroupResponse {
-        let context = GroupContext { index, bounds, now: None, counts_revocations: false };
+        let context =
+            GroupContext { index, bounds, now: None, counts_revocations: false, counts_gaps: true };
         let response = self.apply_in(context, &row_of(command.clone()), alarms);
         response.and_then(|it| GroupResponse::decode(&it).map_err(|_| Refusal::Malformed)).into()
     }
@@ -219,10 +228,16 @@ impl Groups {
     }
 
     /// Passes scanned keys to the consumer group with this id.
-    pub(in crate::log) fn learn(&mut self, id: u64, bounds: Bounds, keys: &ScannedKeys) {
+    pub(in crate::log) fn learn(
+        &mut self,
+        id: u64,
+        bounds: Bounds,
+        keys: &ScannedKeys,
+        counts_gaps: bool,
+    ) {
         let group = self.groups.values_mut().find(|group| group.id == id);
         if let Some(group) = group.filter(|_| keys.until <= bounds.next) {
-            Arc::make_mut(group).learn(keys);
+            Arc::make_mut(group).pass_gaps(counts_gaps, |group| group.learn(keys));
         }
     }
 
@@ -377,6 +392,10 @@ impl Groups {
                 respond(it, || self.group(name, now).map(|group| group.leave(it.member)))
             }
             ConsumerCommand::MoveGroup(it) => respond(it, || self.move_to(context, name, it.start)),
+            ConsumerCommand::NoteDeleted(it) => respond(it, || {
+                self.note_deleted(name);
+                Ok(())
+            }),
             ConsumerCommand::PauseGroup(it) => respond(it, || self.pause(name, it.is_paused)),
             ConsumerCommand::RenewMember(it) => respond(it, || {
                 let group = self.group(name, now)?;
@@ -398,17 +417,21 @@ impl Groups {
                 group.trim(bounds.first);
                 // A gap ends at a record.
                 let gap = if it.gap.end < bounds.next { it.gap.clone() } else { 0..0 };
-                Ok(group.skip(&it.deliveries, gap))
+                Ok(group.pass_gaps(context.counts_gaps, |group| group.skip(&it.deliveries, gap)))
             }),
             ConsumerCommand::TurnWheel(it) => respond(it, || {
-                // The consumer group may have been deleted or recreated since the timer was set.
-                if let Some(group) = self.groups.get_mut(name).filter(|group| group.id == it.id) {
-                    let group = Arc::make_mut(group);
-                    group.trim(bounds.first);
-                    group.end_round(it.wheel, it.round);
-                }
+                self.turn_wheel(it, bounds.first);
                 Ok(())
             }),
+        }
+    }
+
+    fn turn_wheel(&mut self, turn: &TurnWheel, first: u64) {
+        // The consumer group may have been deleted or recreated since the timer was set.
+        if let Some(group) = self.groups.get_mut(&turn.group).filter(|group| group.id == turn.id) {
+            let group = Arc::make_mut(group);
+            group.trim(first);
+            group.end_round(turn.wheel, turn.round);
         }
     }
 

@@ -39,7 +39,7 @@ impl Topic {
         self.index += 1;
         let Self { index, bounds, now, .. } = *self;
         let (context, command) = (
-            GroupContext { index, bounds, now, counts_revocations: true },
+            GroupContext { index, bounds, now, counts_revocations: true, counts_gaps: true },
             command::row_of(command),
         );
         let response = self.groups.apply_in(context, &command, &mut self.changes);
@@ -223,8 +223,13 @@ fn gap_is_skipped_in_one_step_and_spares_other_deliveries() {
     let deliveries = vec![Settlement { offset, delivery }];
     let skip = table::SkipRecords { group: g(), member: a, deliveries, gap: 0..999 };
     let command = table::ConsumerCommand::parse(&skip.request().unwrap(), |_| true).unwrap();
-    let context =
-        GroupContext { index: 9, bounds: topic.bounds, now: Some(1), counts_revocations: true };
+    let context = GroupContext {
+        index: 9,
+        bounds: topic.bounds,
+        now: Some(1),
+        counts_revocations: true,
+        counts_gaps: true,
+    };
     topic.groups.apply_in(context, &command, &mut topic.changes).unwrap();
     assert_eq!(topic.settle(b, Verdict::Ack, other), Outcome::Done);
     let GroupStatus { lag, counts, .. } = topic.status();

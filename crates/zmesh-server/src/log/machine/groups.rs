@@ -53,7 +53,13 @@ impl LogMachine {
             return Ok(response);
         }
         let (mut alarms, before) = (Vec::new(), topic.groups.len());
-        let context = GroupContext { index, bounds: topic.bounds(), now, counts_revocations };
+        let context = GroupContext {
+            index,
+            bounds: topic.bounds(),
+            now,
+            counts_revocations,
+            counts_gaps: topic.counts_gaps(),
+        };
         let response = topic.groups.apply_in(context, &command, &mut alarms);
         self.consumer_groups = self.consumer_groups - before + topic.groups.len();
         if notes_deletions && topic.groups.len() < before {
@@ -89,6 +95,7 @@ impl LogMachine {
             ConsumerQuery::ListGroups(it) => {
                 it.answer(|it| Ok(groups.statuses(&it.after, it.max, bounds)))
             }
+            ConsumerQuery::ListDeleted(it) => it.answer(|_| Ok(groups.deleted())),
             ConsumerQuery::ListPaused(it) => it.answer(|_| Ok(groups.paused())),
             ConsumerQuery::ListPolicies(it) => it.answer(|_| Ok(groups.policies())),
             ConsumerQuery::NextPosition(it) => it.answer(|it| {

@@ -110,6 +110,7 @@ fn check_group_command(
         Ok(
             ConsumerCommand::DeleteGroup(_)
             | ConsumerCommand::MoveGroup(_)
+            | ConsumerCommand::NoteDeleted(_)
             | ConsumerCommand::PauseGroup(_),
         ) => inspection.require(Manage, topic),
         Ok(ConsumerCommand::TurnWheel(_)) => upkeep(inspection),

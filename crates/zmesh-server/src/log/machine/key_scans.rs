@@ -74,8 +74,10 @@ impl LogMachine {
     pub(super) fn learn_keys(&mut self, command: LearnKeys) -> Result<(), Refusal> {
         let scan = KeyScan::from_bytes(command.scan).map_err(|_| Refusal::Invalid)?;
         self.with(&scan.topic, |topic| {
-            let bounds = topic.bounds();
-            scan.ranges.iter().for_each(|keys| topic.groups.learn(scan.group, bounds, keys));
+            let (bounds, counts_gaps) = (topic.bounds(), topic.counts_gaps());
+            scan.ranges
+                .iter()
+                .for_each(|keys| topic.groups.learn(scan.group, bounds, keys, counts_gaps));
         })
     }
 

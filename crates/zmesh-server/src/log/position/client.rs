@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use zmesh_node::log::consumers::table::{ListPaused, NextPosition};
+use zmesh_node::log::consumers::table::{ListDeleted, ListPaused, NextPosition, NoteDeleted};
 
 use super::{AsPosition, GroupPosition};
 use crate::codec::{Encoding, Row};
 use crate::log::relayed::Lineage;
-use crate::log::table::{HoldRecords, QueryGroups};
-use crate::log::{Error, Topic, request};
+use crate::log::table::{ChangeGroups, HoldRecords, QueryGroups};
+use crate::log::{Error, Refusal, Topic, request};
 
 /// Returns `None` if the leader runs a release that does not report positions.
 pub(crate) async fn positions(
@@ -39,6 +39,21 @@ pub(crate) async fn paused(topic: &Topic) -> Result<Vec<String>, Error> {
     let query = QueryGroups { topic: topic.name_bytes().try_into()?, query };
     let response = request::query(&*topic.client().await?, query).await?;
     Ok(ListPaused::response(&response).unwrap_or_default())
+}
+
+/// The names of the deleted consumer groups. A leader of an earlier release has none.
+pub(crate) async fn deleted(topic: &Topic) -> Result<Vec<String>, Error> {
+    let query = ListDeleted {}.request().expect("the row has no check");
+    let query = QueryGroups { topic: topic.name_bytes().try_into()?, query };
+    let response = request::query(&*topic.client().await?, query).await?;
+    Ok(ListDeleted::response(&response).unwrap_or_default())
+}
+
+/// Keeps a poll from creating this consumer group.
+pub(crate) async fn note_deleted(topic: &Topic, group: String) -> Result<(), Error> {
+    let command = NoteDeleted { group }.request().map_err(|_| Refusal::Name)?;
+    let command = ChangeGroups { topic: topic.name_bytes().try_into()?, command };
+    request::command(&*topic.client().await?, command).await.map(drop)
 }
 
 /// Keeps the records of a queue from `offset` on for the copy `name`, even if they are consumed.

@@ -107,7 +107,9 @@ impl<'a> OutboxHolder<'a> {
             self.reset(notes);
         } else if self.through.is_none() || has_more_topics {
             self.begin(view, writer).await?;
-            notes.held_after = Some(view.revision.number);
+            // A mirror of a whole cluster that resumes has held the entries of all topics so far.
+            let earlier = notes.held_after.filter(|_| self.mirror.cluster.is_some());
+            notes.held_after = earlier.or(Some(view.revision.number));
         }
         Ok(())
     }

@@ -19,7 +19,7 @@ use crate::mirror::{MirrorError, REPORT_INTERVAL, held, target};
 const HOLD_DURATION: Duration = Duration::from_secs(24 * 3600);
 
 /// The task of a topic's mirror that runs in rounds.
-pub(super) struct Reporter<'a> {
+pub(super) struct TopicReporter<'a> {
     copy: &'a TopicMirror<'a>,
     positions: Positions,
     /// Earlier positions, and the revision that the keys must reach before they are copied.
@@ -33,7 +33,7 @@ pub(super) struct Reporter<'a> {
     held: Option<(u64, u64)>,
 }
 
-impl<'a> Reporter<'a> {
+impl<'a> TopicReporter<'a> {
     pub(super) fn new(copy: &'a TopicMirror<'a>, stored: MirrorCheckpoint) -> Self {
         let relayed = RelayedRevision::new(kv::Kv::new(&copy.mirror.source), copy.source.name());
         let (positions, awaited, sender, had_controls, held) = Default::default();

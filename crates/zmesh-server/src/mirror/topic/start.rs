@@ -1,11 +1,15 @@
 //! Shell: Decides whether a topic mirror resumes, begins or replaces the target's topic.
 
-use crate::kv::{Condition, Kv, Operation};
+use zmesh_base::feature::Feature;
+
+use crate::kv::{Condition, Kv, Operation, Revision};
 use crate::log::control::{GUARDED, MirrorAction};
 use crate::log::{Bookmark, Error, Log, Refusal, Topic, TopicOptions, TopicView};
-use crate::mirror::checkpoint::{self, MirrorCheckpoint};
+use crate::mirror::checkpoint::{self, MirrorCheckpoint, OutboxCheckpoint};
 use crate::mirror::checks::{Clusters, check_start, first_contact};
-use crate::mirror::{Mirror, MirrorError, OPERATION_TIMEOUT, aside, target};
+use crate::mirror::{
+    Mirror, MirrorError, OPERATION_TIMEOUT, REPORT_INTERVAL, What, aside, outbox, target,
+};
 
 /// A copy that is ready for records.
 pub(super) struct StartedCopy {
@@ -79,11 +83,10 @@ pub(super) async fn start(
         told,
         is_catching_up,
         lacks_scheduled,
+        outbox: first_notes(mirror, source, &copy).await?,
         ..MirrorCheckpoint::default()
     };
-    let write = Operation::set(checkpoint::key(&mirror.what), checkpoint.to_bytes());
-    let is_wanted = Condition::absent(checkpoint::promoted_key(&mirror.what));
-    if store.txn().when(is_wanted).then(write).await?.unmet.is_some() {
+    if !store_first(mirror, store, &checkpoint).await? {
         target::mark(topic).clear().await?;
         return Err(MirrorError::Ended(what()));
     }
@@ -91,6 +94,45 @@ pub(super) async fn start(
         aside::move_waiting(store, topic, &aside).await?;
     }
     Ok(StartedCopy { origin, source: view, copy })
+}
+
+/// Stores the first checkpoint. Returns false if the topic, or its whole cluster, was promoted.
+async fn store_first(
+    mirror: &Mirror,
+    store: &Kv,
+    first: &MirrorCheckpoint,
+) -> Result<bool, MirrorError> {
+    let write = Operation::set(checkpoint::key(&mirror.what), first.to_bytes());
+    let is_wanted = Condition::absent(checkpoint::promoted_key(&mirror.what));
+    let mut txn = store.txn().when(is_wanted).then(write);
+    if mirror.cluster.is_some() {
+        txn = txn.when(Condition::exists(checkpoint::key(&What::Keys(String::new()))));
+    }
+    Ok(txn.await?.unmet.is_none())
+}
+
+/// Relates a new copy to the keys of its source, so that a promotion knows what it lacks.
+async fn first_notes(
+    mirror: &Mirror,
+    source: &Topic,
+    copy: &TopicView,
+) -> Result<OutboxCheckpoint, MirrorError> {
+    let store = Kv::new(&mirror.source).with_timeout(REPORT_INTERVAL);
+    let (cluster, is_unused) = match outbox::store_id(&store).await {
+        Ok(id) => (store.client().cluster(), id.is_none() && mirror.cluster.is_none()),
+        // A topic that is mirrored alone needs neither the source's store nor the right to read it.
+        Err(_) if mirror.cluster.is_none() => return Ok(OutboxCheckpoint::default()),
+        Err(error) => return Err(error.into()),
+    };
+    let level = source.client().await?.agreed_level();
+    Ok(OutboxCheckpoint {
+        through: Some(Revision { cluster, number: mirror.absent_at }.to_string()),
+        copy_id: copy.id,
+        has_placements: mirror.cluster.is_some() && Feature::Queues.is_enabled_at(level),
+        unguarded_through: Some(0),
+        is_unused,
+        ..OutboxCheckpoint::default()
+    })
 }
 
 /// Records that the source is behind the copy, so that the mirror does not resume when the source
@@ -198,6 +240,7 @@ async fn replace(
 ) -> Result<(TopicView, String), MirrorError> {
     // A source that never had a record was probably created by a stray consumer.
     if source.next == 0
+        && mirror.cluster.is_none()
         && target::used(&target::topic(&mirror.source, topic.name())).await?.is_none()
     {
         return Err(MirrorError::SourceEmpty(mirror.what.clone()));

@@ -222,10 +222,15 @@ async fn move_to(args: &MoveArgs, context: &Context) -> Result<(), Failure> {
     let (session, group) = args.group.open().await?;
     let positions = async {
         let (start, view) = (args.to.resolve(group.topic()).await?, group.topic().view().await?);
-        let offset = start.resolve(Bounds { first: view.first, next: view.next });
-        Ok::<_, GroupError>((offset, group.status().await?))
+        Ok::<_, GroupError>((start, view, group.status().await?))
     };
-    let (session, (offset, status)) = session.check(positions).await?;
+    let (session, (start, view, status)) = session.check(positions).await?;
+    let offset = start.resolve(Bounds { first: view.first, next: view.next });
+    // Such an offset is a typo, and would skip every job.
+    if matches!(start, Start::Offset(wanted) if wanted > view.next) {
+        let message = format!("the offset is past the topic's end, {offset}; nothing was done");
+        return Err(Failure::new(Exit::Refused, message).next("to skip all jobs, use --to end"));
+    }
     let (repeated, skipped) =
         (status.next.saturating_sub(offset), offset.saturating_sub(status.floor));
     let effect = |verb: &str| {

@@ -52,7 +52,7 @@ export function group(app, { topic = "", group = "", from = 0 }) {
 
   function controls() {
     const isPaused = status.policy?.is_paused;
-    const field = (name, label, props) => h("input", { name, placeholder: label, "aria-label": label, ...props });
+    const field = (name, label, props) => h("input", { name, placeholder: label, "aria-label": label, title: label, ...props });
     const configure = (fields) => change(Object.fromEntries(Object.entries(fields).filter((it) => it[1])), "Changed.");
     const toggle = () => change({ paused: String(!isPaused) }, isPaused ? "Resumed." : "Paused.");
     return card("Change", [
@@ -116,5 +116,6 @@ function totals({ counts, options, policy }) {
     ["Consumers lost", count(counts.lost)],
     ["Removed before done", count(counts.skipped)],
     ["Ack timeout", duration(options.ack_timeout_ms / 1000)],
+    ["Session timeout", duration(options.session_timeout_ms / 1000)],
     ["Ordered by key", policy && (policy.ordered_by_key ? "yes" : "no")]);
 }

@@ -5,8 +5,6 @@
 //!
 //! Pure.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 
 use super::{BYTES_MAX, ENTRIES_MAX, EntryStamp, Maintained};
@@ -14,40 +12,13 @@ use crate::codec::Wire;
 use crate::kv::command::outbox::{DelayedParcel, LaneEntry, LaneItem};
 use crate::kv::command::{KeyRange, LogTime};
 use crate::kv::machine::KvMachine;
+use crate::kv::machine::backlogs::topic_of;
 use crate::kv::machine::draft::Draft;
 use crate::kv::machine::version::Version;
 use crate::kv::outbox::{DELAYED, delayed_of, delayed_row};
 use crate::log::SCHEDULE_DELAY_MAX;
 use crate::log::relayed::sequence;
 use crate::log::schedule::Due;
-
-/// The number and the size of the delayed records of each topic, derived from their rows.
-#[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub(in crate::kv::machine) struct DelayedSizes(BTreeMap<Bytes, (u64, u64)>);
-
-impl DelayedSizes {
-    /// Updates the sizes when a row is written or deleted.
-    pub(in crate::kv::machine) fn replaced(
-        &mut self,
-        name: &[u8],
-        before: Option<&Version>,
-        after: Option<&Version>,
-    ) {
-        for (row, is_added) in [(before, false), (after, true)] {
-            let Some(row) = row.filter(|_| name.starts_with(DELAYED)) else { continue };
-            let topic = Bytes::copy_from_slice(topic_of(row.value()));
-            let (count, bytes) = self.0.remove(&topic).unwrap_or_default();
-            let change = if is_added { u64::saturating_add } else { u64::saturating_sub };
-            let size = (change(count, LaneEntry::count(row.value())), change(bytes, row.cost()));
-            self.0.extend((size.1 > 0).then_some((topic, size)));
-        }
-    }
-
-    /// Each topic with the number and the size of its records.
-    pub(in crate::kv::machine) fn iter(&self) -> impl Iterator<Item = (&Bytes, u64, u64)> {
-        self.0.iter().map(|(topic, (count, bytes))| (topic, *count, *bytes))
-    }
-}
 
 impl Draft<'_> {
     pub(super) fn delay(&mut self, stamp: EntryStamp, ordinal: u64, delayed: DelayedParcel) {
@@ -83,7 +54,7 @@ impl Draft<'_> {
 impl KvMachine {
     /// The first time later than `after` at which an entry is due.
     pub(in crate::kv::machine) fn next_delayed(&self, after: u64) -> Option<u64> {
-        self.index.delayed.0.first_key_value()?;
+        self.index.delayed.iter().next()?;
         let later = KeyRange::between(
             delayed_row(after.saturating_add(1), 0),
             KeyRange::prefix(DELAYED).end,
@@ -109,10 +80,4 @@ impl KvMachine {
                 .sum())
         })
     }
-}
-
-/// The topic of an encoded entry, which follows its time and its kind.
-fn topic_of(entry: &[u8]) -> &[u8] {
-    let name = entry.get(size_of::<u64>() + 1..).and_then(<[u8]>::split_first);
-    name.and_then(|(length, rest)| rest.get(..usize::from(*length))).unwrap_or_default()
 }

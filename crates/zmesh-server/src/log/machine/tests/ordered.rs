@@ -244,16 +244,16 @@ fn records_that_wait_behind_their_key_are_not_settled() {
     assert_eq!(queue.fetch(9), [0, 1, 2, 1_103]);
     let blocker = queue.held.remove(1);
     queue.settle(Verdict::Ack);
-    assert_eq!(settled(&queue), [0, 2]);
+    assert_eq!(settled(&queue), [0, 2, 1_103]);
     queue.held.push(blocker);
     queue.settle(Verdict::Bury);
-    assert_eq!(settled(&queue), [0, 2]);
+    assert_eq!(settled(&queue), [0, 2, 1_103]);
     queue.clear_dead(false);
     // Without a scan, the key runs out of queued records and has no head.
     while !queue.fetch(9).is_empty() {
         queue.settle(Verdict::Ack);
     }
-    assert_eq!(settled(&queue), Vec::from_iter(0..queue.open[&2][0]));
+    assert_eq!(settled(&queue), Vec::from_iter((0..queue.open[&2][0]).chain([1_103])));
     queue.drain();
     assert_eq!(settled(&queue), all);
 }

@@ -58,6 +58,11 @@ impl TopicState {
                 || self.options.records.is_some_and(|limit| records() >= limit))
     }
 
+    /// Whether a consumer group misses something in a gap. Those of a queue had finished records.
+    pub(crate) const fn counts_gaps(&self) -> bool {
+        !self.queue.options.until_consumed || self.options.compaction.is_some()
+    }
+
     /// The lowest offset that is needed at log time `now`, and by whom.
     fn oldest_need(&self, now: u64) -> Option<(u64, HolderKind, &[u8])> {
         let of_groups = self.groups.oldest_unfinished().min()?;

@@ -1,0 +1,124 @@
+//! Shell: Promotes all mirrors in a cluster, and applies the access policy of their source.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::notes::{ClusterNotes, NOT_YET};
+use super::standby::Standby;
+use super::{MirrorError, OPERATION_TIMEOUT, Promotion, What};
+use super::{checkpoint, cluster, held, promote, status, takeover, target};
+use crate::kv::whole::PinnedView;
+use crate::kv::{self, Kv};
+use crate::node::Node;
+use crate::policy_copy;
+use crate::replica::Admin;
+
+/// The outcome of [`promote_all`].
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct ClusterPromotion {
+    /// The outcome for the keys and for each topic.
+    pub mirrors: BTreeMap<What, Promotion>,
+    /// What the source had and the target lacks altogether, such as `topic orders`, and why.
+    pub omitted: BTreeMap<String, String>,
+    /// Whether this call applied the source's access policy.
+    pub has_applied_policy: bool,
+}
+
+impl ClusterPromotion {
+    /// Whether the target is one state of the source: see [`Promotion::is_consistent`].
+    pub fn is_consistent(&self) -> bool {
+        self.omitted.is_empty() && self.mirrors.values().all(Promotion::is_consistent)
+    }
+}
+
+/// [Promotes](promote) every mirror in a cluster. After a [`ClusterMirror`](super::ClusterMirror), it also applies the
+/// source's access policy, without its join tokens. The source is not contacted.
+///
+/// # Errors
+///
+/// As [`promote`]: calling again completes the promotion.
+///
+/// # Cancel safety
+///
+/// Dropping the future is like an error.
+pub async fn promote_all(target: &Node) -> Result<ClusterPromotion, MirrorError> {
+    let (store, mut promotion) =
+        (Kv::new(target).with_timeout(OPERATION_TIMEOUT), ClusterPromotion::default());
+    // The keys come first, because they decide what the topics get. A topic may begin meanwhile.
+    loop {
+        let mut all = BTreeSet::from_iter(
+            status::reports(target).await?.into_iter().map(|it| it.status.what),
+        );
+        all.retain(|what| !promotion.mirrors.contains_key(what));
+        let before = promotion.mirrors.len();
+        for what in all {
+            promotion.mirrors.extend(promote(target, &what).await?.map(|it| (what, it)));
+        }
+        if promotion.mirrors.len() == before {
+            break;
+        }
+    }
+    // What is unmatched or repeated is final only now, and the topics have said it.
+    for (_, keys) in promotion.mirrors.iter_mut().filter(|(what, _)| matches!(what, What::Keys(_)))
+    {
+        (keys.unmatched, keys.ahead) = Default::default();
+    }
+    requeue_uncopied(&store, &mut promotion.omitted).await?;
+    // A topic whose mirror was interrupted as it began is read-only, and has no checkpoint.
+    for name in cluster::list(target).await? {
+        if target::mark(&target::topic(target, &name)).load().await?.is_some() {
+            let what = What::Topic(name);
+            promotion.mirrors.extend(promote(target, &what).await?.map(|it| (what, it)));
+        }
+    }
+    if let Some(notes) = store.get(checkpoint::CLUSTER).await? {
+        apply_notes(&store, ClusterNotes::of(&notes.value), &mut promotion).await?;
+    }
+    Ok(promotion)
+}
+
+/// Applies the policy once. What was omitted stays in the notes, for a repeated promotion.
+async fn apply_notes(
+    store: &Kv,
+    notes: ClusterNotes,
+    promotion: &mut ClusterPromotion,
+) -> Result<(), MirrorError> {
+    let is_copied = |name: &str| promotion.mirrors.keys().any(|what| what.to_string() == name);
+    let omitted =
+        notes.omitted.into_iter().filter(|(name, why)| why != NOT_YET || !is_copied(name));
+    promotion.omitted.extend(Vec::from_iter(omitted));
+    if let Some(policy) = notes.policy {
+        let node = store.client().node();
+        let access = node.access().with_timeout(OPERATION_TIMEOUT);
+        if notes.replaces {
+            let roster = Admin::new(node, kv::SERVICE).members(OPERATION_TIMEOUT).await;
+            let members = roster.map_err(kv::Error::from)?.members.into_iter().map(|it| it.node);
+            policy_copy::replace(&access, &policy, &Vec::from_iter(members)).await?;
+        } else {
+            policy_copy::restore(&access, policy, false).await?;
+        }
+        promotion.has_applied_policy = true;
+    }
+    let done = ClusterNotes { omitted: promotion.omitted.clone(), ..ClusterNotes::default() };
+    // The new policy may forbid this. Repeating the promotion would then apply it again.
+    let _denied = store.set(checkpoint::CLUSTER, done.to_bytes()).await;
+    Ok(())
+}
+
+/// Hands the held records of the topics that were never copied to the outbox.
+async fn requeue_uncopied(
+    store: &Kv,
+    omitted: &mut BTreeMap<String, String>,
+) -> Result<(), MirrorError> {
+    let (view, pin) = PinnedView::pinned(store).await?;
+    let standby = Standby::read(&view).await?;
+    for topic in standby.held_topics(&view).await? {
+        let tail = standby.tail(&view, &topic, 0).await?;
+        if !tail.placed.is_empty() {
+            omitted.insert(format!("topic {topic}"), NOT_YET.to_owned());
+        }
+        takeover::requeue(store, tail.waiting).await?;
+    }
+    pin.release().await;
+    Ok(super::revisions::clear_range(store, &kv::KeyRange::prefix(held::PREFIX)).await?)
+}
