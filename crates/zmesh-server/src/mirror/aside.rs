@@ -189,7 +189,8 @@ pub(super) async fn describe(
     };
     // After a failover, the source knows how much of this topic it had copied.
     let promoted = Kv::new(&mirror.source).get(checkpoint::promoted_key(&mirror.what)).await?;
-    let position = promoted.and_then(|entry| Promoted::of(&entry.value).position);
+    let Promoted { position, tail, .. } =
+        promoted.map(|entry| Promoted::of(&entry.value)).unwrap_or_default();
     let copied = checkpoint::number_of(position.as_deref());
     if position.is_some()
         && position == topic.bookmark(copied).map(|it| it.to_string())
@@ -197,6 +198,9 @@ pub(super) async fn describe(
     {
         let (from, to) = (copied.max(view.first), view.next - 1);
         text = format!("{text}, of which offsets {from} to {to} never reached the other cluster");
+        if tail.is_some() {
+            text += ", except those that its keys had emitted, which it has at later offsets";
+        }
     }
     if let scheduled @ 1.. = topic.scheduled_count().await? {
         text = format!("{text}; {scheduled} scheduled records");

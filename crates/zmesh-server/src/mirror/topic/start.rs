@@ -83,7 +83,7 @@ pub(super) async fn start(
         told,
         is_catching_up,
         lacks_scheduled,
-        outbox: first_notes(mirror, source, &copy).await?,
+        outbox: first_notes(mirror, store, source, &copy).await?,
         ..MirrorCheckpoint::default()
     };
     if !store_first(mirror, store, &checkpoint).await? {
@@ -114,9 +114,19 @@ async fn store_first(
 /// Relates a new copy to the keys of its source, so that a promotion knows what it lacks.
 async fn first_notes(
     mirror: &Mirror,
+    target: &Kv,
     source: &Topic,
     copy: &TopicView,
 ) -> Result<OutboxCheckpoint, MirrorError> {
+    // A copy without records begins again at every start, and keeps what it knows.
+    if let Some(entry) = target.get(checkpoint::key(&mirror.what)).await? {
+        let MirrorCheckpoint { position, outbox, is_rewound, .. } =
+            MirrorCheckpoint::of(&entry.value);
+        let origin = position.and_then(|it| it.parse::<Bookmark>().ok()).map(|it| it.at(0));
+        if origin == source.bookmark(0) && outbox.copy_id == copy.id && !is_rewound {
+            return Ok(outbox);
+        }
+    }
     let store = Kv::new(&mirror.source).with_timeout(REPORT_INTERVAL);
     let (cluster, is_unused) = match outbox::store_id(&store).await {
         Ok(id) => (store.client().cluster(), id.is_none() && mirror.cluster.is_none()),
