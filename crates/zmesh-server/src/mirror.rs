@@ -61,7 +61,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How often a mirror reports its lag.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 /// The least time between two rounds of the topics of a whole cluster, which bounds their queries.
-const TOPIC_PACE: Duration = Duration::from_millis(20);
+const TOPIC_INTERVAL: Duration = Duration::from_millis(20);
 /// The timeout for one operation.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -370,7 +370,7 @@ impl Mirror {
     /// Follows the target's clock and the mirrors upstream. Fails if they have come to form a loop.
     async fn observe(&self, store: &Kv) -> Result<Infallible, MirrorError> {
         loop {
-            tokio::time::sleep(self.pace(REPORT_INTERVAL)).await;
+            tokio::time::sleep(self.stretch(REPORT_INTERVAL)).await;
             let observed = async {
                 self.set_clock(store).await?;
                 // In a whole cluster, the keys show a loop.
@@ -395,10 +395,10 @@ impl Mirror {
     }
 
     /// Stretches an interval if many topics are mirrored together.
-    fn pace(&self, interval: Duration) -> Duration {
+    fn stretch(&self, interval: Duration) -> Duration {
         let topics = self.cluster.as_ref().map_or(0, |count| count.load(Ordering::Relaxed));
         let topics = if matches!(self.what, What::Topic(_)) { topics } else { 0 };
-        interval.max(TOPIC_PACE.saturating_mul(u32::try_from(topics).unwrap_or(u32::MAX)))
+        interval.max(TOPIC_INTERVAL.saturating_mul(u32::try_from(topics).unwrap_or(u32::MAX)))
     }
 
     fn uptime_ms(&self) -> u64 {
@@ -426,7 +426,7 @@ impl Mirror {
     }
 }
 
-/// Whether a topic is mirrored with its cluster. The others describe that cluster alone.
+/// Whether a topic is mirrored with its cluster. The others describe only that cluster.
 fn is_of_cluster(topic: &str) -> bool {
     topic != zmesh_node::access::AUDIT_TOPIC && !aside::is_aside(topic)
 }

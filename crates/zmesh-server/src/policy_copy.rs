@@ -69,7 +69,7 @@ pub(crate) async fn replace(
     }
 }
 
-/// The source's policy, so that its revocations hold. The cluster must go on working, so it keeps
+/// The source's policy, so that its revocations hold. The cluster must continue to work, so it keeps
 /// its members, and those keys of its peers and administrators that the source has not revoked.
 fn taken_over(own: Definition, source: &Definition, members: &[NodeId]) -> Definition {
     let mut next = source.clone();

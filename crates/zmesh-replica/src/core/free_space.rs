@@ -5,7 +5,7 @@
 //!
 //! 1. Retained records stop when only the node's reserve is left.
 //! 2. Other commands stop when no further segment can be allocated: the disk is full.
-//! 3. Commands that free space go on in the remainder of the last segment. When that is used up and
+//! 3. Commands that free space continue in the remainder of the last segment. When that is used up and
 //!    no snapshot can free space, they get a further segment from the reserve.
 //!
 //! A write needs space on a quorum. A leader whose own disk is full asks the followers for theirs,

@@ -21,7 +21,7 @@ use crate::log::control::MirrorAction;
 use crate::log::{self, Log, PAGE_ROWS_MAX};
 use crate::node::Node;
 
-/// How long a topic that cannot be mirrored is left alone.
+/// The delay before a topic whose mirror has failed is tried again.
 const RESTART_DELAY: Duration = Duration::from_secs(30);
 
 /// Copies the keys, topics, consumer groups, feeds and access policy of one cluster to another.

@@ -39,7 +39,7 @@ pub(super) struct PositionSender {
     rounds: u32,
     /// The paused consumer groups and the queue options of the copy, once they are known.
     settings: Option<(Vec<String>, QueueOptions)>,
-    /// The deleted consumer groups that the copy was told of.
+    /// The deleted consumer groups that were noted in the copy.
     deleted: Vec<String>,
 }
 

@@ -16,7 +16,7 @@ impl Topic {
     /// # Errors
     ///
     /// [`Error`]; [`Refusal::Outdated`] if a member runs an earlier release, and
-    /// [`Refusal::TopicFull`] if ending `rejects_when_full` would drop records at once. With
+    /// [`Refusal::TopicFull`] if ending `rejects_when_full` would drop records immediately. With
     /// [`Effect::Unknown`](crate::error::Effect::Unknown) it may have taken effect.
     ///
     /// # Cancel safety

@@ -1,6 +1,6 @@
 //! Shell: Keeps the queue groups of a stopping port served while their members move to other ports.
 //!
-//! A member leaves at once if its group has one elsewhere. For the last member the port stands in:
+//! A member leaves immediately if its group has one elsewhere. For the last member the port stands in:
 //! the interest stays announced, and its messages wait until the client has reconnected. So no
 //! request finds "no responders" in between.
 
@@ -14,7 +14,7 @@ use crate::nats::info::LABEL;
 use crate::nats::table::{ClientId, InterestId, SubjectInterest};
 use crate::port::subject::escape_pattern;
 
-/// How long a disconnected client has to join its groups again. Clients try the next server at once.
+/// How long a disconnected client has to join its groups again. Clients try the next server immediately.
 pub(in crate::nats) const RECONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The interval at which that is checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);

@@ -25,7 +25,7 @@ use crate::log::relayed::Parcel;
 use crate::mirror::checkpoint::{self, MirrorCheckpoint, OutboxCheckpoint};
 use crate::mirror::{Mirror, What, outbox, status, target};
 
-/// The size at which a key takes no further entries.
+/// The size at which a key accepts no further entries.
 const CHUNK_BYTES: usize = 256 << 10;
 /// The keys matter more, so nothing is held if less than this, and less than a tenth, of the target's
 /// store is free. Holding resumes at twice as much.

@@ -18,7 +18,7 @@ use crate::mirror::{Mirror, MirrorError, REPORT_INTERVAL, What, outbox, status};
 
 /// How long records wait for a separate mirror of keys that has no contact. A standby process takes
 /// over within a third of that.
-const PATIENCE: Duration = Duration::from_secs(30);
+const KEYS_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often the keys are checked meanwhile.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -41,7 +41,7 @@ struct GateState {
     keys: Option<KeysProgress>,
     /// The offset below which records may be copied.
     open_below: u64,
-    /// The sequence number up to which placements were noted. Once that has begun it goes on, because
+    /// The sequence number up to which placements were noted. Once that has begun it continues, because
     /// held entries may outlast the mirror of keys.
     placed: Option<u128>,
     unguarded_through: u64,
@@ -86,7 +86,7 @@ impl<'a> KeysGate<'a> {
             }
             return Ok(inspected?);
         }
-        // A topic that is mirrored alone needs neither the source's store nor the right to read it.
+        // A topic mirrored without keys needs neither the source's store nor the right to read it.
         let Ok(revision) = inspected else { return Ok(0) };
         let _optional = self.admit(0, false).await;
         Ok(revision)
@@ -211,7 +211,7 @@ impl<'a> KeysGate<'a> {
             let MirrorCheckpoint { position, told, .. } = MirrorCheckpoint::of(&entry.value);
             let position =
                 position?.parse::<Revision>().ok().filter(|it| it.cluster == known.cluster)?;
-            let is_silent = Duration::from_millis(self.mirror.now().abs_diff(told)) > PATIENCE;
+            let is_silent = Duration::from_millis(self.mirror.now().abs_diff(told)) > KEYS_TIMEOUT;
             Some(KeysProgress { revision: position.number, is_silent })
         };
         let slowest = entries.iter().filter_map(progress).min();

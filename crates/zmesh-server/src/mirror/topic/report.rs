@@ -43,7 +43,7 @@ impl<'a> TopicReporter<'a> {
 
     pub(super) async fn repeat(&mut self) -> Result<Infallible, MirrorError> {
         loop {
-            tokio::time::sleep(self.copy.mirror.pace(POLL_INTERVAL)).await;
+            tokio::time::sleep(self.copy.mirror.stretch(POLL_INTERVAL)).await;
             self.round().await?;
         }
     }
@@ -64,7 +64,8 @@ impl<'a> TopicReporter<'a> {
         copy.end.store(view.next, Ordering::Relaxed);
         let lacks_scheduled = !copy.copied_schedule.borrow().includes(schedule);
         copy.schedule.send_replace(schedule);
-        let (next, interval) = (copy.next(), copy.mirror.pace(POLL_INTERVAL).max(REPORT_INTERVAL));
+        let (next, interval) =
+            (copy.next(), copy.mirror.stretch(POLL_INTERVAL).max(REPORT_INTERVAL));
         let mut latest = MirrorCheckpoint {
             position: Some(copy.origin.at(next).to_string()),
             end: view.next,

@@ -130,7 +130,7 @@ async fn first_notes(
     let store = Kv::new(&mirror.source).with_timeout(REPORT_INTERVAL);
     let (cluster, is_unused) = match outbox::store_id(&store).await {
         Ok(id) => (store.client().cluster(), id.is_none() && mirror.cluster.is_none()),
-        // A topic that is mirrored alone needs neither the source's store nor the right to read it.
+        // A topic mirrored without keys needs neither the source's store nor the right to read it.
         Err(_) if mirror.cluster.is_none() => return Ok(OutboxCheckpoint::default()),
         Err(error) => return Err(error.into()),
     };

@@ -1,6 +1,6 @@
 //! What a topic keeps and accepts as a job queue.
 //!
-//! The finished records before the first unfinished one are trimmed at once. Those behind it go in a
+//! The finished records before the first unfinished one are trimmed immediately. Those behind it go in a
 //! compaction round, which the leader starts for a [pinned](PinnedQueue) queue.
 //!
 //! Pure and deterministic.
