@@ -28,6 +28,7 @@ mod cluster;
 mod cluster_promotion;
 mod compare;
 mod held;
+mod holder;
 mod json;
 mod keys;
 mod notes;

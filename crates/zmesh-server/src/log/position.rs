@@ -13,7 +13,6 @@ use std::ops::Range;
 use zmesh_node::log::consumers::{DeadLetter, GroupOptions, GroupPolicy, PENDING_MAX};
 
 use crate::codec::{Name, Plain, Trailing, Wire};
-use crate::log::consumers::keys::hash;
 use crate::log::name::is_name;
 
 /// The encoding of the response to a query for a position: the lineage and the position, if any.
@@ -123,4 +122,11 @@ impl GroupPosition {
             // The limits may have been lowered below what the consumer group holds.
             && delivered + dead.len() <= 2 * PENDING_MAX as usize
     }
+}
+
+/// The 64-bit FNV-1a hash, which is part of the replicated state and so must never change. It is at
+/// least 1, because 0 stands for a record without a key.
+pub(in crate::log) fn hash(key: &[u8]) -> u64 {
+    let mix = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01B3);
+    key.iter().fold(0xCBF2_9CE4_8422_2325, mix).max(1)
 }

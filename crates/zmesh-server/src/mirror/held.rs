@@ -15,7 +15,6 @@
 //!
 //! Pure.
 
-pub(super) mod holder;
 pub(super) mod store;
 
 use std::collections::BTreeMap;

@@ -17,7 +17,7 @@ use zmesh_base::feature::Feature;
 use super::checkpoint::{self, MirrorCheckpoint, Promoted};
 use super::checks::{Clusters, check_start, first_contact};
 use super::compare::{KeyComparison, KeyMatch, next_mirrored};
-use super::held::holder::OutboxHolder;
+use super::holder::OutboxHolder;
 use super::replaced::Replacement;
 use super::revisions::{self, LeaseTtls};
 use super::steps::{ChangeWindow, KeyTracker};

@@ -32,7 +32,11 @@ impl DumpedQueues {
     pub(super) async fn hold(kv: &Kv, log: &Log, topics: Vec<String>) -> Result<Self, kv::Error> {
         let reads = Vec::from_iter(topics.into_iter().map(|name| read(log.topic(name))));
         let lines = concurrently(reads).await?.into_iter().flatten();
-        let lines = BTreeMap::from_iter(lines.map(|it| (it.topic.clone(), it)));
+        let mut lines = BTreeMap::from_iter(lines.map(|it| (it.topic.clone(), it)));
+        // A deleted consumer group is no reason for a dump that earlier releases cannot read.
+        if !lines.values().any(|it| it.until_consumed || it.rejects_when_full) {
+            lines.clear();
+        }
         let held =
             lines.values().filter(|it| it.until_consumed).map(|it| log.topic(it.topic.clone()));
         let (held, node) = (Vec::from_iter(held), kv.client().node());

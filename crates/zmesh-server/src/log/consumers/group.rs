@@ -8,7 +8,7 @@
 //! [`GroupOptions::pending_max`] limits the sum of the records in `in_flight`, `available` and
 //! `delayed` and the dead letters in excess of [`GroupOptions::dead_max`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,7 +19,6 @@ use super::order::KeyOrder;
 use super::policy::{GroupPolicy, PolicyStatus};
 use super::refusal::Refusal;
 use super::response::{Counts, Delivered, GroupStatus, MemberStatus, Outcome, Settlement, Verdict};
-use super::revocations::Revocations;
 use super::wheel::Wheel;
 use crate::codec::Wire;
 
@@ -104,6 +103,15 @@ pub(super) struct GroupMember {
     /// The number of records assigned to the consumer.
     #[wire(skip)]
     pub(super) in_flight: u32,
+}
+
+/// What one consumer group keeps to count its [revocations](super::revocations).
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub(super) struct Revocations {
+    /// The unfinished records that were delivered more than once.
+    pub(super) contested: BTreeSet<u64>,
+    /// How many such records were acknowledged without a transaction.
+    pub(super) acked: u64,
 }
 
 impl GroupState {

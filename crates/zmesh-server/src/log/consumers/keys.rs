@@ -6,6 +6,7 @@ use zmesh_base::feature::LEVEL_MAX;
 
 use crate::codec::{List, Plain, Wire};
 use crate::log::batch::Batch;
+use crate::log::position::hash;
 use crate::log::record::{self, InvalidRecord};
 
 /// The hash that stands for a record without a key.
@@ -50,10 +51,4 @@ impl ScannedKeys {
             && self.from <= self.records.first().map_or(self.until, |(offset, _)| *offset)
             && offsets.is_sorted_by(|one, other| one < other)
     }
-}
-
-/// The 64-bit FNV-1a hash, which is part of the replicated state and so must never change.
-pub(in crate::log) fn hash(key: &[u8]) -> u64 {
-    let mix = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01B3);
-    key.iter().fold(0xCBF2_9CE4_8422_2325, mix).max(NO_KEY + 1)
 }

@@ -5,20 +5,9 @@
 //!
 //! Pure and deterministic.
 
-use std::collections::BTreeSet;
-
 use super::group::GroupState;
 use super::table::JobCheck;
 use super::{Groups, Refusal};
-
-/// What one consumer group keeps to count its revocations.
-#[derive(Clone, Debug, Default, Eq, PartialEq)]
-pub(super) struct Revocations {
-    /// The unfinished records that were delivered more than once.
-    pub(super) contested: BTreeSet<u64>,
-    /// How many such records were acknowledged without a transaction.
-    pub(super) acked: u64,
-}
 
 impl GroupState {
     pub(super) fn count_revocations(&self) -> Option<u64> {

@@ -29,11 +29,11 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::fields::GroupText;
+use super::group::Revocations;
 use super::group::{GroupMap, GroupState};
 use super::options::{GROUPS_MAX, MEMBERS_MAX, PENDING_MAX, check_name};
 use super::order::KeyOrder;
 use super::policy::GroupPolicy;
-use super::revocations::Revocations;
 use super::wheel::Wheel;
 use crate::codec::{Encoding, Malformed, Reader, Wire, Writer};
 use crate::replica::InvalidSnapshot;

@@ -124,7 +124,7 @@ pub(in crate::mirror) fn note(topic: &str, cluster: Uuid, placements: &Placement
 }
 
 /// The keys with a prefix.
-pub(super) async fn names(store: &Kv, prefix: String) -> Result<Vec<Bytes>, Error> {
+pub(in crate::mirror) async fn names(store: &Kv, prefix: String) -> Result<Vec<Bytes>, Error> {
     let (mut pages, mut names) =
         (store.list(KeyRange::prefix(prefix)).keys_only().pages(), Vec::new());
     while let Some(page) = pages.next().await? {
@@ -134,7 +134,7 @@ pub(super) async fn names(store: &Kv, prefix: String) -> Result<Vec<Bytes>, Erro
 }
 
 /// Deletes keys in this order.
-pub(super) async fn delete(store: &Kv, keys: Vec<Bytes>) -> Result<(), Error> {
+pub(in crate::mirror) async fn delete(store: &Kv, keys: Vec<Bytes>) -> Result<(), Error> {
     for keys in keys.chunks(OPERATIONS_MAX) {
         keys.iter().cloned().map(Operation::clear).fold(store.txn(), Txn::then).await?;
     }

@@ -11,7 +11,7 @@ use uuid::Uuid;
 use zmesh_base::feature::Feature;
 use zmesh_node::__private::row_events;
 
-use super::{HeldKind, HeldName, PREFIX, encode_entries, released_key, store};
+use super::held::{HeldKind, HeldName, PREFIX, encode_entries, released_key, store};
 use crate::codec::Wire;
 use crate::kv::command::edit::Step;
 use crate::kv::command::outbox::{LaneEntry, LaneItem};
@@ -32,7 +32,7 @@ const CHUNK_BYTES: usize = 256 << 10;
 const FREE_BYTES_MIN: u64 = 64 << 20;
 
 /// The part of a mirror of keys that follows the source's outbox.
-pub(in crate::mirror) struct OutboxHolder<'a> {
+pub(super) struct OutboxHolder<'a> {
     mirror: &'a Mirror,
     source: Kv,
     target: &'a Kv,
@@ -51,7 +51,7 @@ pub(in crate::mirror) struct OutboxHolder<'a> {
 }
 
 impl<'a> OutboxHolder<'a> {
-    pub(in crate::mirror) fn new(mirror: &'a Mirror, source: &Kv, target: &'a Kv) -> Self {
+    pub(super) fn new(mirror: &'a Mirror, source: &Kv, target: &'a Kv) -> Self {
         let (topics, through, is_chained, store_id, placed, chunks) = Default::default();
         Self {
             mirror,
@@ -67,23 +67,23 @@ impl<'a> OutboxHolder<'a> {
     }
 
     /// Forgets the position, because the keys are compared anew.
-    pub(in crate::mirror) fn reset(&mut self, notes: &mut OutboxCheckpoint) {
+    pub(super) fn reset(&mut self, notes: &mut OutboxCheckpoint) {
         (self.through, notes.held_after) = (None, None);
         self.chunks.clear();
     }
 
     /// Whether the entries for a topic are held.
-    pub(in crate::mirror) fn holds(&self, topic: &str) -> bool {
+    pub(super) fn holds(&self, topic: &str) -> bool {
         self.through.is_some() && self.wants(topic)
     }
 
     /// Whether the source has entries to hold, or is expected to get some.
-    pub(in crate::mirror) fn is_busy(&self) -> bool {
+    pub(super) fn is_busy(&self) -> bool {
         self.through.is_some() && (self.store_id.is_some() || self.is_chained)
     }
 
     /// Starts, stops or widens the holding, for keys that are about to be at the view's revision.
-    pub(in crate::mirror) async fn review(
+    pub(super) async fn review(
         &mut self,
         view: &PinnedView,
         is_chained: bool,
@@ -115,7 +115,7 @@ impl<'a> OutboxHolder<'a> {
     }
 
     /// Whether the outbox has changed beyond what is held.
-    pub(in crate::mirror) async fn has_news(&self) -> Result<bool, Error> {
+    pub(super) async fn has_news(&self) -> Result<bool, Error> {
         let Some(through) = self.through else { return Ok(false) };
         for range in self.ranges() {
             let page = row_events(&self.source, EventQuery { limit: 1, ..changes(range, through) })
@@ -128,7 +128,7 @@ impl<'a> OutboxHolder<'a> {
     }
 
     /// Holds the entries up to a revision, and notes the offsets of the jobs that were processed.
-    pub(in crate::mirror) async fn advance(
+    pub(super) async fn advance(
         &mut self,
         revision: u64,
         writer: &mut Writer,
