@@ -278,8 +278,12 @@ async fn every_part_of_the_state_reaches_a_plateau() {
     // With the jobs of the full tier, two snapshots are up to two months apart.
     let compared = (days - WARM_UP_DAYS) / 2;
     for (part, sizes) in &year.sizes {
-        let peak = |from: u32| sizes[from as usize..][..compared as usize].iter().max().copied();
-        let (early, late) = (peak(WARM_UP_DAYS).unwrap(), peak(days - compared).unwrap());
+        // The files grow and shrink with each snapshot, so their low points show the trend.
+        let level = |from: u32| {
+            let window = sizes[from as usize..][..compared as usize].iter().copied();
+            if *part == DISK { window.min() } else { window.max() }
+        };
+        let (early, late) = (level(WARM_UP_DAYS).unwrap(), level(days - compared).unwrap());
         println!("{part}: {early} bytes, then {late}");
         // The ids of writes are kept up to a count, which only the jobs of the full tier reach.
         let has_ids = matches!(*part, "sessions" | "idempotency_keys" | DISK);
