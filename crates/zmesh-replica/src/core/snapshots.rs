@@ -405,7 +405,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     /// The most that must be relocated before the space of older records returns.
     pub(super) fn measure_relocation(&mut self) -> u64 {
         self.snapshots.retention.measure(|index| self.machine.log_bytes_since(index));
-        self.snapshots.retention.step_bytes()
+        self.snapshots.retention.relocation_bytes()
     }
 
     /// Updates the snapshot that the consensus layer offers.

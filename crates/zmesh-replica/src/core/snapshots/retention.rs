@@ -51,6 +51,8 @@ struct KeptSnapshot {
     file: Option<Snapshot>,
     /// The size of the log after it, when that was last measured.
     later_bytes: u64,
+    /// The largest size that the step which it ends was measured to have.
+    step_bytes: u64,
 }
 
 /// The snapshot to offer to followers that need compacted entries.
@@ -66,7 +68,7 @@ pub(super) enum Offered<'a> {
 
 impl KeptSnapshot {
     const fn new(point: Point, file: Option<Snapshot>) -> Self {
-        Self { point, file, later_bytes: 0 }
+        Self { point, file, later_bytes: 0, step_bytes: 0 }
     }
 
     /// The distance to a later snapshot: in bytes, and then in entries.
@@ -99,12 +101,26 @@ impl Retention {
     /// Measures the log, given its size from an index on.
     pub(super) fn measure(&mut self, bytes_since: impl Fn(u64) -> u64) {
         self.log_bytes = bytes_since(0);
-        self.kept.iter_mut().for_each(|kept| kept.later_bytes = bytes_since(kept.point.index + 1));
+        let mut before = self.log_bytes;
+        for kept in &mut self.kept {
+            kept.later_bytes = bytes_since(kept.point.index + 1);
+            kept.step_bytes = kept.step_bytes.max(before.saturating_sub(kept.later_bytes));
+            before = kept.later_bytes;
+        }
+    }
+
+    /// The free space with which the whole log can be relocated. The first step also returns its
+    /// part before the low-water mark, which the later steps can then use.
+    pub(super) fn relocation_bytes(&self) -> u64 {
+        let first = self.kept.iter().find(|kept| kept.later_bytes < self.log_bytes);
+        let Some(first) = first else { return self.step_bytes() };
+        let left = self.log_bytes - first.later_bytes;
+        left.max(self.step_bytes().saturating_sub(first.step_bytes.saturating_sub(left)))
     }
 
     /// An upper bound on the steps in which the log is freed, now and after further snapshots are
     /// dropped.
-    pub(super) fn step_bytes(&self) -> u64 {
+    fn step_bytes(&self) -> u64 {
         let marks = || self.kept.iter().map(|kept| kept.later_bytes);
         let steps = [self.log_bytes].into_iter().chain(marks()).zip(marks().chain([0]));
         steps.map(|(from, to)| from.saturating_sub(to)).fold(self.log_bytes / LOG_PARTS, u64::max)
@@ -304,6 +320,17 @@ mod tests {
         );
         retention.found(snapshot(20));
         assert_eq!(indexes(&retention), [10, 30], "a dropped snapshot stays dropped");
+    }
+
+    /// Otherwise, a relocation that ends within a step would not give all of its gain to records.
+    #[test]
+    fn dropped_part_of_the_first_step_counts_towards_the_later_ones() {
+        let mut retention = retention([0, 10, 20, 30]);
+        let mut needed = |low_water: u64| {
+            retention.measure(|index| 31 - index.max(low_water));
+            retention.relocation_bytes()
+        };
+        assert_eq!([1, 5, 10, 11, 17].map(&mut needed), [10, 6, 1, 10, 4]);
     }
 
     proptest! {
