@@ -186,11 +186,11 @@ async fn subscribers_that_have_missed_messages_are_disconnected_and_no_others() 
     let publisher = Node::builder("publisher").bind("tcp://127.0.0.1:0").start().unwrap();
     let (port, address) = (Port::start(), publisher.address().unwrap());
     let (mut affected, mut other) = (port.client("SUB a 1|").await, port.client("SUB b 1|").await);
+    let mut worker = port.client("SUB a workers 1|").await;
     let is_linked = async |is_linked| {
         let known = publisher.subscribers();
-        let knows =
-            |pattern| known.iter().any(|it| it.pattern == pattern && it.linked == is_linked);
-        (knows("a") && knows("b")).then_some(())
+        let known = known.iter().filter(|it| it.pattern.len() == 1 && it.linked == is_linked);
+        (known.count() == 3).then_some(())
     };
     let link = || publisher.connect(port.node.address().unwrap().clone()).unwrap();
     link();
@@ -201,6 +201,7 @@ async fn subscribers_that_have_missed_messages_are_disconnected_and_no_others() 
     publisher.publish("a", &1).await.unwrap();
     link();
     assert_eq!(affected.try_receive().await, None);
+    assert_eq!(worker.try_receive().await, None);
     publisher.publish("b", &2).await.unwrap();
     assert_eq!(other.receive().await, "MSG b 1 1|2");
 }
