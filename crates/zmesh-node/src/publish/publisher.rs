@@ -44,6 +44,9 @@ const INTEREST_WAIT: Duration = Duration::from_secs(1);
 /// The most by which a node can multiply that: what it announces with [`SUBSCRIPTIONS_MAX`]. The
 /// number comes from a peer, so it needs a bound.
 const INTEREST_WAITS_MAX: u32 = 32;
+/// Until when that applies. The subscribers of the nodes that a starting publisher meets rely on it,
+/// whereas a node that arrives later must not hold up the messages of all others.
+const START_PERIOD: Duration = Duration::from_secs(10);
 
 /// Identifies a subscription by node and id.
 type Key = (NodeId, u64);
@@ -79,8 +82,10 @@ pub(super) struct LinkedNode {
 }
 
 impl LinkedNode {
-    fn interest_wait(&self) -> Duration {
-        INTEREST_WAIT * self.subscribes.clamp(1, INTEREST_WAITS_MAX)
+    /// Until when messages wait for its subscriptions, if it is linked `now`.
+    fn awaited_until(&self, now: Time) -> Time {
+        let waits_max = if now < Time::ZERO + START_PERIOD { INTEREST_WAITS_MAX } else { 1 };
+        now + INTEREST_WAIT * self.subscribes.clamp(1, waits_max)
     }
 }
 
@@ -219,7 +224,7 @@ impl Publisher {
                     peer.distance = link.distance;
                     // The node's subscriptions may have changed while it was disconnected.
                     if peer.disconnected.take().is_some() {
-                        self.expected.insert(node.clone(), now + link.interest_wait());
+                        self.expected.insert(node.clone(), link.awaited_until(now));
                     }
                 }
                 Some(_another) => gone.push(node.clone()),
@@ -234,7 +239,7 @@ impl Publisher {
         gone.iter().for_each(|node| self.forget(node));
         for (node, link) in linked.iter().filter(|(_, link)| link.subscribes > 0) {
             if !self.peers.contains_key(node) {
-                self.expected.entry(node.clone()).or_insert_with(|| now + link.interest_wait());
+                self.expected.entry(node.clone()).or_insert_with(|| link.awaited_until(now));
             }
         }
     }

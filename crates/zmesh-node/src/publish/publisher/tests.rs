@@ -305,8 +305,11 @@ fn invalid_interest_is_refused_as_a_whole() {
 }
 
 #[test]
-fn long_list_of_subscriptions_is_awaited_longer() {
-    let (mut publisher, gateway) = (Publisher::new(1), NodeId::new("gateway").unwrap());
-    publisher.linked(Time::ZERO, &[(gateway, LinkedNode { subscribes: 16, ..link(1) })].into());
-    assert_eq!(publisher.expects_until(Time::ZERO), Some(Time::ZERO + 16 * INTEREST_WAIT));
+fn only_a_starting_publisher_waits_longer_for_a_long_list_of_subscriptions() {
+    for (linked, until) in [(0, 16), (60, 61)] {
+        let (mut publisher, gateway) =
+            (Publisher::new(1), LinkedNode { subscribes: 16, ..link(1) });
+        publisher.linked(secs(linked), &[(node("gateway"), gateway)].into());
+        assert_eq!(publisher.expects_until(secs(linked)), Some(secs(until)));
+    }
 }
