@@ -283,6 +283,40 @@ async fn draining_hub_and_gateway_are_replaced_without_a_failed_request() {
     assert_eq!(gateways[1].sites().uplink_outages + gateways[0].sites().uplink_outages, 0);
 }
 
+/// Each hub accepts its gateway before it learns of the other.
+#[tokio::test(start_paused = true)]
+async fn surplus_uplink_is_closed_without_a_failed_request() {
+    let network = Network::new(1);
+    let delay = Duration::from_millis(20);
+    network.set_faults(Faults { delay_min: delay, delay_max: delay, loss: 0.0 });
+    let at = |name: &str| format!("tcp://{name}:7700");
+    let node = |name: &str| {
+        Node::builder(name).transport(network.transport(Options::default())).bind(at(name))
+    };
+    let nodes = [
+        node("hub1"),
+        node("hub2").connect(at("hub1")),
+        node("gateway1").uplink(at("hub1")),
+        node("gateway2").connect(at("gateway1")).uplink(at("hub2")),
+    ];
+    let nodes = nodes.map(|node| node.start().unwrap());
+    nodes.iter().for_each(serve_greet);
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let joined = || nodes.iter().filter(|it| matches!(it.uplink(), Some(Uplink::Joined { .. })));
+    assert_eq!(joined().count(), 2);
+    let (hubs, gateways) = nodes.split_at(2);
+    let pairs = hubs.iter().flat_map(|hub| gateways.iter().map(move |gateway| (hub, gateway)));
+    let end = tokio::time::Instant::now() + Duration::from_secs(70);
+    let requests = pairs.flat_map(|(a, b)| [(a, b), (b, a)]).map(async |(from, to)| {
+        while tokio::time::Instant::now() < end {
+            greet(from, to.id().as_str()).await.unwrap();
+        }
+    });
+    futures_util::future::join_all(requests).await;
+    assert_eq!(joined().count(), 1);
+    assert_eq!(gateways.iter().map(|it| it.peers().len()).sum::<usize>(), 3, "one uplink is left");
+}
+
 /// Three nodes each have an uplink to the next. The last to connect is refused, since a route to it
 /// already exists; if all connect concurrently, one backs off. Either way all nodes reach each
 /// other.

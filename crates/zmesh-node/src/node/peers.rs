@@ -238,11 +238,28 @@ impl Peers {
     /// The first hop of a message to this node, and the destination's incarnation.
     pub(crate) fn first_hop(&self, node: &str) -> Option<(&NodeId, Route, Incarnation)> {
         let (node, peer) = self.peers.get_key_value(node)?;
-        if let (Some(route), Some(incarnation)) = (peer.route(), peer.linked_incarnation()) {
+        if let (Some(route), Some(incarnation)) = (self.used_link(peer), peer.linked_incarnation())
+        {
             return Some((node, route, incarnation));
         }
         let remote = peer.remote.as_ref()?;
         Some((node, self.peers.get(&remote.via)?.route()?, remote.incarnation))
+    }
+
+    /// Like [`route`](Self::route), unless new messages avoid the link.
+    pub(crate) fn direct(&self, node: &str) -> Option<(&NodeId, Route)> {
+        let (node, peer) = self.peers.get_key_value(node)?;
+        Some((node, self.used_link(peer)?))
+    }
+
+    /// A link to another site that has not replaced the route there is surplus, and will be closed.
+    fn used_link(&self, peer: &PeerEntry) -> Option<Route> {
+        let is_surplus = peer.remote.as_ref().is_some_and(|remote| {
+            peer.linked_incarnation() == Some(remote.incarnation)
+                && !remote.labels.contains_key(IDENTITY_LABEL)
+                && self.peers.get(&remote.via).is_some_and(PeerEntry::is_linked)
+        });
+        peer.route().filter(|_| !is_surplus)
     }
 
     /// Whether a node announces a label.

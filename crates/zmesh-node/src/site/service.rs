@@ -20,7 +20,7 @@ use super::relays::{self, RelayCandidate};
 use super::scope::is_shared;
 use super::table::{Neighbour, RoutePage, RouteTable, Seen, SiteSide};
 use super::uplink::{Uplink, UplinkAction, UplinkView, Uplinks};
-use super::wire::{HUBS_MAX, JOIN, Join, JoinReply, NODES, Reason};
+use super::wire::{HUBS_MAX, JOIN, Join, JoinReply, LEAVE, NODES, Reason};
 use crate::codec::Malformed;
 use crate::error::ErrorCode;
 use crate::id::{Incarnation, NodeId};
@@ -262,6 +262,7 @@ impl Service {
                 }
                 UplinkAction::HangUp(address) => node.disconnect(&address),
                 UplinkAction::Join(hub) => self.join(node, hub),
+                UplinkAction::Leave(hub, address) => self.leave(node, &hub, address),
                 UplinkAction::Lost(hub) => {
                     self.outages.fetch_add(1, Ordering::Relaxed);
                     tracing::warn!(%hub, "lost the uplink: other sites are unreachable; retrying");
@@ -300,6 +301,18 @@ impl Service {
             service.perform(&own, actions.unwrap_or_default());
             service.step(&own);
             service.work.notify_one();
+        });
+    }
+
+    /// A hub of an earlier release would go on using the link, so that is closed instead.
+    fn leave(self: &Arc<Self>, node: &Node, hub: &NodeId, address: Address) {
+        let request = node.system_request(hub, LEAVE, Bytes::new()).into_future();
+        let (service, own) = (Arc::clone(self), node.bare());
+        node.spawn_task(async move {
+            let has_failed = request.await.is_err();
+            if has_failed && matches!(service.uplink(), Some(Uplink::StandingBy { .. })) {
+                own.disconnect(&address);
+            }
         });
     }
 
@@ -360,6 +373,13 @@ impl Service {
         join.request_raw(move |call| {
             let answer = service.admit(&call.peer.node(), &call);
             std::future::ready(answer.map(|answer| answer.encode()))
+        })?;
+        let service = Arc::clone(self);
+        node.on_system(LEAVE, Role::Client).concurrent(usize::MAX).request_raw(move |call| {
+            let mut state = service.state.lock();
+            state.joined.remove(call.peer.id());
+            service.propagate(&call.peer.node(), &mut state);
+            std::future::ready(Ok(Bytes::new()))
         })?;
         let service = Arc::clone(self);
         let nodes = node.on_system(NODES, Role::Client).concurrent(POLLS_MAX);

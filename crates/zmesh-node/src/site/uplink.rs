@@ -15,7 +15,8 @@
 //!
 //! The sites and their uplinks must form a tree. A hub refuses a node that it already reaches by
 //! another route. If two concurrent uplinks create a cycle, both ends detect it shortly afterwards,
-//! and the first to do so disconnects.
+//! and the first to do so leaves its hub. Such a surplus link carries no new messages, and is closed
+//! once those in flight have ended.
 //!
 //! Pure: time enters as `now`, and the node's links and routes as a [`UplinkView`].
 
@@ -40,6 +41,8 @@ const RENEW_INTERVAL: Duration = Duration::from_secs(30);
 const ROUTE_WAIT: Duration = Duration::from_secs(1);
 /// How long a second route to the hub is tolerated: withdrawals take time to propagate.
 const SECOND_ROUTE_GRACE: Duration = Duration::from_secs(3);
+/// How long a surplus link stays for the requests in flight on it.
+const SURPLUS_LINGER: Duration = Duration::from_secs(60);
 
 /// The node's links and routes.
 pub(super) trait UplinkView {
@@ -60,6 +63,8 @@ pub(super) enum UplinkAction {
     HangUp(Address),
     /// Ask this node to be the hub.
     Join(NodeId),
+    /// Tell this hub to use another route, and hang up at this address if it cannot.
+    Leave(NodeId, Address),
     /// Log that the link to the hub is lost.
     Lost(NodeId),
     /// Log that this node has a hub again, and after how long.
@@ -132,6 +137,8 @@ pub(super) struct Uplinks {
     kept: Vec<Address>,
     /// The draining hub that is being replaced. Its link stays until it stops.
     former: Option<(NodeId, Address)>,
+    /// When the link to the hub is closed, while this node stands by.
+    hang_up_at: Option<Time>,
     /// The hub that was lost and when, until another route exists.
     outage: Option<(Address, Time)>,
     /// The number of consecutive refusals.
@@ -167,10 +174,19 @@ enum State {
 impl Uplinks {
     /// `configured` lists the hubs in the order in which they are tried, and must not be empty.
     pub(super) fn new(configured: Vec<Address>, own: Option<Address>, rng: fastrand::Rng) -> Self {
-        let state = State::Resting { until: Time::ZERO };
-        let (advertised, kept) = (Vec::new(), Vec::new());
-        let (former, outage) = (None, None);
-        Self { configured, advertised, own, at: 0, kept, former, outage, refusals: 0, state, rng }
+        Self {
+            configured,
+            advertised: Vec::new(),
+            own,
+            at: 0,
+            kept: Vec::new(),
+            former: None,
+            hang_up_at: None,
+            outage: None,
+            refusals: 0,
+            state: State::Resting { until: Time::ZERO },
+            rng,
+        }
     }
 
     fn hubs(&self) -> impl Iterator<Item = &Address> {
@@ -200,6 +216,10 @@ impl Uplinks {
     /// Advances the state machine for the current view and time.
     pub(super) fn step(&mut self, now: Time, view: &impl UplinkView) -> Vec<UplinkAction> {
         let mut actions = Vec::from_iter(self.forget_former(now, view));
+        let is_linked = view.linked(self.address()).is_some();
+        if self.hang_up_at.take_if(|at| now >= *at || !is_linked).is_some() {
+            actions.push(UplinkAction::HangUp(self.address().clone()));
+        }
         actions.extend(self.advance(now, view));
         actions
     }
@@ -251,8 +271,8 @@ impl Uplinks {
                 } else {
                     let grace = SECOND_ROUTE_GRACE.mul_f64(1.0 + self.rng.f64());
                     if now >= *leave_at.get_or_insert(now + grace) {
-                        self.state = State::StandingBy { hub, until: Some(now + BACKOFF) };
-                        return vec![UplinkAction::HangUp(address)];
+                        self.stand_by(now, hub.clone(), BACKOFF);
+                        return vec![UplinkAction::Leave(hub, address)];
                     }
                 }
                 if now < *renew_at {
@@ -264,13 +284,20 @@ impl Uplinks {
             State::Resting { until } if now >= *until => self.dial(now),
             State::StandingBy { hub, until } if until.is_none_or(|until| now >= until) => {
                 if !view.has_other_route(hub) {
-                    return self.dial(now);
+                    let joined = self.hang_up_at.take().and_then(|_| self.join_first(view));
+                    return joined.unwrap_or_else(|| self.dial(now));
                 }
                 *until = None;
                 Vec::new()
             }
             State::Resting { .. } | State::StandingBy { .. } => Vec::new(),
         }
+    }
+
+    /// Leaves the hub to another route, and checks after `wait` that there is one.
+    fn stand_by(&mut self, now: Time, hub: NodeId, wait: Duration) {
+        self.state = State::StandingBy { hub, until: Some(now + wait) };
+        (self.hang_up_at, self.outage) = (Some(now + SURPLUS_LINGER), None);
     }
 
     /// Starts over with a hub that was lost. A connection that went silent may never recover, so
@@ -344,10 +371,9 @@ impl Uplinks {
         let mut actions = match reason {
             Reason::Loop => {
                 // This node's table may not have the other route yet.
-                let until = now + ROUTE_WAIT.mul_f64(1.0 + self.rng.f64());
-                self.state = State::StandingBy { hub, until: Some(until) };
-                self.outage = None;
-                vec![UplinkAction::HangUp(address)]
+                let wait = ROUTE_WAIT.mul_f64(1.0 + self.rng.f64());
+                self.stand_by(now, hub, wait);
+                Vec::new()
             }
             Reason::Full | Reason::Rule => self.refused(now, address),
         };
@@ -417,7 +443,7 @@ impl Uplinks {
             State::Joined { renew_at, leave_at, .. } => earliest(Some(*renew_at), *leave_at),
             State::Joining { .. } => None,
             State::Resting { until } => Some(*until),
-            State::StandingBy { until, .. } => *until,
+            State::StandingBy { until, .. } => earliest(*until, self.hang_up_at),
         }
     }
 }

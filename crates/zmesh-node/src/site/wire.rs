@@ -16,6 +16,8 @@ use crate::transport::Address;
 
 /// The subject of a request to use this node as a hub.
 pub(super) const JOIN: &str = "_site.join";
+/// The subject of a request to stop routing through the sender's uplink.
+pub(super) const LEAVE: &str = "_site.leave";
 /// The subject of a poll for this node's routes.
 pub(super) const NODES: &str = "_site.nodes";
 /// Maximum number of alternative hubs in a response.

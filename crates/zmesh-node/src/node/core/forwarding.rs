@@ -78,7 +78,7 @@ impl<T> Core<T> {
         to: &str,
         message: Message<'_>,
     ) -> Result<Option<FirstHop>, InvalidMessage> {
-        if let Some((peer, route)) = self.peers.route(to) {
+        if let Some((peer, route)) = self.peers.direct(to) {
             return Ok(Some(FirstHop { peer: peer.clone(), route, wrapped: None }));
         }
         self.first_hop_to_remote(to, message)
@@ -89,6 +89,11 @@ impl<T> Core<T> {
         to: &str,
         message: Message<'_>,
     ) -> Result<Option<FirstHop>, InvalidMessage> {
+        // These requests concern the link itself, even if that is surplus.
+        let link = self.peers.route(to).filter(|_| message.subject.starts_with(SITE_PREFIX));
+        if let Some((peer, route)) = link {
+            return Ok(Some(FirstHop { peer: peer.clone(), route, wrapped: None }));
+        }
         let Some((to, route, incarnation)) = self.peers.first_hop(to) else { return Ok(None) };
         if !self.leads_to(to) {
             return Ok(None);
@@ -275,7 +280,7 @@ impl<T> Core<T> {
             let (from, subject, tail) = (from.clone(), subject.clone(), tail.clone());
             let part = Spread { hops, from, subject, to, tail };
             let (subject, payload) = match &part.to[..] {
-                [only] if inbound.is_none() && self.peers.route(only.node.as_str()).is_some() => {
+                [only] if inbound.is_none() && self.peers.direct(only.node.as_str()).is_some() => {
                     (part.subject.as_str(), part.payload(only))
                 }
                 [only] => {
@@ -424,10 +429,12 @@ impl<T> Core<T> {
     /// Whether `node` is linked directly, or the current allow-list still permits its relay to
     /// forward for it.
     fn leads_to(&self, node: &NodeId) -> bool {
-        self.peers.route(node.as_str()).is_some()
+        self.peers.direct(node.as_str()).is_some()
             || self.peers.via(node).is_some_and(|via| self.may_speak_for(via, node))
     }
 }
 
+/// What the subjects of the site protocol start with.
+const SITE_PREFIX: &str = "_site.";
 /// The timeout of a forwarded request that has no deadline.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(60);

@@ -81,7 +81,7 @@ impl<T> Core<T> {
         let sender = match self.peers.relayed_identity(node) {
             Some(identity) => self.cached(route, None, Some(identity).filter(|it| !it.is_empty())),
             None => {
-                self.cached(route, self.peers.route(node.as_str()).is_none().then_some(node), None)
+                self.cached(route, self.peers.direct(node.as_str()).is_none().then_some(node), None)
             }
         };
         Some(sender).filter(|it| !it.rights().is_unrestricted())
@@ -163,7 +163,7 @@ impl<T> Core<T> {
         self.principals.own().of(behalf).check(Verb::Call, subject)?;
         self.restricted(to).map_or(Ok(()), |server| server.rights().check(Verb::Serve, subject))?;
         // The first hop to any other node can change within a revision.
-        if behalf.is_none() && self.peers.route(to).is_some() {
+        if behalf.is_none() && self.peers.direct(to).is_some() {
             self.principals.remember_allowed(to, subject, &self.peers);
         }
         Ok(())

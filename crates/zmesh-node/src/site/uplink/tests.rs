@@ -137,13 +137,14 @@ fn refused_node_follows_referrals_and_backs_off_when_all_refuse() {
 fn uplink_stands_by_while_another_route_exists() {
     let mut uplinks = uplinks(&["a"], None);
     uplinks.step(secs(0), &World::default());
-    let actions = join(&mut uplinks, secs(0), "a", no(Reason::Loop, &[]));
-    assert_eq!(actions[0], UplinkAction::HangUp(hub("a").0));
+    join(&mut uplinks, secs(0), "a", no(Reason::Loop, &[]));
     assert_eq!(uplinks.status(), Uplink::StandingBy { hub: hub("a").1 });
-    let routed = World { has_other_route: true, ..World::default() };
+    let routed = World { linked: Some(hub("a")), has_other_route: true };
     assert_eq!(uplinks.step(secs(2), &routed), []);
+    assert_eq!(uplinks.poll_timeout(), Some(secs(60)));
+    assert_eq!(uplinks.step(secs(60), &routed), [UplinkAction::HangUp(hub("a").0)]);
     assert_eq!(uplinks.poll_timeout(), None, "a standby does not poll");
-    assert_eq!(uplinks.step(secs(3), &World::default()), [UplinkAction::Dial(hub("a").0)]);
+    assert_eq!(uplinks.step(secs(61), &World::default()), [UplinkAction::Dial(hub("a").0)]);
 }
 
 /// Two concurrent uplinks create a cycle that neither hub could detect.
@@ -157,7 +158,9 @@ fn uplink_is_dropped_if_a_second_route_persists() {
     assert_eq!(uplinks.step(secs(1), &doubled), []);
     assert_eq!(uplinks.step(secs(3), &single), []);
     assert_eq!(uplinks.step(secs(5), &doubled), [], "the grace period restarts");
-    assert_eq!(uplinks.step(secs(12), &doubled), [UplinkAction::HangUp(hub("a").0)]);
+    assert_eq!(uplinks.step(secs(12), &doubled), [UplinkAction::Leave(hub("a").1, hub("a").0)]);
+    assert_eq!(uplinks.step(secs(20), &single), [UplinkAction::Join(hub("a").1)], "still linked");
+    assert_eq!(uplinks.step(secs(100), &single), []);
 }
 
 /// When the only hub fails, the nodes behind it use the first of them as their hub.
