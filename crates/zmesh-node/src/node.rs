@@ -83,7 +83,7 @@ use crate::protocol::part::PARTS_LABEL;
 use crate::protocol::system::{LABELS_MAX, Labels};
 use crate::time::histogram::Durations;
 use crate::time::{Clock, Wall};
-use crate::transport::{Address, Route};
+use crate::transport::Address;
 
 /// A handle to a running node. Clones are cheap and refer to the same node.
 ///
@@ -179,12 +179,6 @@ impl Node {
         &self.handle.memory
     }
 
-    /// Whether a large reply can be queued on `route` now.
-    #[cfg_attr(not(feature = "replica"), allow(dead_code, reason = "only replicas use it"))]
-    pub(crate) fn has_capacity_for_reply(&self, route: Route, bytes: usize) -> bool {
-        self.handle.shared.read(|core| core.has_capacity_for_reply(route, bytes))
-    }
-
     /// The most bytes that the node queues for all peers together, in each direction.
     #[doc(hidden)]
     pub fn queue_total(&self) -> usize {
@@ -244,14 +238,6 @@ impl Node {
     }
 
     // ---- requests --------------------------------------------------------------------------
-
-    /// Declares that messages are waiting for a local operation, such as a disk sync, that ends
-    /// within `at_most`. Pass zero when the operation has ended. [Busy polling](Builder::busy_poll)
-    /// does not count that time as idle.
-    #[cfg(feature = "replica")]
-    pub(crate) fn expect_pause(&self, at_most: Duration) {
-        self.handle.shared.lock().pause = Some(at_most);
-    }
 
     /// Dials an address, and redials whenever the link is lost.
     ///

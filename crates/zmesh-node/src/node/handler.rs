@@ -6,6 +6,7 @@ pub(super) mod queue;
 pub(super) mod register;
 pub(super) mod registry;
 pub(crate) mod served;
+#[cfg_attr(not(feature = "replica"), allow(dead_code, reason = "only replicas have shortcuts"))]
 pub(crate) mod shortcut;
 pub(super) mod unfinished;
 
@@ -53,7 +54,7 @@ pub struct Peer {
     pub(crate) deadline: Option<Time>,
     headers: Headers,
     pub(crate) clock: Clock,
-    route: Route,
+    pub(super) route: Route,
     request: RequestId,
     /// For an addressed call, the caller's id for the stream of replies, or 0.
     pub(crate) stream: Option<u64>,
@@ -84,12 +85,6 @@ impl Peer {
 
     pub(crate) fn sender(&self) -> &Principal {
         &self.sender
-    }
-
-    /// The link on which the reply is sent.
-    #[cfg_attr(not(feature = "replica"), allow(dead_code, reason = "only replicas use it"))]
-    pub(crate) fn route(&self) -> Route {
-        self.route
     }
 
     /// A [weak](Node::weak) handle to the node that received the message.

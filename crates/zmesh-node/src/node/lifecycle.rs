@@ -58,7 +58,7 @@ pub(crate) type Draining = Pin<Box<dyn Future<Output = ()> + Send>>;
 pub(crate) type LastTick = (NodeId, &'static str, Bytes);
 
 /// The runtimes of the replicas that do not run on their node's, by name.
-type ReplicaRuntimes = Mutex<std::collections::BTreeMap<&'static str, runtime::Handle>>;
+pub(super) type ReplicaRuntimes = Mutex<std::collections::BTreeMap<&'static str, runtime::Handle>>;
 
 /// The stages of a drain, in order. [`Node::finish`] runs only `Intake` and `Output`, and waits for
 /// handlers between them.
@@ -105,7 +105,7 @@ pub(crate) enum Item {
 /// The lifecycle state of one node.
 pub(crate) struct Lifecycle {
     pub(super) runtime: runtime::Handle,
-    replica_runtimes: ReplicaRuntimes,
+    pub(super) replica_runtimes: ReplicaRuntimes,
     phase: watch::Sender<Phase>,
     /// A copy of `phase` that can be read without a lock.
     phase_number: AtomicU8,
@@ -190,11 +190,6 @@ impl Node {
     #[doc(hidden)]
     pub fn runtime(&self) -> &runtime::Handle {
         &self.handle.shared.lifecycle.runtime
-    }
-
-    #[cfg_attr(not(feature = "replica"), allow(dead_code, reason = "only replicas use it"))]
-    pub(crate) fn replica_runtimes(&self) -> &ReplicaRuntimes {
-        &self.handle.shared.lifecycle.replica_runtimes
     }
 
     /// Waits until the node is stopped, its last handle is dropped or its runtime ends. The future

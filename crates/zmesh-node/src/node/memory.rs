@@ -89,12 +89,6 @@ impl Memory {
         }
     }
 
-    /// The budget for [shared](Budget::share) responses.
-    #[cfg_attr(not(feature = "replica"), allow(dead_code, reason = "only replicas use it"))]
-    pub(crate) fn responses(&self) -> &Budget {
-        &self.responses
-    }
-
     /// Shares a response with its other readers, if it is large.
     pub(crate) fn share(&self, response: Bytes) -> Result<Bytes, Exhausted> {
         if response.len() > SMALL_BYTES_MAX {
@@ -103,17 +97,23 @@ impl Memory {
             Ok(response)
         }
     }
+}
+
+#[cfg_attr(not(feature = "replica"), allow(dead_code, reason = "only replicas use it"))]
+impl Memory {
+    /// The budget for [shared](Budget::share) responses.
+    pub(crate) fn responses(&self) -> &Budget {
+        &self.responses
+    }
 
     /// Counts a new replica. If the node has a total, returns the counter of the bytes that its
     /// replicas hold for clients, and its limit.
-    #[cfg_attr(not(feature = "replica"), allow(dead_code, reason = "only replicas use it"))]
     pub(crate) fn add_replica(&self) -> Option<(Arc<AtomicUsize>, usize)> {
         self.replicas.fetch_add(1, Ordering::Relaxed);
         Some((Arc::clone(&self.held), self.part? * HELD_PARTS))
     }
 
     /// The bytes of proposals, or of Raft messages, that one replica may queue.
-    #[cfg_attr(not(feature = "replica"), allow(dead_code, reason = "only replicas use it"))]
     pub(crate) fn replication_bytes_max(&self) -> usize {
         let replicas = self.replicas.load(Ordering::Relaxed).max(1);
         let each = self.part.map_or(usize::MAX, |part| part * REPLICATION_PARTS / replicas);

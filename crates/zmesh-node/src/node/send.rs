@@ -291,19 +291,7 @@ impl Node {
         self.handle.shared.with(|core, now| core.choose_all(now, filter, subject, with_self))
     }
 
-    /// Sends a tick to a system subject.
-    #[cfg_attr(not(feature = "replica"), allow(dead_code, reason = "only replicas use it"))]
-    pub(crate) fn system_tick(
-        &self,
-        to: impl AsRef<str>,
-        subject: &str,
-        payload: Bytes,
-    ) -> Result<(), TickError> {
-        let body = MessageBody::raw(payload, Headers::new(), self.behalf.clone());
-        self.send_tick(to.as_ref(), subject, &Ok(body), true)
-    }
-
-    /// Like [`system_tick`](Self::system_tick), but only if the peer currently has this label;
+    /// Sends a tick to a system subject, but only if the peer currently has this label;
     /// otherwise the error is [`TickError::NoNodesMatchFilter`].
     pub(crate) fn system_tick_if_announced(
         &self,
@@ -347,7 +335,7 @@ impl Node {
         self.handle.shared.extend_burst(bytes, write)
     }
 
-    fn send_tick(
+    pub(super) fn send_tick(
         &self,
         to: &str,
         subject: &str,

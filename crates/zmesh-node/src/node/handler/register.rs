@@ -169,7 +169,7 @@ pub struct On<'a> {
     is_regex: bool,
     is_addressed: bool,
     needs: Role,
-    shortcut: Option<Shortcut>,
+    pub(in crate::node) shortcut: Option<Shortcut>,
 }
 
 impl<'a> On<'a> {
@@ -310,12 +310,6 @@ impl On<'_> {
         Fut: Future<Output = Result<Bytes, HandlerError>> + Send + 'static,
     {
         self.register(Verb::Tick, handler::raw(handler))
-    }
-
-    /// Offers each request to `shortcut` first, unless the request is traced.
-    #[cfg(feature = "replica")]
-    pub(crate) fn shortcut(self, shortcut: Shortcut) -> Self {
-        Self { shortcut: Some(shortcut), ..self }
     }
 
     pub(crate) fn node(&self) -> &Node {

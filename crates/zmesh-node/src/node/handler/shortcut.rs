@@ -43,7 +43,6 @@ pub(crate) fn offer(shortcut: &Shortcut, finish: &Finish, delivery: &Inbound) ->
     offer.is_taken
 }
 
-#[cfg_attr(not(feature = "replica"), expect(dead_code, reason = "only replicas have shortcuts"))]
 impl OfferedRequest<'_> {
     pub(crate) fn payload(&self) -> &Bytes {
         &self.delivery.payload
@@ -65,7 +64,6 @@ impl OfferedRequest<'_> {
     }
 }
 
-#[cfg_attr(not(feature = "replica"), expect(dead_code, reason = "only replicas have shortcuts"))]
 impl Responder {
     /// The link on which the reply is sent.
     pub(crate) fn route(&self) -> Route {

@@ -47,12 +47,6 @@ impl Node {
         Self { handle: Arc::clone(&self.handle), headers: self.headers.clone(), behalf: None }
     }
 
-    /// Returns a handle that passes a message on with the rights of its sender.
-    #[cfg_attr(not(feature = "replica"), allow(dead_code, reason = "only replicas use it"))]
-    pub(crate) fn on_behalf_of_sender(&self, sender: &Principal) -> Self {
-        Self { behalf: sender.identities().cloned(), ..self.itself() }
-    }
-
     /// All identities that this handle acts for.
     pub(crate) fn acts_for(&self) -> Option<&Behalf> {
         self.behalf.as_ref()

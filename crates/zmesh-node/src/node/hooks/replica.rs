@@ -1,0 +1,60 @@
+//! The methods that only a node with replicas uses.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::node::handler::shortcut::Shortcut;
+use crate::node::lifecycle::ReplicaRuntimes;
+use crate::node::{MessageBody, Node, On, Peer, Principal, TickError};
+use crate::protocol::headers::Headers;
+use crate::transport::Route;
+
+impl Node {
+    /// Returns a handle that passes a message on with the rights of its sender.
+    pub(crate) fn on_behalf_of_sender(&self, sender: &Principal) -> Self {
+        Self { behalf: sender.identities().cloned(), ..self.itself() }
+    }
+
+    /// Sends a tick to a system subject.
+    pub(crate) fn system_tick(
+        &self,
+        to: impl AsRef<str>,
+        subject: &str,
+        payload: Bytes,
+    ) -> Result<(), TickError> {
+        let body = MessageBody::raw(payload, Headers::new(), self.behalf.clone());
+        self.send_tick(to.as_ref(), subject, &Ok(body), true)
+    }
+
+    /// Whether a large reply can be queued on `route` now.
+    pub(crate) fn has_capacity_for_reply(&self, route: Route, bytes: usize) -> bool {
+        self.handle.shared.read(|core| core.has_capacity_for_reply(route, bytes))
+    }
+
+    /// Declares that messages are waiting for a local operation, such as a disk sync, that ends
+    /// within `at_most`. Pass zero when the operation has ended.
+    /// [Busy polling](crate::node::Builder::busy_poll) does not count that time as idle.
+    pub(crate) fn expect_pause(&self, at_most: Duration) {
+        self.handle.shared.lock().pause = Some(at_most);
+    }
+
+    pub(crate) fn replica_runtimes(&self) -> &ReplicaRuntimes {
+        &self.handle.shared.lifecycle.replica_runtimes
+    }
+}
+
+impl Peer {
+    /// The link on which the reply is sent.
+    pub(crate) fn route(&self) -> Route {
+        self.route
+    }
+}
+
+impl On<'_> {
+    /// Offers each request to `shortcut` first, unless the request is traced.
+    pub(crate) fn shortcut(mut self, shortcut: Shortcut) -> Self {
+        self.shortcut = Some(shortcut);
+        self
+    }
+}
