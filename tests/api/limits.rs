@@ -41,7 +41,14 @@ fn shown(constant: LimitValue) -> String {
         LimitValue::Count(count) => grouped(count),
         LimitValue::Time(time) => {
             let millis = time.as_millis().try_into().unwrap();
-            in_units(millis, &[(86_400_000, "days"), (60_000, "minutes"), (1, "ms")])
+            let units = [
+                (86_400_000, "days"),
+                (3_600_000, "hours"),
+                (60_000, "minutes"),
+                (1_000, "s"),
+                (1, "ms"),
+            ];
+            in_units(millis, &Vec::from_iter(units.into_iter().filter(|(size, _)| *size < millis)))
         }
     }
 }

@@ -98,6 +98,15 @@ limits! {
             RESPONSE_BYTES_MAX: u64 = Bytes(64 << 20)
             => "memory",
             "The largest are evicted. A retry then gets `ALREADY_APPLIED`, and is not applied again.";
+        "unacknowledged responses per session": "{} and {}",
+            SESSION_RESPONSES: usize = Count(1_024),
+            SESSION_RESPONSE_BYTES: usize = Bytes(256 * KIB)
+            => "memory; `SessionLimits`",
+            "The client's writes run oldest first, and fail with `SESSION_FULL` at their deadline.";
+        "operations waiting for a leader; reads waiting for a quorum": "{} and {}; as many",
+            WAITING_OPERATIONS: usize = Count(65_536),
+            WAITING_BYTES: usize = Bytes(64 * MIB)
+            => "memory; `--memory-max`, `replica::Options`", "They are refused, and clients retry.";
         "client sessions per Raft group": "{}",
             SESSIONS: usize = Count(4_096)
             => "one for each peer",
@@ -142,6 +151,14 @@ limits! {
             PAGE_ITEMS: u32 = Count(10_000),
             PAGE_BYTES: u32 = Bytes(1 << 20)
             => "time per turn", "The client asks for the next page.";
+        "keys of one `ClearRange` or `clear_prefix` in a transaction": "{}",
+            CLEARED_KEYS: usize = Count(4_096)
+            => "time per turn",
+            "The result says that more are left. [Other range deletes](../guide/store.md#deleting-a-range) have \
+             no limit.";
+        "topics, and deliveries, per branch of a transaction": "{} each",
+            TRANSACTION_OUTPUTS: usize = Count(1_024)
+            => "format", "The transaction is refused. The records for one topic count as one batch.";
         "keys of a lease": "{}", LEASE_KEYS: usize = Count(65_536)
             => "time per turn: they expire together", "`QUOTA_EXCEEDED`. Use another lease, or a TTL.";
         "TTL of a lease": "{} to {}",
@@ -167,8 +184,37 @@ limits! {
             RECORD_BYTES: usize = Bytes(8 * MIB - KIB),
             RECORD_KEY_BYTES: usize = Bytes(4 * KIB)
             => "one message; `record_bytes_max` of the topic", "`PAYLOAD_TOO_LARGE`. Raise the option.";
+        "page of records": "{}, or one larger batch", RECORD_PAGE_BYTES: u32 = Bytes(4 << 20)
+            => "time per turn", "The client asks for the next page.";
+        "page of topics, cursors or scheduled records": "{}", LOG_PAGE_ROWS: u16 = Count(1_000)
+            => "time per turn", "The client asks for the next page.";
+        "age of a topic's records; delay of a scheduled record": "at most 100 years; an age at least 1 s"
+            => "format", "It is refused.";
+        "headers of a scheduled record": "those of any record, less one for `zmesh-scheduled`"
+            => "format", "The record is refused.";
+        "transactions whose offsets are known, per Raft group": "the last {}",
+            LOCATED_TRANSACTIONS: usize = Count(65_536)
+            => "memory", "The offsets of older ones are unknown. Their records stay.";
         "atomic batch": "{} records, and the largest record's size", BATCH_RECORDS: usize = Count(65_536)
             => "one message", "It is refused. Append several.";
+    }
+    "Backups and mirrors" {
+        "dump in S3": "400 GiB" => "the 10,000 parts of an upload", "The backup fails. Use a directory.";
+        "requests of `zmesh backup now` that wait on one member": "{}",
+            BACKUP_REQUESTS: usize = Count(16)
+            => "one backup at a time", "Further ones wait for a place.";
+        "time for which a queue keeps consumed records for a mirror that has stopped": "{}",
+            MIRROR_HOLD: Duration = Time(DAY)
+            => "disk of the source", "The records are discarded, and the mirror resumes after the gap.";
+        "wait of a topic for a separate mirror of keys that has no contact": "{}",
+            MIRROR_KEYS_WAIT: Duration = Time(Duration::from_secs(30))
+            => "three times what a standby process needs to take over",
+            "The topic goes on, and a promotion reports it as `ahead`. `mirror --all` keeps waiting.";
+        "free space of the target's store, for the records that its topics lack": "{}, or a tenth",
+            MIRROR_FREE_BYTES: u64 = Bytes(64 << 20)
+            => "memory",
+            "Only the keys are copied, with a warning, and a promotion reports `unmatched`. Raise the \
+             store's limit.";
     }
     "Documents" {
         "document or patch as compact JSON": "{}, nested {} deep",
@@ -177,6 +223,12 @@ limits! {
             => "format", "The change is refused. Split the document.";
         "operations of a patch": "{}", PATCH_OPERATIONS: usize = Count(1_000)
             => "format", "The patch is refused. Replace the enclosing value.";
+        "bytes that one patch copies": "those of a document"
+            => "time per turn", "The patch is refused. Use several.";
+        "changes of a document that a client keeps": "{} and {}; the store keeps one more",
+            DOCUMENT_CHANGES: usize = Count(128),
+            DOCUMENT_CHANGE_BYTES: usize = Bytes(MIB)
+            => "memory", "A client that is further behind reads the whole document.";
         "open documents per handle": "{}", OPEN_DOCUMENTS: usize = Count(256)
             => "memory of the client", "Opening fails. Close some, or use another handle.";
     }

@@ -20,7 +20,7 @@ const LABEL: &str = "_backup";
 /// The subject of the request for a backup; its payload is ignored.
 const SUBJECT: &str = "_backup.take";
 /// The maximum number of requests that wait for a backup on one member.
-pub const REQUESTS_MAX: usize = 16;
+pub const REQUESTS_MAX: usize = zmesh_base::limit::BACKUP_REQUESTS;
 
 /// The backups of a cluster, according to one member. Times are in milliseconds since the Unix
 /// epoch.

@@ -86,7 +86,7 @@ impl Default for Options {
             consensus: consensus::Options::default(),
             proposals_max: limit::PROPOSALS,
             proposal_bytes_max: limit::PROPOSAL_BYTES,
-            reads_max: 65_536,
+            reads_max: limit::WAITING_OPERATIONS,
             in_sync_lag_max: Duration::from_secs(10),
             promote_lag_max: 1_000,
             command_bytes_max: 8 * 1024 * 1024 + 8192,

@@ -76,7 +76,11 @@ pub struct SessionLimits {
 
 impl Default for SessionLimits {
     fn default() -> Self {
-        Self { sessions: crate::limit::SESSIONS, results: 1_024, result_bytes: 256 * 1024 }
+        Self {
+            sessions: crate::limit::SESSIONS,
+            results: crate::limit::SESSION_RESPONSES,
+            result_bytes: crate::limit::SESSION_RESPONSE_BYTES,
+        }
     }
 }
 

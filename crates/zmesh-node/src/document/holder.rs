@@ -33,8 +33,8 @@ const SNAPSHOT_INTERVAL: usize = 64;
 /// document and this many bytes.
 const SNAPSHOT_BYTES_MIN: usize = 16 * 1024;
 /// The number of recent changes that a [`Document`](super::Document) keeps, up to a total of 1 MiB.
-pub const CHANGES_KEPT: usize = 128;
-const KEPT_BYTES_MAX: usize = 1024 * 1024;
+pub const CHANGES_KEPT: usize = zmesh_base::limit::DOCUMENT_CHANGES;
+const KEPT_BYTES_MAX: usize = zmesh_base::limit::DOCUMENT_CHANGE_BYTES;
 /// The size limit for other writers' changes. It is lenient, because other clients may count bytes
 /// differently.
 const ACCEPTED_BYTES_MAX: usize = 2 * DOCUMENT_BYTES_MAX;

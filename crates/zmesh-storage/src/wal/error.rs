@@ -120,7 +120,7 @@ pub enum WalError {
         supported: u32,
     },
     /// The disk is full. The WAL is unchanged, and the call may be retried once space is available.
-    #[error("no space for {bytes} more bytes of WAL")]
+    #[error("no space for {bytes} more bytes of WAL; free some, or lower --segment-bytes")]
     NoSpace {
         /// The number of bytes requested.
         bytes: u64,

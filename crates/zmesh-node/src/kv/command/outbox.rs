@@ -12,7 +12,7 @@ pub use crate::log::{ClaimedJob, GroupId};
 use crate::log::{ValidName, is_name};
 
 /// Maximum topics per branch of a transaction, and maximum deliveries.
-pub const OUTPUTS_MAX: usize = 1_024;
+pub const OUTPUTS_MAX: usize = zmesh_base::limit::TRANSACTION_OUTPUTS;
 /// Maximum feeds per store.
 pub const FEEDS_MAX: usize = zmesh_base::limit::FEEDS;
 /// Maximum bytes of the reason why a lane is blocked.

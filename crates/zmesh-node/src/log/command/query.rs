@@ -14,7 +14,7 @@ const READ: u8 = 1;
 const WITH_HEADERS: u8 = 1;
 
 /// Maximum rows per page of topics or cursors.
-pub const PAGE_ROWS_MAX: u16 = 1_000;
+pub const PAGE_ROWS_MAX: u16 = zmesh_base::limit::LOG_PAGE_ROWS;
 
 /// A read-only query.
 #[derive(Clone, Debug, Eq, PartialEq, Wire)]

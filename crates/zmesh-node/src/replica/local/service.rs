@@ -59,7 +59,7 @@ mod waiting;
 pub(super) use waiting::wait;
 
 /// Maximum number of concurrent operations. The core limits their resource use.
-const OPERATIONS_MAX: usize = 65_536;
+const OPERATIONS_MAX: usize = zmesh_base::limit::WAITING_OPERATIONS;
 /// The fraction of the remaining time reserved for delivering the response (one tenth), and its
 /// upper bound.
 const RETURN_SHARE: u32 = 10;

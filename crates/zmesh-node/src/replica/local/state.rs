@@ -15,7 +15,7 @@ use crate::time::Time;
 
 /// Maximum total size of the client operations that a replica holds while waiting for a leader or
 /// its response. Further operations are rejected.
-pub(super) const HELD_BYTES_MAX: usize = 64 * 1024 * 1024;
+pub(super) const HELD_BYTES_MAX: usize = zmesh_base::limit::WAITING_BYTES;
 
 /// A replica as its node sees it.
 pub(super) struct ReplicaState {

@@ -24,7 +24,7 @@ use crate::kv::layout::{Row, header_row};
 use crate::kv::mirror::{is_note, is_of_system};
 
 /// Maximum keys that [`Operation::ClearRange`] deletes.
-const CLEARED_MAX: usize = 4_096;
+const CLEARED_MAX: usize = zmesh_base::limit::CLEARED_KEYS;
 /// Maximum result bytes per transaction: one maximum-size value plus overhead.
 const RESULT_BYTES_MAX: usize = VALUE_BYTES_MAX + 64 * 1024;
 /// A counter is a decimal number; the longest has a sign and 19 digits.

@@ -36,7 +36,7 @@ const SOURCES_MAX: usize = 4;
 /// The number of marks at which those of deleted topics are dropped.
 const MARKS_MAX: usize = 2 * TOPICS_MAX;
 /// The number of recent transactions whose offsets are known. An append without any counts as one.
-const TRANSACTIONS_MAX: usize = 65_536;
+const TRANSACTIONS_MAX: usize = zmesh_base::limit::LOCATED_TRANSACTIONS;
 
 /// What the Raft group has received from outboxes.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]

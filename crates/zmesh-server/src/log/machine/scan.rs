@@ -30,7 +30,7 @@ const FETCH_BYTES: u64 = 64 * 1024;
 /// never reaches this limit.
 const FETCHES_MAX: u32 = 64;
 /// Maximum bytes per page, regardless of the requested limit.
-pub(crate) const PAGE_BYTES_MAX: u32 = 4 * 1024 * 1024;
+pub(crate) const PAGE_BYTES_MAX: u32 = zmesh_base::limit::RECORD_PAGE_BYTES;
 
 /// A buffered reader over the Raft log.
 pub(crate) struct LogScan<'a> {

@@ -18,7 +18,7 @@ use crate::mirror::{Mirror, MirrorError, REPORT_INTERVAL, What, outbox, status};
 
 /// How long records wait for a separate mirror of keys that has no contact. A standby process takes
 /// over within a third of that.
-const KEYS_TIMEOUT: Duration = Duration::from_secs(30);
+const KEYS_TIMEOUT: Duration = zmesh_base::limit::MIRROR_KEYS_WAIT;
 /// How often the keys are checked meanwhile.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 

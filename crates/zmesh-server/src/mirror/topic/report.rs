@@ -16,7 +16,7 @@ use crate::mirror::{MirrorError, REPORT_INTERVAL, held, target};
 
 /// How long a queue keeps its consumed records for a mirror that has stopped: a day, so that the
 /// operator has time to notice. The hold is renewed after a tenth of that.
-const HOLD_DURATION: Duration = Duration::from_secs(24 * 3600);
+const HOLD_DURATION: Duration = zmesh_base::limit::MIRROR_HOLD;
 
 /// The task of a topic's mirror that runs in rounds.
 pub(super) struct TopicReporter<'a> {
