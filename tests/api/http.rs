@@ -27,6 +27,7 @@ mod console;
 mod framing;
 mod keys;
 mod memory;
+mod mirrors;
 mod scheduled;
 mod streams;
 mod workers;

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use tokio::task::JoinHandle;
-use zmesh::kv::Kv;
+use zmesh::dump::{Export, Import, Reader};
+use zmesh::kv::{Kv, Operation};
 use zmesh::log::groups::{GroupOptions, GroupPolicy};
 use zmesh::log::{self, Compaction, Record, Refusal, Start, Topic, TopicOptions};
 use zmesh::mirror::{self, Mirror, MirrorError, State, What};
@@ -136,6 +137,57 @@ async fn failover_and_failback_lose_no_record_and_no_position() {
     assert_eq!(offsets(&west.orders()).await, [0, 1, 2, 3, 4, 8, 9]);
     wait_for_same_keys(&east.kv, &west.kv).await;
     assert_eq!(keys(&west.kv).await.len(), 3);
+}
+
+/// The copy of the topic still has the job as pending when the keys that contain it arrive.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn scheduled_job_that_the_keys_contain_does_not_run_again() {
+    let (east, west, restored) = tokio::join!(Site::start(), Site::start(), Site::start());
+    east.orders().group("clerks").create(Start::First, GroupOptions::default()).await.unwrap();
+    let work = async |site: &Site, last: &str| {
+        let mut clerk = site.orders().group("clerks").member("ada").join().await.unwrap();
+        loop {
+            let job = clerk.next().await.unwrap();
+            site.kv.txn().then(Operation::add("users/paid", 1)).then_ack(&job).await.unwrap();
+            if job.record.value == last {
+                return site.kv.get("users/paid").await.unwrap().unwrap().value;
+            }
+        }
+    };
+    let [topic, keys] = [orders(), users()].map(|what| run(west.mirror_of(&east, &what)));
+    until("the keys hold the topic's records", async || {
+        let stored = west.kv.get("_mirror/keys/users/").await.ok()??.value;
+        let checkpoint: serde_json::Value = serde_json::from_slice(&stored).ok()?;
+        checkpoint["outbox"]["held_after"].as_u64()
+    })
+    .await;
+    east.orders().append(Record::new("due")).deliver_after(Duration::from_secs(3)).await.unwrap();
+    until("the copy has the job", async || {
+        let pending = west.orders().scheduled_count().await.ok()?;
+        (pending + west.orders().view().await.ok()?.next > 0).then_some(())
+    })
+    .await;
+    stop(topic).await;
+    work(&east, "due").await;
+    wait_for_same_keys(&east.kv, &west.kv).await;
+    stop(keys).await;
+
+    let mut dump = Vec::new();
+    let counts = Export::new(west.cluster.client(), "zmesh")
+        .write(&mut dump, &mut |_, _, _| {})
+        .await
+        .unwrap();
+    restored.kv.require_level().await.unwrap();
+    let reader = Reader::new(&dump[..]).unwrap();
+    Import::new(restored.cluster.client()).run(reader, counts, &mut |_, _, _| {}).await.unwrap();
+    west.promote(&users()).await;
+    assert!(!west.promote(&orders()).await.may_repeat_jobs);
+    for site in [&west, &restored] {
+        assert_eq!(site.orders().scheduled_count().await.unwrap(), 0);
+        assert_eq!(site.orders().view().await.unwrap().next, 1);
+        site.orders().append(Record::new("new")).await.unwrap();
+        assert_eq!(work(site, "new").await, "2");
+    }
 }
 
 /// An empty topic or prefix, such as a drained queue, looks like one that was never mirrored.

@@ -11,6 +11,7 @@ mod outbox;
 mod queues;
 mod scheduled;
 
+use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::ops::Range;
 use std::time::Duration;
@@ -28,6 +29,7 @@ use crate::kv::whole::{Key, KeyContent, Pin, PinnedView};
 use crate::kv::{self, KeyRange, Kind, Kv};
 use crate::log::control::MARK;
 use crate::log::groups::GroupError;
+use crate::log::schedule::payloads::id_in;
 use crate::log::{self, Log, ReadLimits, Record, Refusal, Stored, Topic, TopicView};
 use crate::node::Node;
 use crate::protocol::headers::Headers;
@@ -408,13 +410,15 @@ async fn topics<W: Write>(
             end = pending.end;
         }
         let is_whole = removed == 0 && writer.counts().records - before == end;
+        let mut held_ids = BTreeSet::new();
         for (offset, held) in outbox.iter().flat_map(|outbox| outbox.placed(name)) {
             numbering.add(*offset);
+            held_ids.extend(id_in(&held.headers));
             let Record { key, value } = held.record.clone();
             writer.write_with(&Item::Record { key, value }, &held.headers)?;
         }
         if let Some(pending) = pending {
-            removed += scheduled::write(&topic, end, pending, writer).await?;
+            removed += scheduled::write(&topic, end, pending, &held_ids, writer).await?;
         }
         report.removed_records += removed;
         report.renumbered_topics += u64::from(!is_whole);

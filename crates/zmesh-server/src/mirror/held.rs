@@ -4,10 +4,14 @@
 //! their revision. They stay until the mirrored topic has them. So the target has every record that
 //! its keys' transactions have emitted: in the topic, or in its [`HeldTail`].
 //!
+//! The same holds for the scheduled records that the keys have processed as jobs. Without them, the
+//! topic would append its pending copies at new offsets, and the jobs would run again.
+//!
 //! ```text
 //! _mirror/held/e/TOPIC/CLUSTER/LAST-FIRST    entries, by sequence number
 //! _mirror/held/p/TOPIC/CLUSTER/LAST-FIRST    where the cluster has appended them
 //! _mirror/held/d/TOPIC/CLUSTER/LAST-FIRST    an entry that is not due yet
+//! _mirror/held/s/TOPIC/CLUSTER/LAST-FIRST    a scheduled record of the topic, by its offset
 //! _mirror/held/f/CLUSTER/REVISION-SEQUENCE   the key of one that was released in this revision
 //! ```
 //!
@@ -15,6 +19,7 @@
 //!
 //! Pure.
 
+pub(super) mod scheduled;
 pub(super) mod store;
 
 use std::collections::BTreeMap;
@@ -41,6 +46,7 @@ pub(super) enum HeldKind {
     Entries,
     Placements,
     Released,
+    Scheduled,
 }
 
 /// The name of a key that belongs to a topic.
@@ -49,7 +55,7 @@ pub(super) struct HeldName {
     pub(super) kind: HeldKind,
     pub(super) topic: String,
     pub(super) cluster: Uuid,
-    /// The highest sequence number that the key is about.
+    /// The highest sequence number or offset that the key is about.
     pub(super) last: u128,
 }
 
@@ -81,10 +87,12 @@ pub(super) struct HeldLane {
     entries: BTreeMap<u128, Parcel>,
     placements: Vec<Placements>,
     delayed: BTreeMap<u128, LaneEntry>,
+    scheduled: BTreeMap<u64, WithHeaders>,
 }
 
 impl HeldKind {
-    pub(super) const OF_TOPICS: [Self; 3] = [Self::Entries, Self::Delayed, Self::Placements];
+    pub(super) const OF_TOPICS: [Self; 4] =
+        [Self::Entries, Self::Delayed, Self::Placements, Self::Scheduled];
 
     /// The prefix of all keys of this kind.
     pub(super) fn prefix(self) -> String {
@@ -93,6 +101,7 @@ impl HeldKind {
             Self::Entries => 'e',
             Self::Placements => 'p',
             Self::Released => 'f',
+            Self::Scheduled => 's',
         };
         format!("{PREFIX}{letter}/")
     }
@@ -167,6 +176,11 @@ impl HeldLane {
             }
             HeldKind::Placements => self.placements.extend(Placements::from_bytes(value)),
             HeldKind::Released => {}
+            HeldKind::Scheduled => {
+                let record =
+                    Parcel::from_bytes(value).ok().and_then(|it| it.decode_records().ok()?.pop());
+                self.scheduled.extend(u64::try_from(name.last).ok().zip(record));
+            }
         }
     }
 
@@ -180,6 +194,7 @@ impl HeldLane {
         let (copied, origin) = (self.copied(end), cluster.as_u64_pair().1);
         let appended = self.placements.iter().map(|it| it.through).max().unwrap_or(0);
         let is_wanted = |sequence: &u128| revision_of(*sequence) <= revision;
+        tail.placed.extend(self.scheduled.into_iter().filter(|(offset, _)| *offset >= end));
         // The append that the previous entry belongs to, and the offset after that entry.
         let mut previous = None;
         for (sequence, parcel) in

@@ -11,6 +11,7 @@ use uuid::Uuid;
 use zmesh_base::feature::Feature;
 use zmesh_node::__private::row_events;
 
+use super::held::scheduled::JobTopic;
 use super::held::{HeldKind, HeldName, PREFIX, encode_entries, released_key, store};
 use crate::codec::Wire;
 use crate::kv::command::edit::Step;
@@ -29,7 +30,7 @@ use crate::mirror::{Mirror, What, outbox, status, target};
 const CHUNK_BYTES: usize = 256 << 10;
 /// The keys matter more, so nothing is held if less than this, and less than a tenth, of the target's
 /// store is free. Holding resumes at twice as much.
-const FREE_BYTES_MIN: u64 = 64 << 20;
+const FREE_BYTES_MIN: u64 = zmesh_base::limit::MIRROR_FREE_BYTES;
 
 /// The part of a mirror of keys that follows the source's outbox.
 pub(super) struct OutboxHolder<'a> {
@@ -46,13 +47,15 @@ pub(super) struct OutboxHolder<'a> {
     store_id: Option<u64>,
     /// By topic, the sequence number up to which placements were noted.
     placed: BTreeMap<String, u128>,
+    /// By topic, the offset below which the target has the scheduled records that were appended.
+    scheduled: BTreeMap<String, u64>,
     /// By topic, the entries that are not written yet, and their size.
     chunks: BTreeMap<String, (Vec<(u128, Parcel)>, usize)>,
 }
 
 impl<'a> OutboxHolder<'a> {
     pub(super) fn new(mirror: &'a Mirror, source: &Kv, target: &'a Kv) -> Self {
-        let (topics, through, is_chained, store_id, placed, chunks) = Default::default();
+        let (topics, through, is_chained, store_id, placed, scheduled, chunks) = Default::default();
         Self {
             mirror,
             source: source.clone(),
@@ -62,6 +65,7 @@ impl<'a> OutboxHolder<'a> {
             is_chained,
             store_id,
             placed,
+            scheduled,
             chunks,
         }
     }
@@ -150,6 +154,22 @@ impl<'a> OutboxHolder<'a> {
             }
         }
         self.finish(revision, consumed, writer).await
+    }
+
+    /// Holds the scheduled records among the jobs of the notes, or notes that some are missing.
+    pub(super) async fn hold_jobs(&mut self, notes: &mut OutboxCheckpoint) -> Result<(), Error> {
+        for jobs in &notes.jobs {
+            let end = jobs.runs.iter().map(|run| run.offsets.end).max().unwrap_or(0);
+            let from = self.scheduled.get(&jobs.topic).copied().unwrap_or(0);
+            if from < end && self.holds(&jobs.topic) {
+                let source = target::topic(&self.mirror.source, &jobs.topic);
+                let topic = JobTopic { source, cluster: self.cluster(), target: self.target };
+                let reached = topic.hold(from, end).await?;
+                notes.lacks_jobs |= reached < end;
+                self.scheduled.insert(jobs.topic.clone(), reached);
+            }
+        }
+        Ok(())
     }
 
     /// Holds what waits in the view, and forgets the delayed entries that no longer do.

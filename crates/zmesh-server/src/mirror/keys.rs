@@ -409,7 +409,7 @@ impl KeyMirror<'_> {
         if self.has_jobs || self.is_chained {
             outbox::note_jobs(notes, view, &standby, &self.mirror.source).await?;
         }
-        Ok(())
+        self.holder.hold_jobs(notes).await
     }
 
     fn is_report_due(&self) -> bool {

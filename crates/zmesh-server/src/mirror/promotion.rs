@@ -53,7 +53,7 @@ pub struct Promotion {
     pub unmatched: BTreeMap<String, Range<u64>>,
     /// Whether the keys may contain jobs that are not known as processed, and may be applied again:
     /// the source had too many separate ranges of them, or had just created or moved their consumer
-    /// group.
+    /// group, or a topic with scheduled jobs was far behind.
     pub may_repeat_jobs: bool,
     /// By mirrored topic, the source's revisions whose keys were not copied, although the topic may
     /// have their records or count their jobs as acknowledged. The topic was then copied while a mirror

@@ -192,9 +192,10 @@ impl CopiedJobs {
                 // The consumer group was created or moved after its position was copied.
                 all.is_partial |= source.is_none_or(|source| source.id < jobs.id);
                 let Some(source) = source.filter(|source| source.id == jobs.id) else { continue };
-                // A job that was not copied may be one that is still scheduled here.
+                // Unless it is held, a job that was not copied may be one that is still scheduled here.
+                let is_held = keys.outbox.held_after.is_some() && record.outbox.has_placements;
                 let copied = checkpoint::number_of(record.position.as_deref());
-                if jobs.runs.iter().any(|run| source.surviving(run).end > copied) {
+                if !is_held && jobs.runs.iter().any(|run| source.surviving(run).end > copied) {
                     all.is_partial |= has_due(&topic, keys.told).await?;
                 }
                 let Some(copy) = topic.lineage(&jobs.group).await? else { continue };

@@ -83,7 +83,14 @@ impl Cut {
                 topic.first = topic.first.min(topic.next);
             }
         }
-        let mut processed = Vec::from_iter(standby.jobs(kv.client().node()).await?.runs);
+        let copied = standby.jobs(kv.client().node()).await?;
+        if copied.is_partial {
+            tracing::warn!(
+                "the mirrored keys may contain jobs that are not known as processed, which a restore \
+                 would apply again; repeat the dump when the mirrors have caught up"
+            );
+        }
+        let mut processed = Vec::from_iter(copied.runs);
         processed.extend(view.processed(usize::MAX).await?.0);
         let is_complete = groups.add_processed(log, processed).await?;
         let (kv, queues) = (kv.clone(), Arc::clone(queues));

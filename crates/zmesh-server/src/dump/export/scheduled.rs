@@ -4,7 +4,7 @@
 //! is read is missing from both, so it is taken from the topic, where a header names its id, and
 //! written as pending. Each record is thus in the dump once.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 
 use super::{ExportError, read_range};
@@ -31,12 +31,13 @@ pub(super) async fn page(
 }
 
 /// Writes the records that were pending when the topic ended at the offset `end`, unless they are
-/// cancelled meanwhile. `listing` is the first page. Returns how many records retention removed
-/// before they could be examined.
+/// cancelled meanwhile or their ids are `held`. `listing` is the first page. Returns how many records
+/// retention removed before they could be examined.
 pub(super) async fn write<W: Write>(
     topic: &Topic,
     mut end: u64,
     mut listing: Listing,
+    held: &BTreeSet<u64>,
     writer: &mut Writer<W>,
 ) -> Result<u64, ExportError> {
     let (last_id, mut pending) = (listing.next_id - 1, BTreeMap::new());
@@ -55,6 +56,7 @@ pub(super) async fn write<W: Write>(
         }
         (written, end) = (listing.through().min(last_id), listing.end);
         let later = pending.split_off(&(written + 1));
+        pending.retain(|id, _| !held.contains(id));
         for (id, (due, record)) in std::mem::replace(&mut pending, later) {
             writer.write_scheduled(id, due, &record)?;
         }

@@ -47,7 +47,7 @@ pub(in crate::mirror) async fn tail(
 /// The topics for which entries are held.
 pub(in crate::mirror) async fn topics(view: &PinnedView) -> Result<BTreeSet<String>, Error> {
     let mut topics = BTreeSet::new();
-    for kind in [HeldKind::Entries, HeldKind::Delayed] {
+    for kind in [HeldKind::Entries, HeldKind::Delayed, HeldKind::Scheduled] {
         let mut rest = KeyRange::prefix(kind.prefix());
         while let Some(name) =
             view.rows([rest.clone()]).next().await?.and_then(|it| HeldName::parse(&it.key))
@@ -77,6 +77,10 @@ pub(in crate::mirror) async fn trim(store: &Kv, topic: &str, end: u64) -> Result
     };
     keys.retain(|key| HeldName::parse(key).is_some_and(|name| is_copied(&name, 0)));
     keys.extend(placed.into_iter().filter(|(name, _)| is_copied(name, 1)).map(|(_, key)| key));
+    let scheduled = names(store, HeldKind::Scheduled.of_topic(topic)).await?.into_iter();
+    keys.extend(
+        scheduled.filter(|key| HeldName::parse(key).is_some_and(|it| it.last < end.into())),
+    );
     delete(store, keys).await
 }
 

@@ -1,0 +1,65 @@
+//! Shell: Holds the scheduled records that mirrored keys have processed, and their topic lacks.
+
+use uuid::Uuid;
+
+use super::HeldKind;
+use crate::codec::Wire;
+use crate::kv::{Error, Kv, OPERATIONS_MAX, Operation, Txn};
+use crate::log::relayed::Parcel;
+use crate::log::schedule::payloads::id_in;
+use crate::log::{self, ReadLimits, Refusal, Topic};
+use crate::mirror::target;
+
+/// The most pages that the keys wait for. A topic that lags further catches up first.
+const PAGES_MAX: usize = 8;
+
+/// A topic of the source whose jobs the keys contain.
+pub(in crate::mirror) struct JobTopic<'a> {
+    pub(in crate::mirror) source: Topic,
+    pub(in crate::mirror) cluster: Uuid,
+    pub(in crate::mirror) target: &'a Kv,
+}
+
+impl JobTopic<'_> {
+    /// Holds the scheduled records among the offsets from `from` to `end`. Returns how far it got.
+    pub(in crate::mirror) async fn hold(&self, from: u64, end: u64) -> Result<u64, Error> {
+        match self.try_hold(from, end).await {
+            Err(Error::Log(log::Error::Refused(Refusal::TopicUnknown))) => Ok(end),
+            // The topic's mirror cancels the pending copies of what the source has dropped.
+            Err(Error::Log(log::Error::Refused(Refusal::OffsetTooOld { .. }))) => Ok(from),
+            reached => reached,
+        }
+    }
+
+    async fn try_hold(&self, from: u64, end: u64) -> Result<u64, Error> {
+        let copy = target::topic(self.target.client().node(), self.source.name());
+        // A copy that has not begun can get only those as pending that still are.
+        let mut next = target::view(&copy).await?.map_or(end, |copy| copy.next.max(from));
+        if next >= end || self.source.list_schedule(0, 0, false).await?.next_id == 0 {
+            return Ok(next.max(end));
+        }
+        for _ in 0..PAGES_MAX {
+            let (page, headers) =
+                self.source.read_with_headers(next, ReadLimits::default()).await?;
+            next = page.records.last().map_or(end, |last| last.offset + 1);
+            let mut writes = Vec::new();
+            for (stored, headers) in page.records.into_iter().zip(headers) {
+                if id_in(&headers).is_some() {
+                    let (offset, record) =
+                        (stored.offset.into(), stored.record.with_headers(headers));
+                    let key =
+                        HeldKind::Scheduled.key(self.source.name(), self.cluster, offset, offset);
+                    let parcel = Parcel::new(self.source.name_bytes(), false, &[record]);
+                    writes.push(Operation::set(key, parcel.map_err(log::Error::from)?.to_bytes()));
+                }
+            }
+            for writes in writes.chunks(OPERATIONS_MAX) {
+                writes.iter().cloned().fold(self.target.txn(), Txn::then).await?;
+            }
+            if next >= end {
+                break;
+            }
+        }
+        Ok(next)
+    }
+}
