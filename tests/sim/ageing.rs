@@ -22,12 +22,13 @@ use zmesh::log::groups::{Backoff, GroupOptions, GroupPolicy, Start};
 use zmesh::log::{Log, QueueOptions, Record, TopicOptions};
 use zmesh::node::Builder;
 use zmesh::replica::session::IdempotencyKey;
-use zmesh::replica::{ClientError, Options, ReplicaSettings, StatePart};
+use zmesh::replica::{ClientError, Options, ReplicaSettings, StatePart, understand_only};
 use zmesh::transport::Address;
 use zmesh::transport::memory::Network;
 use zmesh::wal::{self, Disk, MemoryDisk};
 use zmesh::{Node, NodeId, Wall};
 use zmesh_base::account::StatePlan;
+use zmesh_base::feature::Feature;
 use zmesh_node::__private::state_account;
 
 const DAY: Duration = Duration::from_secs(60);
@@ -37,6 +38,8 @@ const WARM_UP_DAYS: u32 = 125;
 const COMPARED_DAYS: u32 = 20;
 const DATA_DIR: &str = "/data";
 const DISK: &str = "disk";
+/// Caches fill whatever memory they are given, so little makes for an early plateau.
+const PLAN: StatePlan = StatePlan { store: 64 << 20, other: 31 << 20 };
 
 /// A machine of the cluster. Its node runs on the test's thread, so that time can be paused.
 struct AgeingMember {
@@ -79,8 +82,7 @@ impl AgeingMember {
     fn start(number: u16, disk: MemoryDisk, network: &Network, wall: &Wall) -> Self {
         let node = node(&format!("n{number}"), network, wall).bind(address(number));
         let node = node.start().unwrap();
-        // Caches fill whatever memory they are given, so little makes for an early plateau.
-        state_account(&node).set_plan(StatePlan { store: 64 << 20, other: 31 << 20 });
+        state_account(&node).set_plan(PLAN);
         let secs = Duration::from_secs;
         let consensus = consensus::Options {
             tick_interval: secs(2),
@@ -194,6 +196,21 @@ impl Year {
         }
     }
 
+    /// A topic with a short age limit exists half of the time, until the day ends.
+    async fn scratch_topic_flickers(&self, end: Instant) {
+        let (scratch, turn) = (self.log().topic("scratch"), DAY / 20);
+        while Instant::now() + 2 * turn <= end {
+            scratch
+                .create(TopicOptions { age: Some(DAY), ..TopicOptions::default() })
+                .await
+                .unwrap();
+            sleep(turn).await;
+            scratch.delete().await.unwrap();
+            sleep(turn).await;
+        }
+        sleep_until(end).await;
+    }
+
     /// A service gets tokens that expire on the next day.
     async fn tokens_are_issued(&self, day: u32) {
         let (access, name) =
@@ -257,14 +274,31 @@ fn bytes_in(disk: &dyn Disk, dir: &Path) -> u64 {
 
 #[tokio::test(start_paused = true)]
 async fn every_part_of_the_state_reaches_a_plateau() {
+    assert_eq!(age(zmesh_base::tier::scale(0, 600)).await, BTreeMap::new());
+}
+
+/// At this feature level, the state machines keep their state as the releases do.
+#[tokio::test(start_paused = true)]
+#[ignore = "full tier: simulates a second year"]
+async fn faults_of_the_releases_are_found() {
+    understand_only(Feature::LogTime.level());
+    let faults = age(0).await;
+    assert!(faults.contains_key("sessions"), "the responses of silent clients: {faults:?}");
+    assert!(faults.contains_key("jobs"), "age retention beside a brief topic: {faults:?}");
+}
+
+/// Runs the year with this many brief jobs a day, and returns what has gone wrong with each part.
+async fn age(jobs: u32) -> BTreeMap<&'static str, String> {
     let days = zmesh_base::tier::scale(WARM_UP_DAYS + 2 * COMPARED_DAYS, 365);
-    let jobs = zmesh_base::tier::scale(0, 600);
     let mut year = Year::begin().await;
+    let has_queues = Feature::Queues.is_enabled_at(year.kv().client().agreed_level());
     let start = Instant::now();
     for day in 1..=days {
         year.service_lives_and_dies(day).await;
         year.queues_work(day).await;
-        year.queue_is_worked_off(day).await;
+        if has_queues {
+            year.queue_is_worked_off(day).await;
+        }
         year.tokens_are_issued(day).await;
         join_all((0..jobs).map(|number| year.brief_job_runs(day, number))).await;
         match day % COMPARED_DAYS {
@@ -272,11 +306,12 @@ async fn every_part_of_the_state_reaches_a_plateau() {
             15 => year.member_is_replaced().await,
             _ => {}
         }
-        sleep_until(start + DAY * day).await;
+        year.scratch_topic_flickers(start + DAY * day).await;
         year.measure();
     }
     // With the jobs of the full tier, two snapshots are up to two months apart.
     let compared = (days - WARM_UP_DAYS) / 2;
+    let mut faults = BTreeMap::new();
     for (part, sizes) in &year.sizes {
         // The files grow and shrink with each snapshot, so their low points show the trend.
         let level = |from: u32| {
@@ -289,8 +324,15 @@ async fn every_part_of_the_state_reaches_a_plateau() {
         let has_ids = matches!(*part, "sessions" | "idempotency_keys" | DISK);
         let daily = if has_ids && jobs == 0 { 8_000 } else { 0 };
         let slack = early / 10 + 1_024 + daily * u64::from(days - WARM_UP_DAYS);
-        assert!(late <= early + slack, "{part} has grown from {early} to {late}: {sizes:?}");
+        if late > early + slack {
+            faults.insert(*part, format!("has grown from {early} to {late}: {sizes:?}"));
+        } else if *part != DISK && late > PLAN.other / 2 {
+            faults.insert(*part, format!("takes {late} bytes of memory for little live data"));
+        }
     }
     let kept = year.log().topic("jobs").view().await.unwrap();
-    assert!(kept.next - kept.first <= 15, "records of more than five days: {kept:?}");
+    if kept.next - kept.first > 15 {
+        faults.insert("jobs", format!("has records of more than five days: {kept:?}"));
+    }
+    faults
 }
