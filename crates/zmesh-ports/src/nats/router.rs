@@ -307,6 +307,7 @@ impl Router {
 
     async fn pass_on_queued(&self) {
         let (strays, _) = std::mem::take(&mut *self.strays.lock());
+        let mut dropped = 0_u64;
         for stray in strays {
             let Some(group) = &stray.group else {
                 let _has_stopped = self.bridge.send(None, stray.message.payload).await;
@@ -318,8 +319,15 @@ impl Router {
                     self.queue_stray(hub, stray);
                 } else {
                     hub.outboxes.totals.dropped += 1;
+                    dropped += 1;
                 }
             }
+        }
+        if dropped > 0 {
+            tracing::warn!(
+                dropped,
+                "NATS: the last member of a queue group has left messages behind"
+            );
         }
     }
 

@@ -49,7 +49,7 @@ const PINGS_UNANSWERED_MAX: u8 = 2;
 /// How long a stopping port serves an idle client, for the messages that are on their way to it.
 const LAME_DUCK: Duration = Duration::from_millis(800);
 /// How long a stopping port reads on, for what a client has sent before it saw the connection end.
-const LINGER: Duration = Duration::from_millis(250);
+const LINGER: Duration = Duration::from_secs(1);
 /// The interval at which a stopping port checks whether a silent client's requests have ended.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// How long the `PING` of a queue group member waits for an `UNSUB` behind it, and the least time
@@ -171,12 +171,18 @@ impl<'a> Session<'a> {
             self.send(&frame::error(error));
         }
         let is_open = (error.is_some() || self.is_stopping()) && self.flush().await.is_ok();
-        if is_open && error.is_none() {
-            let _gone_or_late = timeout(LINGER, self.read_on()).await;
-        }
-        if self.is_stopping() {
-            router.hand_over(&self.held).await;
-        }
+        let (is_stopping, held) = (self.is_stopping(), self.held.clone());
+        let reading = async {
+            if is_open && error.is_none() {
+                let _gone_or_late = timeout(LINGER, self.read_on()).await;
+            }
+        };
+        let handing_over = async {
+            if is_stopping {
+                router.hand_over(&held).await;
+            }
+        };
+        tokio::join!(reading, handing_over);
     }
 
     /// Ends the connection for the client, and runs the operations that are still on their way.

@@ -20,6 +20,7 @@ pub(in crate::nats) const RECONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A client's subscription in a queue group.
+#[derive(Clone)]
 pub(in crate::nats) struct QueueMembership {
     id: InterestId,
     pattern: String,
