@@ -372,8 +372,8 @@ impl Uplinks {
             Reason::Loop => {
                 // This node's table may not have the other route yet.
                 let wait = ROUTE_WAIT.mul_f64(1.0 + self.rng.f64());
-                self.stand_by(now, hub, wait);
-                Vec::new()
+                self.stand_by(now, hub.clone(), wait);
+                vec![UplinkAction::Leave(hub, address)]
             }
             Reason::Full | Reason::Rule => self.refused(now, address),
         };
