@@ -66,8 +66,8 @@ pub const CURSORS_MAX: usize = zmesh_base::limit::CURSORS;
 /// Maximum consumer groups per Raft group, across all topics.
 pub const CONSUMER_GROUPS_MAX: usize = 10_000;
 /// On a nearly full disk, relocation stays within the first of this many parts of the log.
-const STRIPE_PARTS: u64 = 32;
-const STRIPE_BYTES_MIN: u64 = 2 << 20;
+const STRIPE_PARTS: u64 = 256;
+const STRIPE_BYTES_MIN: u64 = 512 << 10;
 
 /// The maximum step of record age, in seconds.
 pub(super) const STEP_MAX: u32 = 10;
@@ -361,7 +361,8 @@ impl LogMachine {
     fn spare(&self, slack: u64, past: &dyn AppliedLog) -> Result<Bytes, Refusal> {
         let wanted = self.retained_bytes().saturating_mul(2).saturating_add(slack);
         let is_due = self.log_floor().is_some_and(|floor| self.extent.since(floor) > wanted);
-        self.relocation_below(if is_due { self.extent.last(wanted) } else { 0 }, past)
+        let end = if is_due { self.extent.last(wanted) } else { 0 };
+        self.relocation_below(end, Relocation::new(past))
     }
 
     /// Like [`Self::relocation_below`], but only from the oldest part of the log. Space is freed from
@@ -371,12 +372,13 @@ impl LogMachine {
         let log = self.extent.since(floor);
         let later = log.saturating_sub((log / STRIPE_PARTS).max(STRIPE_BYTES_MIN));
         let stripe_end = if later == 0 { end } else { self.extent.last(later).max(floor + 1) };
-        self.relocation_below(end.min(stripe_end), past)
+        let mut carry = Relocation::new(past);
+        carry.stripe_end = end.min(stripe_end);
+        self.relocation_below(carry.stripe_end, carry)
     }
 
     /// Collects the next records of the topics that have some in entries below `end`.
-    fn relocation_below(&self, end: u64, past: &dyn AppliedLog) -> Result<Bytes, Refusal> {
-        let mut carry = Relocation::new(past);
+    fn relocation_below(&self, end: u64, mut carry: Relocation<'_>) -> Result<Bytes, Refusal> {
         for name in self.low_water_marks.range(..(end, 0)).map(|(_, name)| name) {
             if let Some(topic) = self.topics.get(name) {
                 carry.add_below(name, topic, end)?;

@@ -33,6 +33,8 @@ const SCHEDULED_BYTES: usize = 128 * 1024;
 pub(crate) struct Relocation<'a> {
     out: BytesMut,
     parts: usize,
+    /// The log index at which [`add_below`](Self::add_below) leaves a topic.
+    pub(crate) stripe_end: u64,
     scan: LogScan<'a>,
     payloads: ScheduledPayloads<'a>,
     /// The command has reached its size or read limit.
@@ -42,7 +44,14 @@ pub(crate) struct Relocation<'a> {
 impl<'a> Relocation<'a> {
     pub(crate) fn new(past: &'a dyn AppliedLog) -> Self {
         let (scan, payloads) = (LogScan::new(past), ScheduledPayloads::new(past, 0));
-        Self { out: BytesMut::new(), parts: 0, scan, payloads, is_full: false }
+        Self {
+            out: BytesMut::new(),
+            parts: 0,
+            stripe_end: u64::MAX,
+            scan,
+            payloads,
+            is_full: false,
+        }
     }
 
     /// Adds a topic's next points and scheduled records, each only if some are below the log index
@@ -54,7 +63,7 @@ impl<'a> Relocation<'a> {
         end: u64,
     ) -> Result<(), Refusal> {
         if topic.points.floor().is_some_and(|floor| floor < end) {
-            self.add(name, topic)?;
+            self.add_points(name, topic, u64::MAX, self.stripe_end)?;
         }
         if !self.is_full && topic.schedule.floor().is_some_and(|floor| floor < end) {
             let free = SCHEDULED_BYTES.saturating_sub(self.out.len());
@@ -84,9 +93,23 @@ impl<'a> Relocation<'a> {
         topic: &TopicState,
         until: u64,
     ) -> Result<(), Refusal> {
+        self.add_points(name, topic, until, u64::MAX)
+    }
+
+    /// Adds points that end by the offset `until`: the next one, and further ones below `index_end`.
+    fn add_points(
+        &mut self,
+        name: &Bytes,
+        topic: &TopicState,
+        until: u64,
+        index_end: u64,
+    ) -> Result<(), Refusal> {
         self.scan.follow();
-        for position in topic.points.swept()..topic.points.len() {
-            let Some(point) = topic.points.at(position) else { break };
+        let first = topic.points.swept();
+        for position in first..topic.points.len() {
+            let point =
+                topic.points.at(position).filter(|it| position == first || it.index < index_end);
+            let Some(point) = point else { break };
             // A page has to be paged in first.
             if topic.end_of(position) > until || topic.points.page(position).is_some() {
                 break;
