@@ -75,6 +75,7 @@ mod timers;
 pub(super) mod transfer;
 
 pub(crate) use applying::SlowCommand;
+pub use free_space::DiskShortage;
 pub use members::MemberChange;
 pub(crate) use reads::SlowReadDone;
 

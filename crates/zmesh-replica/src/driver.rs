@@ -329,12 +329,13 @@ impl<M: Machine + Send + 'static, N: NodeAccess> ReplicaDriver<'_, M, N> {
         self.check_levels();
         let now = self.shared.clock.now();
         self.core.turn(now);
+        if self.cached_status.1 <= now || self.core.is_disk_full() {
+            *self.shared.shortage.lock() = self.core.shortage();
+        }
         if self.cached_status.1 <= now {
             self.cached_status = (self.status(), now + STATUS_INTERVAL);
             *self.shared.clock_skew.lock() = self.core.clock_skew();
             self.core.observe_plans(|member| self.mesh.plan_of(member));
-            self.shared.awaits_relocation.store(self.core.awaits_relocation(), Ordering::Relaxed);
-            self.shared.is_short_of_disk.store(self.core.is_short_of_disk(), Ordering::Relaxed);
             self.core.prefer_as_leader(&self.mesh.preferred_leaders());
         }
         let mut work = TurnWork::new(self.syncing.is_some());

@@ -24,11 +24,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use zmesh_base::watch;
+use zmesh_node::__private::spawn_leader_task;
 use zmesh_node::__private::state_account;
 use zmesh_node::access::{Membership, POLICY_FILE};
 use zmesh_storage::__private::ReservingDisk;
 
 use crate::id::NodeId;
+use crate::kv::history_cutter::HistoryCutter;
 use crate::kv::{Kv, KvMachine};
 use crate::log::{self, GROUPS_LABEL, GROUPS_MAX, Log};
 use crate::node::{Node, RegisterError};
@@ -250,6 +252,7 @@ impl Host {
         };
         let replicas: Vec<_> = Service::all(log_groups).map(start).collect::<Result<_, _>>()?;
         zmesh_node::join::serve(node, log_groups)?;
+        spawn_leader_task(&replicas[0], HistoryCutter::default);
         let _relay = Arc::new(Relay::start(node, &replicas[0], &replicas[1..]));
         let membership = Membership::start(node, (&replicas[0], &replicas[1..]), policies);
         Ok(Self { replicas, groups: log_groups, _relay, _membership: Arc::new(membership) })

@@ -257,6 +257,50 @@ async fn tenth_of_the_topics_makes_room_on_a_disk_that_another_program_has_fille
     member.kill();
 }
 
+/// Relocating a full command of each topic before any space returns would take more than the reserve.
+#[tokio::test]
+async fn one_of_many_topics_makes_room_on_a_disk_that_another_program_has_filled() {
+    let Some((disk, member)) = member_on_small_disk() else { return };
+    let topics = Vec::from_iter((0..30).map(|number| member.log().topic(number.to_string())));
+    for round in 0..40 {
+        for (number, topic) in topics.iter().enumerate() {
+            let bytes = if number == 7 { 200_000 } else { 30_000 };
+            topic.append(Record::new(vec![round; bytes])).await.unwrap();
+        }
+    }
+    disk.fill();
+    member.fill_disk(&["7"]).await;
+    topics[7].delete().await.unwrap();
+    for _ in 0..10 {
+        topics[0].append(Record::new(vec![7; 200_000])).await.unwrap();
+    }
+    let last = topics[29].read(39, Default::default()).await.unwrap();
+    assert_eq!(last.records[0].value()[..], [39; 30_000]);
+    member.kill();
+}
+
+/// Each deletion takes as much log as it frees, and the history keeps what it has deleted.
+#[tokio::test]
+async fn long_keys_are_deleted_on_a_disk_that_another_program_has_filled() {
+    let Some((disk, member)) = member_on_small_disk() else { return };
+    let keys = |batch: u32| (0..100).map(move |number| format!("{batch}/{number:03900}"));
+    let (kv, filler) = (member.kv(), member.kv().with_timeout(REFUSAL_TIMEOUT));
+    let mut batches = 0;
+    while keys(batches)
+        .fold(filler.txn(), |txn, key| txn.then(Operation::set(key, "x")))
+        .await
+        .is_ok()
+    {
+        batches += 1;
+    }
+    disk.fill();
+    for batch in 0..=batches {
+        keys(batch).fold(kv.txn(), |txn, key| txn.then(Operation::clear(key))).await.unwrap();
+    }
+    kv.set("large", vec![7; 4_000_000]).await.unwrap();
+    member.kill();
+}
+
 #[tokio::test]
 async fn deleted_keys_give_their_space_to_topics() {
     let Some((_disk, member)) = member_on_small_disk() else { return };

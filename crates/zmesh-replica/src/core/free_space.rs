@@ -33,12 +33,27 @@ const COMMAND_BYTES: u64 = 48 << 10;
 /// What segments leave free beside the largest snapshot, since a received one may be larger, and
 /// installing it starts a segment.
 const INSTALL_BYTES: u64 = 1 << 20;
+/// The part of the reserve that its file leaves free, and that another program can take.
+const UNALLOCATED_BYTES: u64 = 2 << 20;
+/// A relocation is ahead of the oldest record by less than one of this many parts of the log.
+const STRIPE_PARTS: u64 = 128;
 /// A follower counts on one of this many parts of the spare space, which all Raft groups share.
 const SHARED_PARTS: u64 = 8;
 /// How often the free space is measured while records are kept on the disk or space is short, and
 /// otherwise.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 const IDLE_MEASURE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// What a leader can do about disks that are nearly full.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct DiskShortage {
+    /// Whether any member should give disk space back, even if that takes a lot of rewriting.
+    pub is_short: bool,
+    /// Whether a follower with a full disk cannot catch up until all records have been relocated.
+    pub awaits_relocation: bool,
+    /// Whether the state must shrink before a snapshot fits, and can free the log.
+    pub lacks_snapshot_space: bool,
+}
 
 /// Whether the local disk has space for more entries.
 #[derive(Debug, Default)]
@@ -168,31 +183,46 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     /// The space that the WAL must allocate even from the reserve, given the size of a write that is
     /// `blocked`. While a snapshot can free space instead, that is none.
     pub(crate) fn essential_bytes(&self, blocked: Option<u64>) -> u64 {
-        if !self.accounting.is_enabled() || !self.snapshots.cannot_free(self.applier.index()) {
+        let is_covered = self.snapshots.covers(self.applier.index());
+        if !self.accounting.is_enabled() || !(is_covered || self.snapshots.does_not_fit(self.now)) {
             return 0;
         }
         match blocked {
             Some(bytes) => bytes + ELECTION_BYTES + COMMAND_BYTES,
             None if self.is_leader() => {
                 let refused = self.space.refused_bytes.load(Ordering::Relaxed);
-                ELECTION_BYTES + COMMAND_BYTES / 2 + refused
+                // Once the history is dropped, a snapshot may fit after all.
+                let has_history = self.accounting.footprint().get(StatePart::History) > 0;
+                let waits = has_history && self.snapshots.has_just_failed(self.now);
+                ELECTION_BYTES + COMMAND_BYTES / 2 + if waits { 0 } else { refused }
             }
             None => 0,
         }
     }
 
-    /// Whether any member should give disk space back, even if that takes a lot of rewriting.
-    pub(crate) fn is_short_of_disk(&self) -> bool {
-        self.space.is_node_low || self.consensus.is_any_low()
+    pub(crate) fn is_disk_full(&self) -> bool {
+        self.space.is_full
+    }
+
+    pub(crate) fn shortage(&self) -> DiskShortage {
+        DiskShortage {
+            is_short: self.space.is_node_low || self.consensus.is_any_low(),
+            awaits_relocation: self.awaits_relocation(),
+            lacks_snapshot_space: self.snapshots.was_refused(),
+        }
     }
 
     /// This replica's part of the node's reserve.
     pub(super) fn disk_needs(&mut self) -> ReplicaUse {
         let step = self.measure_relocation();
         let (log, segment) = (self.accounting.footprint().log_bytes, self.space.wal.segment);
-        // Only whole segments are freed, and all Raft groups may relocate concurrently.
-        let working = log.map_or(segment / 8, |log| step + log.min(segment * 3 / 2));
         let snapshot = self.next_snapshot_bytes_max() + INSTALL_BYTES;
+        let (snapshot, working) = match log {
+            // Only whole segments are freed, and all Raft groups may relocate concurrently.
+            Some(log) => (snapshot, step + log / STRIPE_PARTS + log.min(segment * 3 / 2)),
+            // The entries of the next segment enlarge the snapshot too.
+            None => (snapshot + segment / 8 + UNALLOCATED_BYTES, segment / 8),
+        };
         ReplicaUse {
             disk_reserve: snapshot + working,
             snapshot_reserve: snapshot,

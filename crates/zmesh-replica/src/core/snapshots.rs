@@ -34,6 +34,10 @@ pub(super) const LOW_BYTES: u64 = crate::limit::VALUE_BYTES as u64 + (1 << 20);
 const ENTRY_BYTES: u64 = 40;
 /// The delay before retrying a failed snapshot write.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
+/// How long a leader is given to shrink the state after that.
+const SHRINK_WAIT: Duration = Duration::from_millis(500);
+/// A snapshot that did not fit is retried earlier if the state loses one of this many parts.
+const RETRY_PARTS: u64 = 64;
 /// The least time between two warnings that a snapshot cannot be received.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// A transfer fails when the receiver has been silent for this many election timeouts.
@@ -77,6 +81,8 @@ impl DiskPressure {
 struct ReplayCost {
     bytes: u64,
     time: Duration,
+    /// The memory that the state has gained. Small rows take more than their entries.
+    growth: u64,
 }
 
 /// The core's snapshot state: retention, transfers and background jobs.
@@ -103,10 +109,10 @@ pub(super) struct SnapshotKeeper {
     busy: bool,
     /// Whether a snapshot is needed because there is none to offer, or the newest is damaged.
     wanted: bool,
-    /// Whether the disk is too full for the log. `was_refused` is set if the last snapshot failed
-    /// for lack of space.
+    /// Whether the disk is too full for the log.
     log_is_full: bool,
-    was_refused: bool,
+    /// The size of the state, if the last snapshot failed for lack of space.
+    refused: Option<u64>,
     not_before: Time,
     next_receive_warning: Time,
     taken: u64,
@@ -145,7 +151,7 @@ impl SnapshotKeeper {
             busy: false,
             wanted: false,
             log_is_full: false,
-            was_refused: false,
+            refused: None,
             not_before: Time::ZERO,
             next_receive_warning: Time::ZERO,
             taken: 0,
@@ -178,8 +184,19 @@ impl SnapshotKeeper {
     }
 
     pub(super) fn set_pressure(&mut self, pressure: DiskPressure) {
-        self.pressure = pressure;
+        let before = std::mem::replace(&mut self.pressure, pressure).state_bytes;
+        // The first size is that of a loaded snapshot.
+        if before > 0 {
+            self.replay.growth = (self.replay.growth + pressure.state_bytes).saturating_sub(before);
+        }
         self.state_peak = self.state_peak.max(pressure.state_bytes);
+        if self.refused.is_some_and(|bytes| pressure.state_bytes < bytes - bytes / RETRY_PARTS) {
+            self.not_before = Time::ZERO;
+        }
+    }
+
+    pub(super) fn was_refused(&self) -> bool {
+        self.refused.is_some()
     }
 
     /// Handles a frame of a snapshot transfer.
@@ -210,9 +227,18 @@ impl SnapshotKeeper {
         }
     }
 
-    /// Whether no snapshot can free the log up to `index`: one covers it already, or none fits.
-    pub(super) fn cannot_free(&self, index: u64) -> bool {
-        self.was_refused || self.newest.as_ref().is_some_and(|newest| newest.point.index >= index)
+    /// Whether the last snapshot did not fit, and the next attempt is not due.
+    pub(super) fn does_not_fit(&self, now: Time) -> bool {
+        self.was_refused() && now < self.not_before
+    }
+
+    /// Whether that was so recently that the leader may not have dropped the history yet.
+    pub(super) fn has_just_failed(&self, now: Time) -> bool {
+        now + (RETRY_DELAY - SHRINK_WAIT) < self.not_before
+    }
+
+    pub(super) fn covers(&self, index: u64) -> bool {
+        self.newest.as_ref().is_some_and(|newest| newest.point.index >= index)
     }
 
     /// Whether a snapshot is due at the applied index `applied`.
@@ -270,18 +296,20 @@ impl SnapshotKeeper {
                 tracing::warn!(%error, "no snapshot was written; the log keeps its entries");
                 self.failed += 1;
                 // On a full disk, pruning frees space by the next turn, so retry once immediately.
-                let retry_now = error.is_full() && !std::mem::replace(&mut self.was_refused, true);
+                let retry_now =
+                    error.is_full() && self.refused.replace(self.pressure.state_bytes).is_none();
                 self.not_before = if retry_now { now } else { now + RETRY_DELAY };
                 return;
             }
         };
         self.taken += 1;
-        self.was_refused = false;
+        self.refused = None;
         if self.newest.as_ref().is_none_or(|newest| newest.point.index <= point.index) {
             self.retention.put(snapshot.clone());
             self.newest = Some(snapshot);
             self.replay.bytes = self.replay.bytes.saturating_sub(covered.bytes);
             self.replay.time = self.replay.time.saturating_sub(covered.time);
+            self.replay.growth = self.replay.growth.saturating_sub(covered.growth);
             self.wanted = false;
         }
         self.prune();
@@ -327,7 +355,7 @@ impl SnapshotKeeper {
     fn update_low_water_mark(&mut self, low_water: Option<u64>) -> bool {
         self.low_water = low_water;
         let is_low = self.pressure.is_urgent();
-        self.retention.set_low_on_space(self.log_is_full || self.was_refused || is_low);
+        self.retention.set_low_on_space(self.log_is_full || self.was_refused() || is_low);
         if self.retention.needs_pruning(low_water) {
             self.prune();
         }
@@ -391,11 +419,16 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         let SnapshotKeeper { newest, replay, low_water, pressure, .. } = &self.snapshots;
         let newest = newest.as_ref().map_or(0, |newest| newest.bytes);
         // If a state machine refers to the log, its snapshots contain little of the log's data.
-        newest + if low_water.or(pressure.log_bytes).is_some() { newest } else { replay.bytes }
+        newest
+            + if low_water.or(pressure.log_bytes).is_some() {
+                newest
+            } else {
+                replay.bytes.max(replay.growth)
+            }
     }
 
     /// Whether a stranded follower can be offered a snapshot once all records have been relocated.
-    pub(crate) fn awaits_relocation(&self) -> bool {
+    pub(super) fn awaits_relocation(&self) -> bool {
         let SnapshotKeeper { retention, pressure, low_water, .. } = &self.snapshots;
         let (Some(last), Some(low_water)) = (pressure.stranded, *low_water) else { return false };
         let first_useful = retention.points().map(|point| point.index).find(|index| *index > last);
@@ -478,7 +511,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         // The consensus layer offers the snapshot it has installed.
         self.snapshots.offered = Some(snapshot.clone());
         self.snapshots.newest = Some(snapshot);
-        self.snapshots.replay = ReplayCost::default();
+        (self.snapshots.replay, self.snapshots.pressure.state_bytes) = Default::default();
         self.snapshots.low_water = self.machine.log_floor();
         self.snapshots.prune();
         self.update_offered_snapshot();

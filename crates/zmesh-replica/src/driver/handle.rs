@@ -1,7 +1,7 @@
 //! Shell: What others hold of a [driver](super): its inbox, and what it publishes, such as the
 //! current leader and the replica's phase.
 
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
+use std::sync::atomic::{AtomicU32, AtomicU64};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -14,6 +14,7 @@ use zmesh_base::watch;
 use super::ticket::ReplyTicket;
 use crate::ack::Acks;
 use crate::consensus::Role;
+use crate::core::DiskShortage;
 use crate::core::Reply;
 use crate::error::{ReplicaError, StopCause, Stopped, stopped_by};
 use crate::id::NodeId;
@@ -115,10 +116,8 @@ pub struct DriverHandle {
     pub agreed: AtomicU32,
     /// How far the wall clock is ahead of the other voters' clocks, in milliseconds.
     pub clock_skew: Mutex<Option<i64>>,
-    /// Whether a member has only the reserve of its disk left.
-    pub is_short_of_disk: AtomicBool,
-    /// Whether a follower with a full disk cannot catch up until all records have been relocated.
-    pub awaits_relocation: AtomicBool,
+    /// What the members' disks ask of a leader.
+    pub shortage: Mutex<DiskShortage>,
     /// The applied index that was last announced.
     pub applied: AtomicU64,
     /// The Raft id, once the driver runs.
@@ -195,8 +194,7 @@ impl DriverHandle {
             progress: Mutex::new(ReplicaPhase::Forming(missing)),
             agreed: AtomicU32::new(0),
             clock_skew: Mutex::new(None),
-            is_short_of_disk: AtomicBool::new(false),
-            awaits_relocation: AtomicBool::new(false),
+            shortage: Mutex::default(),
             applied: AtomicU64::new(0),
             raft_id: OnceLock::new(),
             term: AtomicU64::new(0),

@@ -8,7 +8,6 @@ use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -16,6 +15,8 @@ use bytes::Bytes;
 use tokio::task::AbortHandle;
 use zmesh_base::backoff::ExponentialBackoff;
 use zmesh_protocol::replica::error::ReplicaError;
+
+use zmesh_replica::__private::DiskShortage;
 
 use super::handle::{Replica, WeakReplica};
 use super::task_failures::TaskFailure;
@@ -136,18 +137,9 @@ impl Leader {
         self.replica.upgrade().ok_or(ReplicaError::Stopped)
     }
 
-    /// Whether a member has only the reserve of its disk left.
-    pub fn is_short_of_disk(&self) -> bool {
-        let is_short =
-            |it: Replica| it.handle.shared.driver.is_short_of_disk.load(Ordering::Relaxed);
-        self.replica().is_ok_and(is_short)
-    }
-
-    /// Whether a follower with a full disk cannot catch up until all records have been relocated.
-    pub fn awaits_relocation(&self) -> bool {
-        let awaits =
-            |it: Replica| it.handle.shared.driver.awaits_relocation.load(Ordering::Relaxed);
-        self.replica().is_ok_and(awaits)
+    /// What the members' disks ask for.
+    pub fn shortage(&self) -> DiskShortage {
+        self.replica().map(|it| *it.handle.shared.driver.shortage.lock()).unwrap_or_default()
     }
 
     /// How long this step may wait for work before it returns without having done any.

@@ -37,12 +37,13 @@ impl LeaderTask for Reclaimer {
     async fn step(&mut self, leader: &Leader) -> Result<(), TaskError> {
         let Some(end) = self.pass else {
             tokio::time::sleep(INTERVAL).await;
-            if leader.is_short_of_disk() {
+            let shortage = leader.shortage();
+            if shortage.is_short {
                 let (index, report) = report(leader).await?;
                 let overhead = self.overhead_per_mib * (report.retained >> 20);
                 let gain = report.log.saturating_sub(report.retained + overhead);
                 let pays = gain >= (report.retained / GAIN_PARTS).max(GAIN_BYTES_MIN);
-                self.pass = (pays || leader.awaits_relocation()).then_some(index);
+                self.pass = (pays || shortage.awaits_relocation).then_some(index);
             }
             return Ok(());
         };
