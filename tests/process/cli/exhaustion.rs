@@ -302,6 +302,18 @@ async fn long_keys_are_deleted_on_a_disk_that_another_program_has_filled() {
 }
 
 #[tokio::test]
+async fn keys_expire_on_a_full_disk_and_give_their_space_back() {
+    let Some((_disk, member)) = member_on_small_disk() else { return };
+    let (kv, filler) = (member.kv(), member.kv().with_timeout(REFUSAL_TIMEOUT));
+    let (lease, mut count) = (kv.grant(Duration::from_secs(20)).await.unwrap(), 0);
+    while filler.set(format!("k/{count}"), vec![7; 500_000]).lease(lease.id).await.is_ok() {
+        count += 1;
+    }
+    kv.set("large", vec![7; 4_000_000]).await.unwrap();
+    member.kill();
+}
+
+#[tokio::test]
 async fn deleted_keys_give_their_space_to_topics() {
     let Some((_disk, member)) = member_on_small_disk() else { return };
     let (kv, log) = (member.kv(), member.log());

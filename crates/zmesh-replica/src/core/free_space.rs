@@ -51,8 +51,8 @@ pub struct DiskShortage {
     pub is_short: bool,
     /// Whether a follower with a full disk cannot catch up until all records have been relocated.
     pub awaits_relocation: bool,
-    /// Whether the state must shrink before a snapshot fits, and can free the log.
-    pub lacks_snapshot_space: bool,
+    /// Whether the local disk has no space for more entries, or for the next snapshot.
+    pub is_full: bool,
 }
 
 /// Whether the local disk has space for more entries.
@@ -194,7 +194,9 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
                 // Once the history is dropped, a snapshot may fit after all.
                 let has_history = self.accounting.footprint().get(StatePart::History) > 0;
                 let waits = has_history && self.snapshots.has_just_failed(self.now);
-                ELECTION_BYTES + COMMAND_BYTES / 2 + if waits { 0 } else { refused }
+                // Ticks must not use up a disk on which no snapshot frees their entries.
+                let usual = if is_covered { 2 * COMMAND_BYTES } else { COMMAND_BYTES / 2 };
+                ELECTION_BYTES + usual + if waits { 0 } else { refused }
             }
             None => 0,
         }
@@ -208,7 +210,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         DiskShortage {
             is_short: self.space.is_node_low || self.consensus.is_any_low(),
             awaits_relocation: self.awaits_relocation(),
-            lacks_snapshot_space: self.snapshots.was_refused(),
+            is_full: self.space.is_full || self.snapshots.was_refused(),
         }
     }
 
@@ -286,9 +288,9 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         frees && fits
     }
 
-    /// Whether ticks go on although disks are full, because they enforce the retention of records.
+    /// Whether ticks go on although disks are full, because they delete what has expired or is garbage.
     pub(super) fn may_tick_on_remainder(&self) -> bool {
-        self.space.holds_records && self.space.remainder() > COMMAND_BYTES
+        self.space.remainder() > COMMAND_BYTES
     }
 
     /// Whether enough voters have space for records, given whether the local disk `is_low`.

@@ -1,4 +1,4 @@
-//! Shell: Drops the store's history when no snapshot fits on the disk.
+//! Shell: Drops the store's history when the disk is full.
 //!
 //! Deleted keys stay in the history, so deleting them enlarges the next snapshot. Without that
 //! snapshot, the log of the deletions would use up the rest of the disk.
@@ -14,6 +14,8 @@ use crate::kv::table::{CompactHistory, GetState};
 /// The interval between checks, and the same while a disk is nearly full.
 const INTERVAL: Duration = Duration::from_secs(1);
 const SHORT_INTERVAL: Duration = Duration::from_millis(50);
+/// A smaller history is worth more to its watchers than to the disk.
+const GAIN_BYTES_MIN: u64 = 1 << 20;
 
 #[derive(Default)]
 pub(crate) struct HistoryCutter {
@@ -27,16 +29,16 @@ impl LeaderTask for HistoryCutter {
     async fn step(&mut self, leader: &Leader) -> Result<(), TaskError> {
         let interval = if leader.shortage().is_short { SHORT_INTERVAL } else { INTERVAL };
         tokio::time::sleep(interval).await;
-        if !leader.shortage().lacks_snapshot_space {
+        if !leader.shortage().is_full {
             return Ok(());
         }
         let applied = leader.replica()?.read_stale(GetState {}.request()?).await?;
         let state = <GetState as Row>::Reply::decode(applied.response);
         let state: State = state.map_err(|_| "the store's state is malformed")?;
-        if state.history_changes > 0 && state.revision > self.revision {
+        if state.history_bytes >= GAIN_BYTES_MIN && state.revision > self.revision {
             leader.propose(CompactHistory { revision: state.revision }.request()?).await?;
             self.revision = state.revision;
-            tracing::warn!(state.revision, "no snapshot fits on the disk: dropped the history");
+            tracing::warn!(state.revision, "the disk is full: dropped the history");
         }
         Ok(())
     }
