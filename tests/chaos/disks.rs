@@ -218,8 +218,8 @@ async fn full_disks_refuse_writes_until_space_is_freed() {
     scenario.disks.iter().for_each(SmallDisk::fill);
     scenario.load.record("all disks are full");
     let mut refused = None;
-    for _ in 0..WRITES_MAX {
-        match kv.set("large", large.clone()).await {
+    for number in 0..WRITES_MAX {
+        match kv.set(format!("large/{number}"), large.clone()).await {
             Err(error) if error.code() == ErrorCode::NoSpace => {
                 refused = Some(error);
                 break;
