@@ -156,6 +156,15 @@ impl Year {
         self.kv().set("last job", "reported").await.unwrap();
     }
 
+    /// A client opens a session and goes silent. Each new leader restarts its hour, so in this year only
+    /// the limit on sessions ends it.
+    async fn client_falls_silent(&mut self) {
+        let kv = self.kv();
+        join_all((0..9).map(|_| kv.set("last job", "begun").into_future())).await;
+        kv.set("last job", "silent").await.unwrap();
+        self.silent.push(kv);
+    }
+
     /// A topic and a consumer group come and go. Of the day's jobs, one blocks its key for good.
     async fn queues_work(&self, day: u32) {
         let (log, options) = (self.log(), GroupOptions::default());
@@ -301,6 +310,9 @@ async fn age(jobs: u32) -> BTreeMap<&'static str, String> {
         }
         year.tokens_are_issued(day).await;
         join_all((0..jobs).map(|number| year.brief_job_runs(day, number))).await;
+        for _ in 0..jobs / 15 {
+            year.client_falls_silent().await;
+        }
         match day % COMPARED_DAYS {
             5 => year.member_restarts().await,
             15 => year.member_is_replaced().await,
@@ -320,7 +332,7 @@ async fn age(jobs: u32) -> BTreeMap<&'static str, String> {
         };
         let (early, late) = (level(WARM_UP_DAYS).unwrap(), level(days - compared).unwrap());
         println!("{part}: {early} bytes, then {late}");
-        // The ids of writes are kept up to a count, which only the jobs of the full tier reach.
+        // Sessions and the ids of writes are kept up to a count, which only the jobs of the full tier reach.
         let has_ids = matches!(*part, "sessions" | "idempotency_keys" | DISK);
         let daily = if has_ids && jobs == 0 { 8_000 } else { 0 };
         let slack = early / 10 + 1_024 + daily * u64::from(days - WARM_UP_DAYS);

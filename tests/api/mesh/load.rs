@@ -281,11 +281,12 @@ async fn handler_is_notified_of_cancellation() {
                 began.send(()).unwrap();
                 from.cancelled().await;
                 notify.send(number).unwrap();
-                Ok::<_, HandlerError>(number)
+                // A reply at the deadline could arrive before the caller's own timer fires.
+                std::future::pending::<Result<u64, HandlerError>>().await
             }
         })
         .unwrap();
-    let after = Duration::from_millis(20);
+    let after = Duration::from_millis(500);
     let late = bounded(client.request::<_, u64>("server", "long", &1_u64).timeout(after)).await;
     assert!(matches!(late, Err(RequestError::Timeout { .. })), "{late:?}");
     assert_eq!((bounded(begun.recv()).await, bounded(notified.recv()).await), (Some(()), Some(1)));

@@ -70,7 +70,6 @@ struct NamedArgs {
 }
 
 #[derive(Debug, clap::Args)]
-#[command(mut_arg("all", |all| all.hide(true)))]
 struct UndoArgs {
     #[command(flatten)]
     what: MirroredArgs,

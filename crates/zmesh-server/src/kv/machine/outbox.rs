@@ -171,7 +171,8 @@ impl KvMachine {
                     runs.iter().for_each(|run| processed::insert(draft, group, run));
                 }
                 if store_forgets_processed::is_planted() {
-                    processed::forget(draft, group, revision);
+                    // With the revision, a late worker would know to ask the log.
+                    processed::forget(draft, group, 0);
                 }
             }
             Ok(draft.dequeue(&command.lane, command.through))
