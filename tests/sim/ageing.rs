@@ -331,7 +331,7 @@ async fn age(jobs: u32) -> BTreeMap<&'static str, String> {
             if *part == DISK { window.min() } else { window.max() }
         };
         let (early, late) = (level(WARM_UP_DAYS).unwrap(), level(days - compared).unwrap());
-        println!("{part}: {early} bytes, then {late}");
+        eprintln!("{part}: {early} bytes, then {late}");
         // Sessions and the ids of writes are kept up to a count, which only the jobs of the full tier reach.
         let has_ids = matches!(*part, "sessions" | "idempotency_keys" | DISK);
         let daily = if has_ids && jobs == 0 { 8_000 } else { 0 };
