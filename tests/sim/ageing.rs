@@ -149,11 +149,12 @@ impl Year {
         self.silent.push(kv);
     }
 
-    /// A job starts, writes with and without an idempotency key, and ends.
+    /// A job starts, writes with and without an idempotency key, writes to the log, and ends.
     async fn brief_job_runs(&self, day: u32, number: u32) {
         let key = IdempotencyKey::new(u128::from(number + 1) << 32 | u128::from(day), 0);
         self.kv().once(key).set("last job", "done").await.unwrap();
         self.kv().set("last job", "reported").await.unwrap();
+        self.log().topic("jobs").trim(0).await.unwrap();
     }
 
     /// A client opens a session and goes silent. Each new leader restarts its hour, so in this year only
@@ -325,18 +326,21 @@ async fn age(jobs: u32) -> BTreeMap<&'static str, String> {
     let compared = (days - WARM_UP_DAYS) / 2;
     let mut faults = BTreeMap::new();
     for (part, sizes) in &year.sizes {
-        // The files grow and shrink with each snapshot, so their low points show the trend.
-        let level = |from: u32| {
-            let window = sizes[from as usize..][..compared as usize].iter().copied();
-            if *part == DISK { window.min() } else { window.max() }
+        let bounds = |from: u32| {
+            let window = &sizes[from as usize..][..compared as usize];
+            (*window.iter().min().unwrap(), *window.iter().max().unwrap())
         };
-        let (early, late) = (level(WARM_UP_DAYS).unwrap(), level(days - compared).unwrap());
-        eprintln!("{part}: {early} bytes, then {late}");
+        let ((early_low, early), (late_low, late)) =
+            (bounds(WARM_UP_DAYS), bounds(days - compared));
+        eprintln!("{part}: {early_low} to {early} bytes, then {late_low} to {late}");
         // Sessions and the ids of writes are kept up to a count, which only the jobs of the full tier reach.
         let has_ids = matches!(*part, "sessions" | "idempotency_keys" | DISK);
         let daily = if has_ids && jobs == 0 { 8_000 } else { 0 };
-        let slack = early / 10 + 1_024 + daily * u64::from(days - WARM_UP_DAYS);
-        if late > early + slack {
+        let has_grown = |early: u64, late: u64| {
+            late > early + early / 10 + 1_024 + daily * u64::from(days - WARM_UP_DAYS)
+        };
+        // The files grow and shrink with each snapshot, so a trend must show at both ends.
+        if has_grown(early, late) && (*part != DISK || has_grown(early_low, late_low)) {
             faults.insert(*part, format!("has grown from {early} to {late}: {sizes:?}"));
         } else if *part != DISK && late > PLAN.other / 2 {
             faults.insert(*part, format!("takes {late} bytes of memory for little live data"));
