@@ -203,3 +203,35 @@ tests:
             exp_annotations:
               summary: "Consumer group g has lost unprocessed records of jobs"
               next: "Unless it was moved on purpose, make the topic a queue: zmesh log queue enable."
+  - interval: 1m
+    input_series:
+      - {series: 'zmesh_node_info{job="zmesh", instance="b:7780", node="b"}', values: '1x10'}
+      - {series: 'zmesh_member_linked{job="zmesh", instance="a", member="b"}', values: '1x3 0x6'}
+      - {series: 'zmesh_member_linked{job="zmesh", instance="a", member="down"}', values: '0x10'}
+      - {series: 'zmesh_outbox_blocked_topics{job="zmesh", instance="a"}', values: '0x3 1x6'}
+      - {series: 'zmesh_credential_expiry_seconds{job="zmesh", instance="a", identity="orders", kind="join token"}', values: '_x4 90x5'}
+    alert_rule_test:
+      - {eval_time: 3m, alertname: ZmeshLinkMissing, exp_alerts: []}
+      - eval_time: 6m
+        alertname: ZmeshLinkMissing
+        exp_alerts:
+          - exp_labels: {severity: critical, job: zmesh, instance: a, member: b}
+            exp_annotations:
+              summary: "a has no link to b, although both are up"
+              next: "Open the port of each member to all others: one more failure may stop the cluster."
+      - {eval_time: 6m, alertname: ZmeshOutboxBlocked, exp_alerts: []}
+      - eval_time: 10m
+        alertname: ZmeshOutboxBlocked
+        exp_alerts:
+          - exp_labels: {severity: warning, job: zmesh}
+            exp_annotations:
+              summary: "Records wait in the outbox for a topic that does not accept them"
+              next: "Find the topic and the reason: zmesh kv outbox."
+      - {eval_time: 3m, alertname: ZmeshCredentialExpires, exp_alerts: []}
+      - eval_time: 6m
+        alertname: ZmeshCredentialExpires
+        exp_alerts:
+          - exp_labels: {severity: warning, job: zmesh, identity: orders, kind: join token}
+            exp_annotations:
+              summary: "The join token of orders expires in 1m 30s"
+              next: "Replace it with zmesh access rotate --overlap, or revoke it if it is no longer used."

@@ -150,3 +150,23 @@ groups:
         annotations:
           summary: "Consumer group {{ $labels.group }} has lost unprocessed records of {{ $labels.topic }}"
           next: "Unless it was moved on purpose, make the topic a queue: zmesh log queue enable."
+      - alert: ZmeshLinkMissing
+        expr: zmesh_member_linked == 0 and on (job, member) label_replace(zmesh_node_info, "member", "$1", "node", "(.+)")
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has no link to {{ $labels.member }}, although both are up"
+          next: "Open the port of each member to all others: one more failure may stop the cluster."
+      - alert: ZmeshOutboxBlocked
+        expr: max by (job) (zmesh_outbox_blocked_topics) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Records wait in the outbox for a topic that does not accept them"
+          next: "Find the topic and the reason: zmesh kv outbox."
+      - alert: ZmeshCredentialExpires
+        expr: min by (job, identity, kind) (zmesh_credential_expiry_seconds)
+        labels: {severity: warning}
+        annotations:
+          summary: "The {{ $labels.kind }} of {{ $labels.identity }} expires in {{ $value | humanizeDuration }}"
+          next: "Replace it with zmesh access rotate --overlap, or revoke it if it is no longer used."

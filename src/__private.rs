@@ -10,3 +10,4 @@ pub use crate::serve::{
     memory::fitting_limits,
 };
 pub use crate::values::has_ambiguous_unit;
+pub use zmesh_node::__private::MirrorRequest;

@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use pyo3::exceptions::{PyOSError, PyValueError};
 use pyo3::prelude::*;
+use zmesh::__private::MirrorRequest;
 use zmesh::keys::{AllowList, KeyPair};
 use zmesh::link::greeting::Heartbeat;
 use zmesh::{Builder, ErrorCode, Event, FarView, NodeId, PeerView, StartError};
@@ -121,6 +122,18 @@ impl Node {
             };
             let joined = tokio::time::timeout(timeout.0, joined).await;
             Ok(joined.unwrap_or_else(|_| Err(to.missing(&node)))?)
+        })
+    }
+
+    /// Lists the mirrors, or promotes them. Returns the member's JSON.
+    fn mirrors(&self, promotes: bool, timeout: Seconds) -> PyResult<Operation> {
+        let request = if promotes { MirrorRequest::Promote } else { MirrorRequest::Status };
+        self.operation(|node| async move {
+            let reply = request
+                .send(&node, timeout.0)
+                .await
+                .map_err(|it| Failure::from(it).explained(&node))?;
+            Ok(String::from_utf8_lossy(&reply).into_owned())
         })
     }
 

@@ -93,7 +93,11 @@ impl ConnectArgs {
             token = administrator_token()?.filter(is_meant);
         }
         if let Some(token) = &token {
-            let keyed = |given: &Address| member_at(token, given).unwrap_or(given).clone();
+            // Any other address without a key is looked up, as one whose member was replaced.
+            let keyed = |given: &Address| {
+                let unknown = || given.clone().with_key(given.key().or(token.cluster_key()));
+                member_at(token, given).cloned().unwrap_or_else(unknown)
+            };
             connect = if is_default("connect") {
                 token.members().iter().map(|member| member.address.clone()).collect()
             } else {

@@ -13,6 +13,7 @@ use zmesh_base::platform::process::started;
 pub(crate) use zmesh_base::platform::process::{ProcessEntry, all, find, has_variable, is_ignored};
 
 pub(crate) mod interrupt;
+pub(crate) mod ownership;
 pub(crate) mod signals;
 
 /// Interval between polls while waiting for a process that is not our child to exit.

@@ -190,9 +190,14 @@ impl Enrollment {
             Way::Joined(record) => (record.role, record.members.clone()),
             Way::Applying(_) | Way::Founding => (Role::Peer, Vec::new()),
         };
+        let derived = |it: &Contact| {
+            let Way::Derived(secret) = &self.way else { return None };
+            it.address.key().filter(|key| *key == member_keys(secret, &it.node).public())
+        };
+        let derived = members.iter().filter_map(derived).collect();
         let record = ClusterRecord::of(config, &self.file, role, members);
         let record_file = (!matches!(self.way, Way::Derived(_))).then(|| self.file.clone());
-        Ok(RecordKeeper::new(record, record_file, token.map(|token| (file, token))))
+        Ok(RecordKeeper::new(record, record_file, token.map(|token| (file, token)), derived))
     }
 }
 

@@ -175,8 +175,9 @@ impl Startup {
         let mut first_token = None;
         if let Some(keeper) = keeper {
             if let Some(host) = host.filter(|_| self.is_founding) {
-                first_token =
-                    Some(founding::found(node, host, keeper, self.first_token_ttl).await?);
+                let issued = founding::found(node, host, keeper, self.first_token_ttl).await?;
+                keeper.set_cluster_key(issued.0.cluster_key());
+                first_token = Some(issued);
             }
             // A member that has its files must also start on a full disk. The keeper tries again.
             keeper
@@ -185,6 +186,9 @@ impl Startup {
         }
         let (store, log) = (host.map(Host::store), host.map(Host::log).unwrap_or_default());
         status::serve(node, store, log, options::build(&self.config)).map_err(taken)?;
+        if host.is_some() {
+            crate::mirror::serve_requests(node).map_err(taken)?;
+        }
         node.on(ECHO).concurrent(ECHOES_MAX).request_call(echo).map_err(taken)?;
         Ok(first_token)
     }

@@ -28,6 +28,7 @@ mod framing;
 mod keys;
 mod memory;
 mod mirrors;
+mod policy;
 mod scheduled;
 mod streams;
 mod workers;

@@ -155,3 +155,55 @@ async fn clients_reach_a_discoverable_service() {
     let seen: Option<String> = until("the service answers", call).await;
     assert_eq!(seen.as_deref(), Some("asker"));
 }
+
+#[tokio::test]
+async fn start_of_a_program_reaches_only_the_nodes_that_may_meet_it() {
+    let member = Member::start(Kind::Native, AllowList::default()).await;
+    let (token, _) = member.token("orders", |_| {}).await;
+    let start = |name: &str| Node::builder(name).join_token(token.clone());
+    let listener = start("listener").bind("tcp://127.0.0.1:0").start().unwrap();
+    assert_can_write(&listener).await;
+    let dialer = start("dialer").start().unwrap();
+    let knows = |node: &Node, other: &Node| {
+        node.access().policy().identify_key(&other.keys().unwrap().public())
+    };
+    until("the dialer has the policy", async || knows(&dialer, &dialer)).await;
+    let (revision, copy) = (member.node.access().policy().revision(), dialer.access().policy());
+
+    let newcomer = start("newcomer").start().unwrap();
+    until("the listener knows the newcomer", async || knows(&listener, &newcomer)).await;
+    assert_can_write(&dialer).await;
+    assert!(std::sync::Arc::ptr_eq(&copy, &dialer.access().policy()));
+    assert_eq!(listener.access().policy().revision(), revision);
+    assert_eq!(listener.access().policy().definition(), member.node.access().policy().definition());
+}
+
+#[tokio::test]
+async fn later_token_makes_its_identity_discoverable() {
+    let member = Member::start(Kind::Native, AllowList::default()).await;
+    let keys = KeyPair::generate().unwrap();
+    apply(&member.token("api", |_| {}).await.0, &keys).await.unwrap();
+    member.token("api", |terms| terms.discoverable = true).await;
+    assert!(member.node.access().policy().is_discoverable(&keys.public()));
+}
+
+#[tokio::test]
+#[ignore = "full tier: waits for keys to expire"]
+async fn keys_of_stopped_programs_expire_and_a_connected_one_stays() {
+    let member = Member::start(Kind::Native, AllowList::default()).await;
+    let (token, _) = member.token("orders", |_| {}).await;
+    let service = Node::builder("service").join_token(token.clone()).start().unwrap();
+    assert_can_write(&service).await;
+    let before = member.node.access().read().await.unwrap();
+    for _ in 0..300 {
+        let keys = KeyPair::generate().unwrap();
+        let applicant = Applicant { token: &token, keys: &keys, peer: None, is_temporary: true };
+        applicant.apply(&[], DEADLINE).await.unwrap();
+    }
+    let mut policies = member.node.access().changes();
+    let shrunk = policies.wait_for(|policy| {
+        assert!(policy.identify_key(&service.keys().unwrap().public()).is_some());
+        **policy.definition() == before
+    });
+    tokio::time::timeout(3 * DEADLINE, shrunk).await.unwrap().unwrap();
+}

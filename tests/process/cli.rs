@@ -14,6 +14,7 @@ use zmesh::config::Settings;
 mod bench;
 mod call;
 mod consume;
+mod credentials;
 mod destructive;
 mod directories;
 mod documents;

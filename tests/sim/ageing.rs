@@ -12,10 +12,10 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, sleep_until};
-use zmesh::access::{AUDIT_TOPIC, Account, Change};
+use zmesh::access::{AUDIT_TOPIC, Account, Change, JoinToken, Redemption};
 use zmesh::consensus;
 use zmesh::host::Host;
-use zmesh::keys::Role;
+use zmesh::keys::{PublicKey, Role};
 use zmesh::kv::{Kv, Limits, Operation};
 use zmesh::link::greeting::Heartbeat;
 use zmesh::log::groups::{Backoff, GroupOptions, GroupPolicy, Start};
@@ -234,6 +234,33 @@ impl Year {
         }
     }
 
+    /// Programs start with a join token and stop. On every fifth day, its identity is revoked and
+    /// readmitted.
+    async fn programs_start(&self, day: u32) {
+        let key = |number: u8| {
+            PublicKey::from_bytes(&[&day.to_le_bytes()[..], &[number; 28]].concat()).unwrap()
+        };
+        let (name, role) = (NodeId::new("cron").unwrap(), Role::Client);
+        let mut token = JoinToken::new(key(1), role);
+        (token.name, token.until) = (Some(name.clone()), Some(self.began + DAY * (day + 2)));
+        let starts = (2..12).map(|number| {
+            Change::Redeem(Redemption {
+                token: key(1),
+                name: name.clone(),
+                role,
+                key: key(number),
+                temporary: true,
+            })
+        });
+        let access = self.client.access().with_timeout(TIMEOUT);
+        access.change([Change::AddJoinToken(token)]).await.unwrap();
+        access.change(starts).await.unwrap();
+        if day.is_multiple_of(5) {
+            let readmission = Change::AddIdentity(name.clone(), Account::new(role));
+            access.change([Change::RevokeIdentity(name.clone()), readmission]).await.unwrap();
+        }
+    }
+
     async fn member_restarts(&mut self) {
         self.member.stop().await;
         let AgeingMember { number, disk, .. } = &self.member;
@@ -294,6 +321,7 @@ async fn faults_of_the_releases_are_found() {
     understand_only(Feature::LogTime.level());
     let faults = age(0).await;
     assert!(faults.contains_key("sessions"), "the responses of silent clients: {faults:?}");
+    assert!(faults.contains_key("policy"), "the keys of stopped programs: {faults:?}");
     assert!(faults.contains_key("jobs"), "age retention beside a brief topic: {faults:?}");
 }
 
@@ -310,6 +338,7 @@ async fn age(jobs: u32) -> BTreeMap<&'static str, String> {
             year.queue_is_worked_off(day).await;
         }
         year.tokens_are_issued(day).await;
+        year.programs_start(day).await;
         join_all((0..jobs).map(|number| year.brief_job_runs(day, number))).await;
         for _ in 0..jobs / 15 {
             year.client_falls_silent().await;

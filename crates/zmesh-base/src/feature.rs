@@ -96,6 +96,8 @@ features! {
     Queues = 5,
     /// Transactions that schedule records, and that keep the order of a key's jobs.
     JobTransactions = 5,
+    /// Revocations that nothing undoes, temporary keys as sessions, and the cluster's own keys.
+    FinalRevocations = 5,
 }
 
 impl Feature {

@@ -210,11 +210,31 @@ limits! {
             MIRROR_KEYS_WAIT: Duration = Time(Duration::from_secs(30))
             => "three times what a standby process needs to take over",
             "The topic goes on, and a promotion reports it as `ahead`. `mirror --all` keeps waiting.";
+        "pages of a lagging topic that a mirror of keys searches for scheduled jobs, per commit": "{}",
+            MIRROR_JOB_PAGES: usize = Count(8)
+            => "time per turn",
+            "The search continues with the next commit. Until it or the topic has caught up, a promotion \
+             reports `may_repeat_jobs`.";
         "free space of the target's store, for the records that its topics lack": "{}, or a tenth",
             MIRROR_FREE_BYTES: u64 = Bytes(64 << 20)
             => "memory",
             "Only the keys are copied, with a warning, and a promotion reports `unmatched`. Raise the \
              store's limit.";
+    }
+    "Credentials" {
+        "access policy": "{}, or about 14,000 running programs", POLICY_BYTES: usize = Bytes(2 * MIB)
+            => "one message",
+            "Additions fail with `QUOTA_EXCEEDED`, and a program that starts waits for the keys of stopped \
+             ones to expire. Revoking and removing still work.";
+        "time without a link, after which a program's temporary key is removed":
+            "{}; {} once its token is no longer valid, unless the policy is half full",
+            PROCESS_KEY_IDLE: Duration = Time(Duration::from_secs(30)),
+            PROCESS_KEY_IDLE_MAX: Duration = Time(DAY)
+            => "size of the policy",
+            "The program presents its token again. A key that has a link is never removed.";
+        "keys from key files that join tokens give one identity": "{}", IDENTITY_KEYS: usize = Count(1_024)
+            => "size of the policy",
+            "Further ones are refused. Run programs without a key file, or `zmesh access rotate` the identity.";
     }
     "Documents" {
         "document or patch as compact JSON": "{}, nested {} deep",

@@ -1,5 +1,11 @@
 //! Internals that other crates of the workspace need. They are no API, and may change at any time.
 
+use zmesh_protocol::access::amendment::LedgerStep;
+use zmesh_protocol::access::ledger::StoredPolicy;
+
+use crate::access::{self, Access, Change};
+pub use crate::join::replacements::{follow_replacements, replacement};
+pub use crate::mirror::MirrorRequest;
 use crate::publish::{PatternId, Subscribe, SubscribeError, Subscription};
 #[cfg(feature = "replica")]
 pub use crate::replica::leader_task::{Leader, LeaderTask, TaskError, spawn_leader_task};
@@ -24,6 +30,42 @@ pub async fn require(
     feature: zmesh_base::feature::Feature,
 ) -> Result<(), crate::kv::Error> {
     kv.require(feature).await
+}
+
+/// Reads the policy with its ledger.
+///
+/// # Errors
+///
+/// As [`Access::read`].
+pub async fn stored_policy(access: &Access) -> Result<StoredPolicy, crate::kv::Error> {
+    access.read_stored().await
+}
+
+/// Whether the store keeps a ledger of credentials.
+///
+/// # Errors
+///
+/// It is unreachable, or cannot have a policy.
+pub async fn has_ledger(access: &Access) -> Result<bool, crate::kv::Error> {
+    access.has(zmesh_base::feature::Feature::FinalRevocations).await
+}
+
+/// Changes the ledger and the policy atomically.
+///
+/// # Errors
+///
+/// As [`Access::change`].
+pub async fn amend_policy(
+    access: &Access,
+    steps: Vec<LedgerStep>,
+    changes: Vec<Change>,
+) -> Result<u64, access::Error> {
+    access.amend(steps, changes).await
+}
+
+/// The oldest key of the cluster, if the node is a member.
+pub fn cluster_key(node: &crate::node::Node) -> Option<crate::keys::PublicKey> {
+    node.access().cluster_key()
 }
 
 /// The changes of rows, including those that are no keys.

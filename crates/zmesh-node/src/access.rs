@@ -5,17 +5,22 @@
 
 // Shell: the handle talks to the store.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use zmesh_protocol::access::amendment::{Amendment, LedgerStep};
+use zmesh_protocol::access::ledger::StoredPolicy;
 pub use zmesh_protocol::access::{
-    AUDIT_TOPIC, Account, ByteQuota, Cause, Change, Decision, Definition, Denied, Identity,
-    InvalidPolicy, JoinToken, POLICY_BYTES_MAX, Policy, Quota, Redemption, Rejected, Rights, Rule,
-    Scope, Span, Token, TokenHash, Verb, Who,
+    AUDIT_TOPIC, Account, ByteQuota, Cause, Change, Decision, Definition, Denied,
+    ExpiringCredential, Identity, InvalidPolicy, JoinToken, POLICY_BYTES_MAX, Policy, Quota,
+    Redemption, Rejected, Rights, Rule, Scope, Span, Token, TokenHash, Verb, Who,
 };
 
+use crate::codec::Feature;
 use crate::id::NodeId;
+use crate::keys::PublicKey;
 use crate::kv::command::policy::PolicyCommand;
 use crate::kv::{self, Kv};
 use crate::node::{Builder, Node, RegisterError};
@@ -26,6 +31,7 @@ mod error;
 mod follower;
 #[cfg(feature = "replica")]
 mod member;
+mod patches;
 mod selector;
 
 pub use audit::AuditEvent;
@@ -44,6 +50,8 @@ pub const POLICY_FILE: &str = "node.policy";
 
 /// The random bytes of a bearer token.
 const TOKEN_BYTES: usize = 32;
+/// The most credentials that a status or the metrics name.
+const EXPIRING_MAX: usize = 100;
 
 /// A handle to the access policy of a node's mesh. Clones are cheap.
 ///
@@ -69,6 +77,7 @@ const TOKEN_BYTES: usize = 32;
 pub struct Access {
     node: Node,
     timeout: Duration,
+    forced: BTreeSet<NodeId>,
 }
 
 impl Builder {
@@ -87,13 +96,15 @@ pub(crate) fn start_service(node: &Node, file: Option<PathBuf>) -> Result<(), Re
     if let Some(file) = file {
         follower.keep_in(node, file);
     }
+    #[cfg(feature = "replica")]
+    member::sessions::serve(node)?;
     audit::start(node, follower)
 }
 
 impl Node {
     /// Returns a handle to the access policy.
     pub fn access(&self) -> Access {
-        Access { node: self.clone(), timeout: Duration::from_secs(5) }
+        Access { node: self.clone(), timeout: Duration::from_secs(5), forced: BTreeSet::new() }
     }
 }
 
@@ -104,9 +115,22 @@ impl Access {
         Self { timeout, ..self }
     }
 
+    /// Allows changes that lock this identity out. Otherwise the cluster refuses a change that takes
+    /// away its quorum or its last administrator, or deletes the identity of a running member.
+    #[must_use]
+    pub fn force(mut self, name: NodeId) -> Self {
+        self.forced.insert(name);
+        self
+    }
+
     /// The policy that this node applies now. It works without a quorum.
     pub fn policy(&self) -> Arc<Policy> {
         self.node.guard().policy()
+    }
+
+    /// Up to 100 credentials in that policy that expire within a week, soonest first.
+    pub fn expiring(&self) -> Vec<ExpiringCredential> {
+        self.policy().expiring(self.now()).into_iter().take(EXPIRING_MAX).collect()
     }
 
     /// Follows the policy. It also changes, with the same revision, when a credential expires.
@@ -156,17 +180,59 @@ impl Access {
     /// # Errors
     ///
     /// - [`Error::Rejected`]: a change does not fit the policy. Nothing was changed.
-    /// - [`Error::Store`]: see [`Error::effect`].
+    /// - [`Error::Store`]: see [`Error::effect`]. The code is `REFUSED` for a change that must be
+    ///   [forced](Self::force).
     ///
     /// # Cancel safety
     ///
     /// Dropping the future does not cancel the operation, which may still take effect.
     pub async fn change(&self, changes: impl IntoIterator<Item = Change>) -> Result<u64, Error> {
-        let (changes, clock) = (changes.into_iter().collect(), self.node.clock());
+        let changes = changes.into_iter().collect();
+        self.amend(Vec::new(), changes).await
+    }
+
+    /// Like [`change`](Self::change), with steps that need [`Feature::FinalRevocations`].
+    pub(crate) async fn amend(
+        &self,
+        steps: Vec<LedgerStep>,
+        changes: Vec<Change>,
+    ) -> Result<u64, Error> {
+        let (clock, forced) = (self.node.clock(), self.forced.clone());
         let deadline = clock.now() + self.timeout;
-        let command = PolicyCommand::Change { changes, by: self.author().await };
+        let is_plain =
+            steps.is_empty() && (forced.is_empty() || !self.has(Feature::FinalRevocations).await?);
+        let by = self.author().await;
         let kv = self.kv().with_timeout(deadline.saturating_since(clock.now()));
-        Ok(kv.change_policy(&command).await??)
+        Ok(if is_plain {
+            kv.change_policy(&PolicyCommand::Change { changes, by }).await??
+        } else {
+            kv.amend_policy(Amendment { by, steps, changes, forced }).await??
+        })
+    }
+
+    /// Like [`read`](Self::read), with the ledger.
+    pub(crate) async fn read_stored(&self) -> Result<StoredPolicy, kv::Error> {
+        self.kv().stored_policy().await
+    }
+
+    /// Whether the store has a later feature than the policy itself, which it must have.
+    pub(crate) async fn has(&self, feature: Feature) -> Result<bool, kv::Error> {
+        let kv = self.kv();
+        kv.require(Feature::AccessPolicy).await?;
+        Ok(feature.is_enabled_at(kv.client().agreed_level()))
+    }
+
+    /// The oldest key of the cluster, if this node is a member.
+    pub(crate) fn cluster_key(&self) -> Option<PublicKey> {
+        PolicyFollower::of(&self.node).member()?.cluster_key
+    }
+
+    pub(crate) const fn node(&self) -> &Node {
+        &self.node
+    }
+
+    pub(crate) fn now(&self) -> SystemTime {
+        follower::now(&self.node)
     }
 
     /// Generates a bearer token for an identity. The store keeps only its hash, so it cannot be
@@ -184,11 +250,8 @@ impl Access {
         name: NodeId,
         until: Option<SystemTime>,
     ) -> Result<String, Error> {
-        let mut random = [0_u8; TOKEN_BYTES];
-        getrandom::fill(&mut random).map_err(|error| Error::NoRandomness(error.to_string()))?;
-        let token = format!("zmt_{}", random.map(|byte| format!("{byte:02x}")).concat());
-        let hash = TokenHash::of(token.as_bytes());
-        self.change([Change::AddToken(name, hash, Token::new(until))]).await?;
+        let (token, change) = draft_bearer(name, until)?;
+        self.change([change]).await?;
         Ok(token)
     }
 
@@ -214,4 +277,16 @@ impl Access {
             None => format!("{} with key {key}", self.node.id()),
         }
     }
+}
+
+/// Generates a bearer token, and the change that adds it.
+pub(crate) fn draft_bearer(
+    name: NodeId,
+    until: Option<SystemTime>,
+) -> Result<(String, Change), Error> {
+    let mut random = [0_u8; TOKEN_BYTES];
+    getrandom::fill(&mut random).map_err(|error| Error::NoRandomness(error.to_string()))?;
+    let token = format!("zmt_{}", random.map(|byte| format!("{byte:02x}")).concat());
+    let change = Change::AddToken(name, TokenHash::of(token.as_bytes()), Token::new(until));
+    Ok((token, change))
 }

@@ -9,24 +9,30 @@
 
 use std::time::Duration;
 
+use zmesh_protocol::access::amendment::LedgerStep;
+use zmesh_protocol::access::ledger::{ClusterKey, StoredPolicy, key_holders};
 use zmesh_protocol::access::{Change, JoinToken};
 #[doc(hidden)]
 pub use zmesh_protocol::join::{Admission, Contact};
 pub use zmesh_protocol::join::{InvalidToken, Token};
 
-use crate::access;
+use crate::access::{self, Access};
+use crate::codec::Feature;
 use crate::id::NodeId;
-use crate::keys::{KeyPair, Role, Secret};
+use crate::keys::{InvalidKey, KeyPair, Role, Secret};
 use crate::log::GROUPS_LABEL;
 use crate::node::Node;
 
 mod applicant;
 mod program;
+pub(crate) mod replacements;
+mod rotation;
 mod service;
 
 #[doc(hidden)]
 pub use applicant::{Applicant, ApplyError};
 pub(crate) use program::stay_admitted;
+pub use rotation::{Rotated, Rotation, rotate};
 #[doc(hidden)]
 pub use service::serve;
 
@@ -57,7 +63,8 @@ impl Terms {
 /// cluster's record of it. The node needs keys, and the role `admin` or `peer`.
 ///
 /// Members that only allow-list files know become identities of the policy, so that newcomers
-/// recognize them.
+/// recognize them. From feature level 5 on, the token also has a [key of the
+/// cluster](Token::cluster_key), so it works for as long as any member listens at one of its addresses.
 ///
 /// # Errors
 ///
@@ -72,24 +79,64 @@ pub async fn issue(
     terms: &Terms,
     timeout: Duration,
 ) -> Result<(Token, JoinToken), access::Error> {
-    let members = members(node);
-    let Some(key) = node.keys().map(KeyPair::public).filter(|_| !members.is_empty()) else {
-        let reason = "a join token needs members with keys, such as those of `zmesh init`";
-        return Err(access::Rejected::Invalid(reason.to_owned()).into());
-    };
-    let secret = Secret::generate().map_err(|it| access::Error::NoRandomness(it.to_string()))?;
-    let now = std::time::UNIX_EPOCH + Duration::from_millis(node.wall().unix_ms());
-    let mut record = JoinToken::new(key, terms.role);
-    record.name.clone_from(&terms.name);
-    record.until = terms.ttl.and_then(|ttl| now.checked_add(ttl));
-    (record.single_use, record.discoverable) = (terms.single_use, terms.discoverable);
-    let (token, record) = Token::issue(secret, &node.status().cluster, record);
-    let enrolled = members.iter().filter_map(|Contact { node, address }| {
-        Some(Change::Enroll { name: node.clone(), role: Role::Peer, key: address.key()? })
-    });
-    let changes: Vec<_> = enrolled.chain([Change::AddJoinToken(record.clone())]).collect();
-    node.access().with_timeout(timeout).change(changes).await?;
-    Ok((token.with_members(&members), record))
+    let access = node.access().with_timeout(timeout);
+    // Without keys, the draft fails with the better reason.
+    let has_ledger = node.keys().is_some() && access.has(Feature::FinalRevocations).await?;
+    let stored = if has_ledger { Some(access.read_stored().await?) } else { None };
+    let TokenDraft { issued, steps, changes } = TokenDraft::new(&access, terms, stored.as_ref())?;
+    access.amend(steps, changes).await?;
+    Ok(issued)
+}
+
+/// A new token, and the amendment that adds it.
+struct TokenDraft {
+    issued: (Token, JoinToken),
+    steps: Vec<LedgerStep>,
+    changes: Vec<Change>,
+}
+
+impl TokenDraft {
+    /// The token gets a key of the cluster if `stored` is given.
+    fn new(
+        access: &Access,
+        terms: &Terms,
+        stored: Option<&StoredPolicy>,
+    ) -> Result<Self, access::Error> {
+        let (node, members) = (access.node(), members(access.node()));
+        let Some(key) = node.keys().map(KeyPair::public).filter(|_| !members.is_empty()) else {
+            let reason = "a join token needs members with keys, such as those of `zmesh init`";
+            return Err(access::Rejected::Invalid(reason.to_owned()).into());
+        };
+        let no_randomness = |error: InvalidKey| access::Error::NoRandomness(error.to_string());
+        let mut record = JoinToken::new(key, terms.role);
+        record.name.clone_from(&terms.name);
+        record.until = terms.ttl.and_then(|ttl| access.now().checked_add(ttl));
+        (record.single_use, record.discoverable) = (terms.single_use, terms.discoverable);
+        let secret = Secret::generate().map_err(no_randomness)?;
+        let (mut token, record) = Token::issue(secret, &node.status().cluster, record);
+        let mut steps = Vec::new();
+        if let Some(StoredPolicy { definition, ledger }) = stored {
+            let (mut key, step): (_, fn(_) -> _) = match ledger.current_key() {
+                Some(current) => (ClusterKey::new(current.public), LedgerStep::ExtendClusterKey),
+                None => {
+                    let is_new = |it: &&Contact| !definition.identities.contains_key(&it.node);
+                    let enrolled = members.iter().filter(is_new).filter_map(|it| it.address.key());
+                    let holders = key_holders(definition).into_iter().chain(enrolled);
+                    let new =
+                        KeyPair::generate().and_then(|keys| ClusterKey::sealed_for(&keys, holders));
+                    (new.map_err(no_randomness)?, LedgerStep::AddClusterKey)
+                }
+            };
+            key.tokens.insert((&record.key).into());
+            token = token.with_cluster_key(Some(key.public));
+            steps.push(step(key));
+        }
+        let enrolled = members.iter().filter_map(|Contact { node, address }| {
+            Some(Change::Enroll { name: node.clone(), role: Role::Peer, key: address.key()? })
+        });
+        let changes = enrolled.chain([Change::AddJoinToken(record.clone())]).collect();
+        Ok(Self { issued: (token.with_members(&members), record), steps, changes })
+    }
 }
 
 /// The members with keys among `node` and the nodes that it is linked to, sorted by name.

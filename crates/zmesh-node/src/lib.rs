@@ -16,6 +16,7 @@ mod guard;
 pub mod join;
 pub mod kv;
 pub mod log;
+mod mirror;
 pub mod node;
 mod pending;
 pub mod publish;

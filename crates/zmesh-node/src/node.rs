@@ -54,8 +54,9 @@ pub(crate) use self::hooks::{distance, stalls};
 pub(crate) use self::lifecycle::pending_count::Counted;
 pub use self::peers::{FarView, PeerView};
 pub(crate) use self::peers::{
-    HUB_POLICY_LABEL, IDENTITY_LABEL, POLICY_WORD, PUBLISH_LABEL, RELAYED_LABEL, RELAYS_LABEL,
-    Remote, RequiredLabel, SUBSCRIBES_LABEL, UPLINK_LABEL, VISITOR_LABEL, follows_relays,
+    HUB_POLICY_LABEL, IDENTITY_LABEL, POLICY_LABEL, POLICY_WORD, PUBLISH_LABEL, RELAYED_LABEL,
+    RELAYS_LABEL, Remote, RequiredLabel, SUBSCRIBES_LABEL, UPLINK_LABEL, VISITOR_LABEL,
+    follows_relays,
 };
 pub(crate) use self::permissions::{Behalf, OwnRights, Principal};
 pub use self::send::any_peer::Any;

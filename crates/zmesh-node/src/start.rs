@@ -27,8 +27,11 @@ impl Builder {
             .and_then(|()| call::start_service(&node))
             .and_then(|()| status::serve_default(&node, transport));
         debug_assert!(handled.is_ok(), "no other handler is registered for these subjects");
-        if let Some((token, is_temporary)) = token {
-            join::stay_admitted(&node, token, is_temporary);
+        if let Some((token, is_temporary, seeds)) = token {
+            join::replacements::follow_replacements(&node, &token, seeds);
+            if token.is_redeemable() {
+                join::stay_admitted(&node, token, is_temporary);
+            }
         }
         Ok(node)
     }

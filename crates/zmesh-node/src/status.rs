@@ -148,6 +148,12 @@ pub struct Overview {
     /// What the replicated state uses. `None` unless the node is a member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resources: Option<ResourceStatus>,
+    /// On a member: up to 100 credentials that expire within a week, soonest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub expiring_credentials: Vec<crate::access::ExpiringCredential>,
+    /// On a member: the other members to which it has no link.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unlinked_members: Vec<NodeId>,
 }
 
 /// A task that a leader runs in the background, and that has failed repeatedly or panicked. It is
@@ -396,6 +402,14 @@ pub enum AskError {
 }
 
 impl Status {
+    /// The other members of this node's store, and whether it has a link to each.
+    pub fn member_links(&self) -> impl Iterator<Item = (&NodeId, bool)> {
+        let members =
+            self.running().into_iter().flat_map(|it| it.voters.iter().chain(&it.learners));
+        let others = members.filter(|member| **member != self.node);
+        others.map(|member| (member, self.peers.iter().any(|peer| peer.node == *member)))
+    }
+
     /// The status of each replica on the node, with its service.
     #[doc(hidden)]
     pub fn replicas(&self) -> impl Iterator<Item = (Service, &ReplicaStatus)> {

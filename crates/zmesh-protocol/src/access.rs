@@ -6,18 +6,26 @@
 //! Pure: time and randomness are passed in. Invariant: rules only allow, so adding a rule never
 //! takes a right away.
 
+pub mod amendment;
 mod change;
 mod compare;
 mod definition;
 mod denied;
+mod expiry;
 mod identity;
+pub mod ledger;
+pub mod lockout;
 mod meter;
+#[cfg(test)]
+mod model;
 mod policy;
 mod prefixes;
 mod quota;
 mod ranges;
+pub mod revocation;
 mod rights;
 mod rule;
+pub mod sessions;
 mod subjects;
 #[cfg(test)]
 mod tests;
@@ -27,6 +35,7 @@ mod token;
 pub use change::{Change, Redemption, Rejected};
 pub use definition::{Account, Definition, JoinToken, POLICY_BYTES_MAX, Token};
 pub use denied::{Cause, Denied};
+pub use expiry::ExpiringCredential;
 pub use identity::{Identity, Who};
 pub use meter::Meter;
 pub use policy::{Decision, Policy};

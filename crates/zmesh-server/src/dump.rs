@@ -29,6 +29,7 @@ mod reader;
 mod rows;
 mod writer;
 
+pub use crate::policy_copy::RevivedCredentials;
 pub use export::{Export, ExportError, Progress, Report};
 pub use import::{Import, ImportError};
 pub use reader::Reader;

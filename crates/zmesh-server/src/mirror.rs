@@ -37,6 +37,7 @@ mod positions;
 mod promotion;
 mod replaced;
 mod revisions;
+mod service;
 mod standby;
 mod status;
 mod steps;
@@ -52,6 +53,7 @@ pub use cluster_promotion::{ClusterPromotion, promote_all};
 pub(crate) use held::WaitingEntry;
 pub use promotion::{Promotion, Undone, end, force_undo, promote, undo};
 pub use revisions::get;
+pub use service::serve_requests;
 pub(crate) use standby::Standby;
 pub use status::{Report, State, Status, known, reports, status};
 

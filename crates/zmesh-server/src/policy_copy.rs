@@ -1,72 +1,194 @@
 //! Shell: Applies the access policy of a dump, or of the source of a mirror.
+//!
+//! Invariant: what either cluster has revoked stays revoked, except the keys of this cluster's own
+//! peers and administrators.
 
+use std::collections::BTreeSet;
+
+use serde::Serialize;
+use zmesh_node::__private::{amend_policy, has_ledger, stored_policy};
 use zmesh_node::access::{self, Access, Change, Definition, Rejected};
-use zmesh_transport::keys::Role;
+use zmesh_protocol::access::amendment::LedgerStep;
+use zmesh_protocol::access::ledger::{ClusterKey, CredentialLedger, StoredPolicy, key_holders};
+use zmesh_transport::keys::{KeyPair, Role};
 
 use crate::id::NodeId;
 
 /// How often a restore is repeated because somebody else has changed the policy meanwhile.
 const CONFLICTS_MAX: usize = 8;
 
-/// Adds the policy of a dump to that of the cluster, and returns whether it did. A merge leaves a
-/// policy with rules or enforcement alone, because the dump would bring back what was withdrawn since.
-///
-/// Join tokens are omitted: whoever held one for the lost cluster could join the new one.
+/// Which credentials of a dump a restore makes valid.
+#[derive(Clone, Debug, Default)]
+pub(crate) enum RestoredCredentials {
+    None,
+    /// Join tokens are omitted: they could not tell the new members from impostors.
+    #[default]
+    KeysAndBearerTokens,
+    /// Also the join tokens of services, given the keys of a former administrator or member.
+    WithJoinTokens(KeyPair),
+}
+
+/// The credentials of one identity that a restore has made valid again.
+#[derive(Clone, Debug, Eq, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct RevivedCredentials {
+    /// The identity.
+    pub identity: NodeId,
+    /// Its role.
+    pub role: Role,
+    /// The number of keys.
+    pub keys: usize,
+    /// The number of bearer tokens.
+    pub bearer_tokens: usize,
+    /// The number of join tokens.
+    pub join_tokens: usize,
+}
+
+/// Adds the policy of a dump to that of the cluster, and returns the credentials that it has added.
+/// A merge leaves a policy with rules or enforcement alone, and returns `None`, because the dump would
+/// bring back what was withdrawn since.
 pub(crate) async fn restore(
     access: &Access,
-    mut backup: Definition,
+    backup: StoredPolicy,
+    credentials: &RestoredCredentials,
     is_merge: bool,
-) -> Result<bool, access::Error> {
-    let join_tokens = std::mem::take(&mut backup.join_tokens).len();
-    let mut conflicts = 0;
-    loop {
-        let current = access.read().await?;
-        if is_merge && (current.enforced || !current.rules.is_empty()) {
-            return Ok(false);
+) -> Result<Option<Vec<RevivedCredentials>>, access::Error> {
+    let StoredPolicy { definition: mut backup, ledger } = backup.portable();
+    let join_tokens = backup.join_tokens.iter().filter(|it| it.role != Role::Peer).count();
+    let cluster_keys = credentials.select(&mut backup, &ledger)?;
+    // This cluster may have revoked their identities without ever having had the tokens.
+    backup.join_tokens.retain(|_| !is_merge);
+    let mut before = Definition::default();
+    let merge = |own: &Definition| {
+        if is_merge && (own.enforced || !own.rules.is_empty()) {
+            return Ok(None);
         }
-        let changes =
-            [Change::Expect(current.revision), Change::Replace(current.with_backup(&backup))];
-        match access.change(changes).await {
-            Err(access::Error::Rejected(Rejected::Conflict(_))) if conflicts < CONFLICTS_MAX => {
-                conflicts += 1;
-            }
-            Err(error) => return Err(error),
-            Ok(_) => {
-                if join_tokens > 0 {
-                    tracing::warn!(
-                        join_tokens,
-                        "identities are restored, but join tokens are not: issue new ones with \
-                         `zmesh token create`"
-                    );
-                }
-                return Ok(true);
-            }
-        }
+        before.clone_from(own);
+        let seal = |(keys, tokens): &(KeyPair, ClusterKey)| {
+            let sealed = ClusterKey::sealed_for(keys, key_holders(own));
+            let ClusterKey { sealed, .. } =
+                sealed.map_err(|it| access::Error::NoRandomness(it.to_string()))?;
+            Ok(LedgerStep::AddClusterKey(ClusterKey { sealed, is_retired: true, ..tokens.clone() }))
+        };
+        let steps = cluster_keys.iter().map(seal).collect::<Result<_, access::Error>>()?;
+        Ok(Some((merged(own, &backup), steps)))
+    };
+    if !rewrite(access, &ledger, merge).await? {
+        return Ok(None);
     }
+    let omitted = join_tokens - backup.join_tokens.len();
+    if omitted > 0 {
+        tracing::warn!(
+            join_tokens = omitted,
+            "identities are restored, but join tokens are not: issue new ones with `zmesh token create`"
+        );
+    }
+    let after = access.read().await.unwrap_or_else(|_| merged(&before, &backup));
+    Ok(Some(revived(&before, &after)))
 }
 
 /// Replaces the policy of a cluster that has these `members` with that of its source.
 pub(crate) async fn replace(
     access: &Access,
-    source: &Definition,
+    source: &StoredPolicy,
     members: &[NodeId],
 ) -> Result<(), access::Error> {
+    let take_over = |own: &Definition| {
+        Ok(Some((taken_over(own.clone(), &source.definition, members), Vec::new())))
+    };
+    rewrite(access, &source.ledger, take_over).await.map(drop)
+}
+
+/// Replaces the policy with what `next` makes of it, if anything, and adds the revocations of `ledger`.
+async fn rewrite(
+    access: &Access,
+    ledger: &CredentialLedger,
+    mut next: impl FnMut(&Definition) -> Result<Option<(Definition, Vec<LedgerStep>)>, access::Error>,
+) -> Result<bool, access::Error> {
+    let inherits = !ledger.is_empty() && has_ledger(access).await?;
     let mut conflicts = 0;
     loop {
-        let own = access.read().await?;
-        match access
-            .change([
-                Change::Expect(own.revision),
-                Change::Replace(taken_over(own, source, members)),
-            ])
+        let own = stored_policy(access).await?.definition;
+        let Some((next, mut steps)) = next(&own)? else { return Ok(false) };
+        steps.extend(inherits.then(|| LedgerStep::Inherit(Box::new(ledger.clone()))));
+        match amend_policy(access, steps, vec![Change::Expect(own.revision), Change::Replace(next)])
             .await
         {
             Err(access::Error::Rejected(Rejected::Conflict(_))) if conflicts < CONFLICTS_MAX => {
                 conflicts += 1
             }
-            changed => return changed.map(drop),
+            changed => return changed.map(|_| true),
         }
     }
+}
+
+impl RestoredCredentials {
+    /// Removes the other credentials from `backup`. Returns the cluster's keys that its join tokens
+    /// need, each with its record.
+    fn select(
+        &self,
+        backup: &mut Definition,
+        ledger: &CredentialLedger,
+    ) -> Result<Vec<(KeyPair, ClusterKey)>, Rejected> {
+        let mut opened = Vec::new();
+        match self {
+            Self::None => backup.identities.values_mut().for_each(|account| {
+                account.keys.clear();
+                account.tokens.clear();
+            }),
+            Self::KeysAndBearerTokens => {}
+            Self::WithJoinTokens(holder) => {
+                opened.extend(
+                    ledger
+                        .cluster_keys
+                        .iter()
+                        .filter_map(|it| Some((it.open(holder)?, it.clone()))),
+                );
+                if opened.is_empty() {
+                    let reason = if ledger.cluster_keys.is_empty() {
+                        "the dump has no key of its cluster, so its join tokens cannot be kept"
+                    } else {
+                        "to keep the join tokens, give the credential of an administrator of the old cluster"
+                    };
+                    return Err(Rejected::Invalid(reason.to_owned()));
+                }
+            }
+        }
+        backup.join_tokens.retain(|token| {
+            token.role != Role::Peer
+                && opened.iter().any(|(_, key)| key.tokens.contains(&(&token.key).into()))
+        });
+        Ok(opened)
+    }
+}
+
+/// [`Definition::with_backup`], in which the backup's revocations also apply to this cluster's clients.
+fn merged(own: &Definition, backup: &Definition) -> Definition {
+    let mut next = own.with_backup(backup);
+    for account in next.identities.values_mut().filter(|account| account.role == Role::Client) {
+        next.revoked_keys.extend(account.keys.intersection(&backup.revoked_keys));
+        account.keys.retain(|key| !backup.revoked_keys.contains(key));
+    }
+    next
+}
+
+fn revived(before: &Definition, after: &Definition) -> Vec<RevivedCredentials> {
+    let is_new =
+        |token: &&access::JoinToken| before.join_tokens.iter().all(|it| it.key != token.key);
+    let programs =
+        Vec::from_iter(after.join_tokens.iter().filter(is_new).map(access::JoinToken::program));
+    let names =
+        after.identities.iter().map(|(name, it)| (name.clone(), it.role)).chain(programs.clone());
+    let count = |(identity, role): (NodeId, Role)| {
+        let account =
+            after.identities.get(&identity).filter(|_| !before.identities.contains_key(&identity));
+        let keys = account.map_or(0, |it| it.keys.len() - it.temporary_keys.len());
+        let bearer_tokens = account.map_or(0, |it| it.tokens.len());
+        let join_tokens = programs.iter().filter(|it| (&it.0, it.1) == (&identity, role)).count();
+        let revived = RevivedCredentials { identity, role, keys, bearer_tokens, join_tokens };
+        (keys + bearer_tokens + join_tokens > 0).then_some(revived)
+    };
+    BTreeSet::from_iter(names).into_iter().filter_map(count).collect()
 }
 
 /// The source's policy, so that its revocations hold. The cluster must continue to work, so it keeps

@@ -14,6 +14,7 @@ use std::str::FromStr;
 
 mod allow;
 mod file;
+pub(crate) mod sealed;
 mod secret;
 #[cfg(feature = "write-keys")]
 mod write;
@@ -66,7 +67,8 @@ impl PublicKey {
 
 impl fmt::Display for PublicKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        let (words, _) = self.0.as_chunks();
+        words.iter().try_for_each(|word| write!(f, "{:016x}", u64::from_be_bytes(*word)))
     }
 }
 

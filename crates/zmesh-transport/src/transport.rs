@@ -142,6 +142,16 @@ pub trait Transport: Send {
         drop(allowed);
     }
 
+    /// Lets the listener give its `name` and its key to whoever knows one of the `cluster_keys`, so
+    /// that join tokens find new members. Only the native transport can.
+    fn answer_lookups(
+        &mut self,
+        name: &crate::id::NodeId,
+        cluster_keys: Vec<crate::keys::KeyPair>,
+    ) {
+        drop((name, cluster_keys));
+    }
+
     /// The transport's cumulative counters.
     fn counters(&self) -> Counters;
 

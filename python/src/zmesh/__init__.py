@@ -12,6 +12,7 @@ from . import txn
 from ._documents import DocumentChange, View
 from ._entries import Change, Entry, Outcome, Revision
 from ._group import Backoff, DeadLetter, GroupOptions
+from ._mirrors import Mirror, Promotion
 from ._outbox import Backlog, Feed, PendingRecord
 from ._payload import Raw
 from ._peers import Event, Peer
@@ -69,11 +70,13 @@ __all__ = [
     "LockLost",
     "Log",
     "Member",
+    "Mirror",
     "Node",
     "Outbox",
     "Outcome",
     "Peer",
     "PendingRecord",
+    "Promotion",
     "Publication",
     "QueueHolder",
     "QueueStatus",

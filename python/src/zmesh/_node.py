@@ -18,6 +18,7 @@ from ._documents import Documents
 from ._handlers import Handler, Handlers, Tasks, current
 from ._locks import release_all
 from ._log import Log
+from ._mirrors import Mirror, Promotion, mirrors_of, promotion_of
 from ._outbox import Outbox
 from ._peers import Events, Peer, To
 from ._runtime import Loop, Runtime
@@ -518,6 +519,27 @@ class Node:
         if not self._has_first_links:
             await self._runtime.wait(self._native.first_links(self._starting_until - time.monotonic()))
             self._has_first_links = True
+
+    # Mirrors
+
+    async def mirrors(self, *, timeout: float | None = None) -> list[Mirror]:
+        """Returns the mirrors whose target is this cluster, also those that were promoted.
+
+        >>> await node.mirrors()
+        []
+        """
+        timeout = self.timeout if timeout is None else timeout
+        return mirrors_of(await self._runtime.wait(self._native.mirrors(False, timeout)))
+
+    async def promote_mirrors(self, *, timeout: float = 60) -> Promotion:
+        """Stops all mirrors in this cluster for good, and makes their keys and topics writable.
+
+        It needs an administrator if the policy is enforced. After an error, call it again.
+
+        >>> if await node.mirrors():
+        ...     print((await node.promote_mirrors()).consistent)
+        """
+        return promotion_of(await self._runtime.wait(self._native.mirrors(True, timeout)))
 
     # Peers
 

@@ -158,6 +158,8 @@ class Node(_Entered[aio.Node]):
     tick_all = blocking(aio.Node.tick_all)
     wait_closed = blocking(aio.Node.wait_closed)
     wait_for = blocking(aio.Node.wait_for)
+    mirrors = blocking(aio.Node.mirrors)
+    promote_mirrors = blocking(aio.Node.promote_mirrors)
 
 
 class Watch(_Entered[aio.Watch]):

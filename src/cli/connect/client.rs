@@ -15,6 +15,7 @@ use zmesh::{
     Address, Builder, Clock, Direction, Effect, ErrorCode, Event, Events, Node, NodeId,
     RequestError, StartError, Time, status,
 };
+use zmesh_node::__private::{follow_replacements, replacement};
 
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::{ClientAccess, Connect};
@@ -231,7 +232,7 @@ pub(crate) fn start_over(
     let builder = builder.transport_kind(transport).insecure(access.insecure);
     let builder = access.keys()?.into_iter().fold(builder, Builder::keys);
     let builder = addresses.iter().fold(builder, |builder, address| builder.connect(address));
-    builder.start().map_err(|error| {
+    let node = builder.start().map_err(|error| {
         let failure = Failure::from_error(Exit::Usage, &error);
         let StartError::NotDialed(NotDialed { reason, .. }) = error else { return failure };
         failure.next(if reason == NotDialedReason::NoKeys {
@@ -239,7 +240,9 @@ pub(crate) fn start_over(
         } else {
             "append #KEY, as printed by `zmesh key show` on that node, or use --insecure"
         })
-    })
+    })?;
+    access.token.iter().for_each(|token| follow_replacements(&node, token, addresses.to_vec()));
+    Ok(node)
 }
 
 /// Returns the first node that responds at one of the addresses. Fails early if all of them refuse
@@ -259,9 +262,16 @@ async fn first_peer(node: &Node, connect: &Connect) -> Result<NodeId, Failure> {
         } else {
             None
         };
-        if let Some(reason) = reason {
-            refusals.insert(address, reason);
-            let addresses: BTreeSet<_> = connect.connect.iter().collect();
+        let Some(reason) = reason else { continue };
+        let is_replaced = match connect.access.token.as_ref().filter(|_| reason != KEY_NOT_ALLOWED)
+        {
+            Some(token) => replacement(token, &address).await.is_some(),
+            None => false,
+        };
+        if !is_replaced {
+            refusals.insert(address.with_key(None), reason);
+            let addresses: BTreeSet<_> =
+                connect.connect.iter().map(|it| it.clone().with_key(None)).collect();
             if refusals.len() == addresses.len() {
                 return Err(refused(&refusals, connect));
             }
@@ -307,6 +317,10 @@ fn refused(refusals: &BTreeMap<Address, String>, connect: &Connect) -> Failure {
     let each = refusals.iter().map(|(address, reason)| format!("{address} refused: {reason}"));
     let message = each.collect::<Vec<_>>().join("; ");
     let next = match (&connect.access.token, &connect.access.key_file) {
+        (Some(token), _) if token.cluster_key().is_some() => {
+            "the join token or its identity has expired or is revoked, or another cluster has its \
+             addresses: get a new one with `zmesh token create`"
+        }
         (Some(_), _) => {
             "the join token or its identity has expired or is revoked, or the members were \
              replaced: get a new one with `zmesh token create`"

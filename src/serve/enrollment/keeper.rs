@@ -4,9 +4,13 @@
 //! not know them: in a new cluster, and after a change of the cluster secret. A revoked
 //! key is known, so it stays revoked.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+
+use zmesh_node::__private::{amend_policy, cluster_key, has_ledger};
+use zmesh_protocol::access::amendment::LedgerStep;
 
 use super::record::ClusterRecord;
 use crate::access::{self, Account, Change, Definition};
@@ -25,6 +29,9 @@ pub(crate) struct RecordKeeper {
     record_file: Option<PathBuf>,
     administrator: Option<(PathBuf, Token)>,
     is_saved: bool,
+    /// The members' keys that derive from a cluster secret, and those that the store knows as such.
+    derived: BTreeSet<PublicKey>,
+    marked: BTreeSet<PublicKey>,
 }
 
 impl RecordKeeper {
@@ -32,8 +39,16 @@ impl RecordKeeper {
         record: ClusterRecord,
         record_file: Option<PathBuf>,
         administrator: Option<(PathBuf, Token)>,
+        derived: BTreeSet<PublicKey>,
     ) -> Self {
-        Self { record, record_file, administrator, is_saved: false }
+        Self {
+            record,
+            record_file,
+            administrator,
+            is_saved: false,
+            derived,
+            marked: BTreeSet::new(),
+        }
     }
 
     /// The file with the administrator's token, if this node has one.
@@ -68,6 +83,9 @@ impl RecordKeeper {
             if let Err(error) = self.add_identities(&node, POLL_INTERVAL * 4).await {
                 tracing::debug!(%error, "the policy does not have this member yet");
             }
+            if let Err(error) = self.mark_derived(&node).await {
+                tracing::debug!(%error, "the store does not know the derived keys yet");
+            }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
@@ -79,6 +97,7 @@ impl RecordKeeper {
             node.introduce(&members);
             (self.record.members, self.is_saved) = (members, false);
         }
+        self.set_cluster_key(cluster_key(node));
         if self.is_saved {
             return Ok(());
         }
@@ -89,6 +108,16 @@ impl RecordKeeper {
         self.record_file.iter().try_for_each(|file| self.record.write(file))?;
         self.is_saved = true;
         Ok(())
+    }
+
+    /// Gives the administrator's token this key of the cluster, if there is one.
+    pub(crate) fn set_cluster_key(&mut self, key: Option<PublicKey>) {
+        if let Some((_, token)) = &mut self.administrator
+            && key.is_some()
+            && token.cluster_key() != key
+        {
+            (*token, self.is_saved) = (token.clone().with_cluster_key(key), false);
+        }
     }
 
     /// The linked members that the policy knows, and the earlier ones that it has not revoked. A
@@ -128,6 +157,22 @@ impl RecordKeeper {
                 access.change([Change::Expect(latest.revision)].into_iter().chain(changes)).await?;
             }
         }
+        Ok(())
+    }
+
+    /// Lets the store know which keys come from the cluster secret, so that it bans no member's name.
+    async fn mark_derived(&mut self, node: &Node) -> Result<(), access::Error> {
+        let access = node.access().with_timeout(POLL_INTERVAL * 4);
+        let (policy, mut present) = (access.policy(), self.derived.clone());
+        present.retain(|key| policy.identify_key(key).is_some_and(|it| it.role() == Role::Peer));
+        if !present.is_subset(&self.marked) {
+            if !has_ledger(&access).await? {
+                return Ok(());
+            }
+            amend_policy(&access, vec![LedgerStep::MarkDerived(present.clone())], Vec::new())
+                .await?;
+        }
+        self.marked = present;
         Ok(())
     }
 

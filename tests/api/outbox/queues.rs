@@ -269,3 +269,20 @@ async fn whole_cluster_is_promoted_with_its_queue_pause_feed_and_waiting_records
     assert_eq!(target.values("changes").await, ["1", "2"]);
     assert_eq!(target.values("missing").await, ["waits"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn hold_of_a_mirror_that_has_stopped_can_be_released() {
+    let (site, standby) = (Site::start().await, Site::start().await);
+    let (topic, group) = site.queue(TopicOptions::default()).await;
+    let mirror = ClusterMirror::new(site.kv.client().node(), standby.kv.client().node());
+    tokio::select! {
+        error = mirror.run() => panic!("{error}"),
+        () = sleep(Duration::from_secs(10)) => {}
+    }
+    topic.append(Record::new("job")).await.unwrap();
+    join(&group, "ada").await.next().await.unwrap().ack().await.unwrap();
+    let (kind, name, offset) = holder(&topic).await.unwrap();
+    assert_eq!((kind, offset), (HolderKind::Copy, 0));
+    topic.release_hold(&name).await.unwrap();
+    until_first_is(&topic, 1).await;
+}

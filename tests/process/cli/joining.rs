@@ -12,40 +12,40 @@ use zmesh_testkit::waiting::until;
 use super::{Run, finish, zmesh};
 
 /// The machines `a` to `d`. Each has a port, and a data directory of its name.
-struct Machines {
-    dir: tempfile::TempDir,
+pub(super) struct Machines {
+    pub(super) dir: tempfile::TempDir,
     ports: Processes,
     running: BTreeMap<&'static str, Child>,
 }
 
 impl Machines {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         let (dir, ports) = (tempfile::tempdir().unwrap(), Processes::describe(4, &[]));
         Self { dir, ports, running: BTreeMap::new() }
     }
 
     /// Creates and starts a cluster on `a`, and returns its first token.
-    fn init(&mut self) -> String {
+    pub(super) fn init(&mut self) -> String {
         let init = self.run(&format!("init --log-groups 1 {}", self.flags("a")));
         assert_eq!(init.exit, 0, "{init:?}");
         self.serve("a", "");
         init.stdout.trim().to_owned()
     }
 
-    fn address(&self, name: &str) -> String {
+    pub(super) fn address(&self, name: &str) -> String {
         self.ports.address("abcd".find(name).unwrap()).to_string()
     }
 
-    fn flags(&self, name: &str) -> String {
+    pub(super) fn flags(&self, name: &str) -> String {
         format!("--id {name} --data-dir {name} --bind {}", self.address(name))
     }
 
-    fn join(&mut self, name: &'static str, token: &str, more: &str) {
+    pub(super) fn join(&mut self, name: &'static str, token: &str, more: &str) {
         let address = self.address(name);
         self.serve(name, &format!("--id {name} --bind {address} --join-token {token} {more}"));
     }
 
-    fn serve(&mut self, name: &'static str, flags: &str) {
+    pub(super) fn serve(&mut self, name: &'static str, flags: &str) {
         let log = self.dir.path().join(format!("{name}.log"));
         let mut command = zmesh(self.dir.path());
         command.args(["serve", "--exit-with-parent", "--data-dir", name]);
@@ -57,47 +57,47 @@ impl Machines {
         assert!(ready.starts_with("ready"), "{}", self.log(name));
     }
 
-    fn kill(&mut self, name: &str) {
+    pub(super) fn kill(&mut self, name: &str) {
         let mut child = self.running.remove(name).unwrap();
         child.kill().unwrap();
         child.wait().unwrap();
     }
 
-    fn wipe(&mut self, name: &str) {
+    pub(super) fn wipe(&mut self, name: &str) {
         self.kill(name);
         fs::remove_dir_all(self.dir.path().join(name)).unwrap();
     }
 
-    fn log(&self, name: &str) -> String {
+    pub(super) fn log(&self, name: &str) -> String {
         fs::read_to_string(self.dir.path().join(format!("{name}.log"))).unwrap()
     }
 
     /// Runs a command as the operator on `a` does.
-    fn run(&self, line: &str) -> Run {
+    pub(super) fn run(&self, line: &str) -> Run {
         let mut command = zmesh(self.dir.path());
         command.env("ZMESH_DATA_DIR", "a").env("ZMESH_TIMEOUT", "30s");
         finish(command.args(line.split_whitespace()))
     }
 
-    fn ok(&self, line: &str) -> String {
+    pub(super) fn ok(&self, line: &str) -> String {
         let run = self.run(line);
         assert_eq!(run.exit, 0, "{line}: {run:?}\n{}", self.log("a"));
         run.stdout.trim().to_owned()
     }
 
-    fn refused(&self, line: &str, reason: &str) {
+    pub(super) fn refused(&self, line: &str, reason: &str) {
         let run = self.run(line);
         assert!(run.exit == 1 && run.stderr.contains(reason), "{run:?}");
     }
 
     /// Waits until a machine has been promoted in both Raft groups for the `times`th time.
-    async fn promoted(&self, name: &str, times: usize) {
+    pub(super) async fn promoted(&self, name: &str, times: usize) {
         let count = || self.log(name).matches("has become a voter").count();
         until("the new disk votes", async || (count() == 2 * times).then_some(())).await;
     }
 
     /// Waits until both Raft groups have this many voters, all of which answer.
-    async fn voters(&self, count: usize) {
+    pub(super) async fn voters(&self, count: usize) {
         let is_voter = |row: &Value| row["voter"] == true && row["active"] != false;
         until("the members vote", async || {
             let list = self.run("member list --json --timeout 5s").stdout;
@@ -201,7 +201,7 @@ async fn tokens_work_without_the_first_member_and_members_restart_with_their_dir
     machines.ok("access remove a");
     machines.ok("kv set colour green");
 
-    // The first token names only `a`.
+    // The first token has only the address of `a`.
     let key = machines.ok("key show b/node.key");
     machines.wipe("c");
     machines.ok("access remove c");

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! CLUSTER REVISION CHECKSUM store|hub     the version, and where the node got it from
-//! JSON                                    the definition
+//! JSON                                    the definition, or a list of patches
 //! ```
 
 use std::fs::{self, File};
@@ -15,12 +15,15 @@ use bytes::Bytes;
 use uuid::Uuid;
 use zmesh_base::watch;
 use zmesh_protocol::access::Definition;
+use zmesh_protocol::access::sessions::{SessionPatch, for_dialers};
 
 use super::selector::PolicyVersion;
 use crate::id::Incarnation;
 
 /// The delay before a failed write is repeated.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
+/// How long the starts of programs are collected before the file is written again.
+const SESSIONS_DELAY: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Debug)]
 pub(super) struct PolicyCopy {
@@ -28,14 +31,41 @@ pub(super) struct PolicyCopy {
     /// Whether it is from the store of the node's own site.
     pub(super) is_local: bool,
     pub(super) definition: Arc<Definition>,
+    /// The checksum of the part that a node needs if it does not listen.
+    pub(super) dialers_checksum: u32,
 }
 
 impl PolicyCopy {
-    /// The policy of this site's store, if it has one.
-    pub(super) fn of_store(cluster: Uuid, definition: Arc<Definition>) -> Option<Self> {
-        let (revision, checksum) = (definition.revision, crc32c::crc32c(&definition.encode()));
-        let version = PolicyVersion { cluster, revision, checksum };
-        (revision > 0).then_some(Self { version, is_local: true, definition })
+    fn new(version: PolicyVersion, is_local: bool, definition: Definition) -> Self {
+        let dialers_checksum = crc32c::crc32c(&for_dialers(&definition).encode());
+        Self { version, is_local, definition: Arc::new(definition), dialers_checksum }
+    }
+
+    /// The policy of this site's store, if it has one. Its version also counts the changes that have
+    /// not raised the revision.
+    pub(super) fn of_store(
+        cluster: Uuid,
+        definition: Definition,
+        session_changes: u64,
+    ) -> Option<Self> {
+        let revision = definition.revision.saturating_add(session_changes);
+        let version =
+            PolicyVersion { cluster, revision, checksum: crc32c::crc32c(&definition.encode()) };
+        (revision > 0).then(|| Self::new(version, true, definition))
+    }
+
+    /// The label that announces this copy. Earlier releases read only the version.
+    pub(super) fn label(&self) -> String {
+        format!("{} {}", self.version, self.dialers_checksum)
+    }
+
+    /// Whether the copy with this label is newer only in what concerns nodes that listen.
+    pub(super) fn suffices_for_dialing(&self, label: &str) -> bool {
+        let is_later = |it: PolicyVersion| {
+            it.cluster == self.version.cluster && it.revision > self.version.revision
+        };
+        PolicyVersion::parse(label).is_some_and(is_later)
+            && label.split(' ').nth(3).and_then(|it| it.parse().ok()) == Some(self.dialers_checksum)
     }
 
     /// Keeps what restricts, and drops every credential that would let somebody in.
@@ -52,39 +82,64 @@ impl PolicyCopy {
     }
 
     pub(super) fn encode(&self) -> Bytes {
-        let origin = if self.is_local { "store" } else { "hub" };
-        let mut bytes = format!("{} {origin}\n", self.version).into_bytes();
-        bytes.extend(self.definition.encode());
-        bytes.into()
+        self.with_head(&self.definition.encode())
     }
 
-    pub(super) fn decode(bytes: &[u8]) -> io::Result<Self> {
+    /// Encodes the copy as the patches that lead up to it.
+    pub(super) fn encode_patches(&self, patches: &[&SessionPatch]) -> Bytes {
+        self.with_head(&serde_json::to_vec(patches).expect("patches have no maps"))
+    }
+
+    fn with_head(&self, json: &[u8]) -> Bytes {
+        let origin = if self.is_local { "store" } else { "hub" };
+        [format!("{} {origin}\n", self.version).as_bytes(), json].concat().into()
+    }
+
+    /// Decodes a copy. Patches apply to `held`.
+    pub(super) fn decode(bytes: &[u8], held: Option<&Self>) -> io::Result<Self> {
         let invalid = || io::Error::other("not a copy of a policy");
         let text = std::str::from_utf8(bytes).map_err(|_| invalid())?;
         let (head, json) = text.split_once('\n').ok_or_else(invalid)?;
-        Ok(Self {
-            version: PolicyVersion::parse(head).ok_or_else(invalid)?,
-            is_local: !head.ends_with(" hub"),
-            definition: Arc::new(Definition::decode(json.as_bytes()).map_err(io::Error::other)?),
-        })
+        let version = PolicyVersion::parse(head).ok_or_else(invalid)?;
+        let definition = match held.filter(|_| json.starts_with('[')) {
+            Some(held) => {
+                let (patches, mut patched): (Vec<SessionPatch>, _) =
+                    (serde_json::from_str(json)?, Definition::clone(&held.definition));
+                patches.iter().for_each(|patch| patch.apply(&mut patched));
+                Some(patched)
+                    .filter(|it| crc32c::crc32c(&it.encode()) == version.checksum)
+                    .ok_or_else(invalid)?
+            }
+            None => Definition::decode(json.as_bytes()).map_err(io::Error::other)?,
+        };
+        Ok(Self::new(version, !head.ends_with(" hub"), definition))
     }
 
     /// Reads the file, if it exists.
     pub(super) fn load(path: &Path) -> io::Result<Option<Self>> {
         match fs::read(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            read => Self::decode(&read?).map(Some),
+            read => Self::decode(&read?, None).map(Some),
         }
     }
 }
 
-/// Writes every new copy to the file, so that a slow disk does not delay a revocation.
+/// Writes new copies to the file in the background, so that a slow disk does not delay a revocation.
 pub(super) async fn save(
     path: PathBuf,
     writer: Incarnation,
     mut copies: watch::Receiver<Option<PolicyCopy>>,
 ) {
+    let revision = |copy: &Option<PolicyCopy>| {
+        copy.as_ref().map(|it| (it.version.cluster, it.definition.revision))
+    };
+    let mut saved = None;
     while copies.changed().await.is_ok() {
+        if saved.is_some() {
+            let edited = copies.wait_for(|copy| revision(copy) != saved);
+            let _is_edited = tokio::time::timeout(SESSIONS_DELAY, edited).await.is_ok();
+        }
+        saved = revision(&copies.borrow());
         let (bytes, to) =
             (copies.borrow_and_update().as_ref().map(PolicyCopy::encode), path.clone());
         let written = tokio::task::spawn_blocking(move || match bytes {

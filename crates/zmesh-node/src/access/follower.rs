@@ -2,11 +2,12 @@
 //!
 //! Members, hubs and gateways announce the version that they apply in a label, and return their
 //! copy for the request `_access.policy`. So a change is pushed, and a mesh without a policy sends
-//! nothing.
+//! nothing. The start of a program travels as a [patch](super::patches), and only to the nodes that
+//! may meet it.
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
@@ -14,23 +15,26 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use zmesh_base::backoff::ExponentialBackoff;
 use zmesh_base::watch;
-use zmesh_protocol::access::Policy;
+use zmesh_protocol::access::revocation::revived;
+use zmesh_protocol::access::{Definition, Policy};
 
 use super::copy::{self, PolicyCopy};
+use super::patches::RecentPatches;
 use super::selector::{PolicySelector, PolicySource, PolicyStep, PolicyVersion, SourceKind};
 use crate::error::ErrorCode;
 use crate::id::NodeId;
-use crate::keys::Role;
+use crate::keys::{KeyPair, PublicKey, Role};
 use crate::kv::Kv;
 use crate::log::Log;
 use crate::node::{
-    Event, Events, HUB_POLICY_LABEL, HandlerError, Node, RegisterError, UPLINK_LABEL,
+    Event, Events, HUB_POLICY_LABEL, HandlerError, Node, POLICY_LABEL as LABEL, RegisterError,
+    UPLINK_LABEL,
 };
 use crate::protocol::system::{LABELS_MAX, Labels};
 
 const SUBJECT: &str = "_access.policy";
-/// The label of members and gateways. Only a peer's key may set it.
-const LABEL: &str = "_policy";
+/// The request for the identity that the receiver takes the sender for.
+const IDENTITY_SUBJECT: &str = "_access.identity";
 /// The label of the members of a store that has formed.
 const MEMBER_LABEL: &str = "_kv.cluster";
 
@@ -48,7 +52,13 @@ pub(super) struct PolicyFollower {
     /// Also orders the installation of policies.
     selector: Mutex<PolicySelector>,
     copy: watch::Sender<Option<PolicyCopy>>,
+    patches: Mutex<RecentPatches>,
     member: Mutex<Option<LocalReplicas>>,
+    /// The revision at which a member was last asked for this node's identity.
+    identified: AtomicU64,
+    /// The credentials that an earlier copy had revoked, and a later one has. The store has then been
+    /// recovered without the revocation, and a member repeats it.
+    pub(super) revived: watch::Sender<Vec<PublicKey>>,
     has_file: AtomicBool,
     wake: Notify,
 }
@@ -60,6 +70,8 @@ pub(super) struct LocalReplicas {
     pub(super) log: Option<Log>,
     /// The policy that the store's replica has applied.
     pub(super) applied: Option<PolicyCopy>,
+    /// The oldest key of the cluster in that policy.
+    pub(super) cluster_key: Option<PublicKey>,
 }
 
 impl PolicyFollower {
@@ -67,11 +79,15 @@ impl PolicyFollower {
     pub(super) fn start(node: &Node) -> Result<Arc<Self>, RegisterError> {
         let follower = Arc::new(Self::default());
         node.attach(Arc::<Self>::clone(&follower));
-        let copies = follower.copy.subscribe();
-        node.on_system(SUBJECT, Role::Client).ordered().request_raw(move |_| {
-            let copy = copies.borrow().clone();
+        let source = Arc::downgrade(&follower);
+        node.on_system(SUBJECT, Role::Client).ordered().request_raw(move |call| {
+            let copy = source.upgrade().and_then(|source| source.encode_for(&call.payload));
             let none = || HandlerError::new(ErrorCode::NotFound, "this node has no policy");
-            std::future::ready(copy.map(|copy| copy.encode()).ok_or_else(none))
+            std::future::ready(copy.ok_or_else(none))
+        })?;
+        node.on_system(IDENTITY_SUBJECT, Role::Client).ordered().request_raw(|call| {
+            let identity = call.peer.identity().map(ToString::to_string);
+            std::future::ready(Ok(Bytes::from(identity.unwrap_or_default())))
         })?;
         node.spawn_task(Arc::clone(&follower).follow(node.weak(), node.events()));
         Ok(follower)
@@ -170,7 +186,12 @@ impl PolicyFollower {
                     Some(if is_fetched { Duration::ZERO } else { RETRY_DELAY })
                 }
                 PolicyStep::Forget => Some(Duration::ZERO),
-                PolicyStep::Keep => None,
+                PolicyStep::Keep => {
+                    // The copy may be from a file.
+                    let policy = node.guard().policy();
+                    self.identify(&node, policy.definition(), &survey).await;
+                    None
+                }
             };
             self.announce(&node, &survey);
         }
@@ -201,10 +222,22 @@ impl PolicyFollower {
         let mut copy = if kind == SourceKind::Own {
             self.member()?.applied?
         } else {
-            let answer = node.system_request(from, SUBJECT, Bytes::new()).timeout(timeout).await;
-            let copy = answer.map_err(std::io::Error::other).and_then(|it| PolicyCopy::decode(&it));
+            let ask = async |held: Option<PolicyCopy>| {
+                let version = held.as_ref().map(|it| it.version.to_string()).unwrap_or_default();
+                let answer =
+                    node.system_request(from, SUBJECT, version.into()).timeout(timeout).await;
+                answer.map(|answer| PolicyCopy::decode(&answer, held.as_ref()))
+            };
+            let held = self.copy.borrow().clone();
+            let copy = match ask(held).await {
+                // The patches do not lead from this node's copy to the source's.
+                Ok(Err(_)) => ask(None).await,
+                answer => answer,
+            };
+            let copy = copy.map_err(std::io::Error::other).flatten();
             copy.inspect_err(|error| tracing::debug!(%from, %error, "no access policy")).ok()?
         };
+        self.identify(node, &copy.definition, survey).await;
         copy.is_local = kind.is_of_store();
         if kind == SourceKind::Hub && survey.is_hub_a_client {
             copy = copy.without_credentials();
@@ -213,16 +246,43 @@ impl PolicyFollower {
         selector.accepts(copy.version, kind).then(|| self.hold(node, &mut selector, copy))
     }
 
+    /// This node's copy, for a node that has the version in `request`, if any.
+    fn encode_for(&self, request: &[u8]) -> Option<Bytes> {
+        let (patches, copy) = (self.patches.lock(), self.copy.borrow().clone()?);
+        let held = std::str::from_utf8(request).ok().and_then(PolicyVersion::parse);
+        let patches = held.and_then(|held| patches.since(held));
+        Some(patches.map_or_else(|| copy.encode(), |patches| copy.encode_patches(&patches)))
+    }
+
+    /// Asks a member who this node is, unless the policy has its key. A command has the key of its
+    /// token, and others may be known only to an allow-list file.
+    async fn identify(&self, node: &Node, definition: &Definition, survey: &PolicySurvey) {
+        let is_known = |key| definition.identities.values().any(|it| it.keys.contains(&key));
+        let is_unknown = node.keys().map(KeyPair::public).is_some_and(|key| !is_known(key));
+        // A member's own replica is its first source.
+        let member = survey.sources.iter().find(|it| it.kind.is_of_store());
+        if let Some(member) = member.filter(|it| is_unknown && it.kind == SourceKind::Member)
+            && self.identified.swap(definition.revision, Ordering::Relaxed) != definition.revision
+            && let Ok(answer) = node
+                .system_request(&member.node, IDENTITY_SUBJECT, Bytes::new())
+                .timeout(CONFIRM_DELAY)
+                .await
+            && let Some(identity) = std::str::from_utf8(&answer).ok().and_then(|it| it.parse().ok())
+        {
+            node.set_seen_as(identity);
+        }
+    }
+
     async fn confirm(&self, node: &Node, sources: &[PolicySource]) {
         let kv = self.kv(node).with_timeout(CONFIRM_DELAY);
         // The local replica may have news meanwhile, which must not wait for a timeout.
-        let definition = tokio::select! {
+        let stored = tokio::select! {
             biased;
-            read = kv.policy() => read,
+            read = kv.stored_policy() => read,
             () = self.wake.notified() => return self.wake.notify_one(),
         };
-        let (Ok(definition), Some(cluster)) = (definition, kv.client().cluster()) else { return };
-        let copy = PolicyCopy::of_store(cluster, Arc::new(definition));
+        let (Ok(stored), Some(cluster)) = (stored, kv.client().cluster()) else { return };
+        let copy = PolicyCopy::of_store(cluster, stored.definition, stored.ledger.session_changes);
         let mut selector = self.selector.lock();
         selector.confirmed(copy.as_ref().map(|copy| copy.version), sources);
         if let Some(copy) = copy.filter(|copy| Some(copy.version) != self.version()) {
@@ -242,10 +302,23 @@ impl PolicyFollower {
     }
 
     fn hold(&self, node: &Node, selector: &mut PolicySelector, copy: PolicyCopy) {
-        let (revision, enforced) = (copy.version.revision, copy.definition.enforced);
-        tracing::info!(revision, enforced, "applying the access policy");
+        let (revision, enforced) = (copy.definition.revision, copy.definition.enforced);
+        let before = self.copy.borrow().clone();
+        if before.as_ref().is_none_or(|it| {
+            it.definition.revision != revision || it.version.cluster != copy.version.cluster
+        }) {
+            tracing::info!(revision, enforced, "applying the access policy");
+        }
+        let revived = before.iter().flat_map(|it| revived(&it.definition, &copy.definition));
+        let revived = Vec::from_iter(revived);
+        if !revived.is_empty() {
+            self.revived.send_replace(revived);
+        }
         selector.hold(copy.version, copy.is_local);
+        let mut patches = self.patches.lock();
+        patches.record(before.as_ref(), &copy);
         self.copy.send_replace(Some(copy));
+        drop(patches);
         self.install(node, selector);
     }
 
@@ -261,7 +334,7 @@ impl PolicyFollower {
     }
 
     fn announce(&self, node: &Node, survey: &PolicySurvey) {
-        let version = self.version().map(|version| version.to_string());
+        let version = self.copy.borrow().as_ref().map(PolicyCopy::label);
         let is_source =
             survey.sources.iter().any(|it| matches!(it.kind, SourceKind::Hub | SourceKind::Own));
         for (label, is_due) in [(LABEL, is_source), (HUB_POLICY_LABEL, survey.is_hub)] {
@@ -282,6 +355,7 @@ impl PolicyFollower {
 
     fn survey(&self, node: &Node) -> PolicySurvey {
         let (mut survey, allowed) = (PolicySurvey::default(), node.allow_list());
+        let dialing = self.copy.borrow().clone().filter(|_| node.address().is_none());
         if let Some(member) = &*self.member.lock() {
             let version = member.applied.as_ref().map(|copy| copy.version);
             survey.sources.push(PolicySource {
@@ -305,7 +379,10 @@ impl PolicyFollower {
             } else {
                 return;
             };
-            let version = linked.labels.get(label).and_then(|text| PolicyVersion::parse(text));
+            let version = linked.labels.get(label).and_then(|text| {
+                let sufficient = dialing.as_ref().filter(|held| held.suffices_for_dialing(text));
+                sufficient.map(|held| held.version).or_else(|| PolicyVersion::parse(text))
+            });
             survey.sources.push(PolicySource { node: linked.node.clone(), kind, version });
         });
         survey
@@ -341,6 +418,6 @@ async fn news(events: &mut Events, has_copy: bool) {
     }
 }
 
-fn now(node: &Node) -> SystemTime {
+pub(super) fn now(node: &Node) -> SystemTime {
     UNIX_EPOCH + Duration::from_millis(node.wall().unix_ms())
 }

@@ -1,16 +1,23 @@
 //! Shell: What a member of the store does for the policy: it offers its replica's policy to its own
-//! node, and while it leads, it moves the journal of changes to the audit topic.
+//! node, and holds the cluster's keys. While it leads, it refuses changes that would lock the cluster
+//! out, removes unused keys, and moves the journal of changes to the audit topic.
 
+mod cluster_keys;
+mod gate;
 mod journal;
+pub(super) mod sessions;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::AbortHandle;
 use zmesh_base::watch;
+use zmesh_protocol::access::Change;
 
 use super::copy::PolicyCopy;
 use super::follower::{LocalReplicas, PolicyFollower};
+use crate::codec::Feature;
+use crate::error::Effect;
 use crate::kv::Kv;
 use crate::kv::command::policy::{PolicyCommand, PolicyTable};
 use crate::log::Log;
@@ -20,6 +27,8 @@ use crate::replica::leader_task::{Leader, LeaderTask, TaskError, spawn_leader_ta
 
 /// How often a replica that is opening its directory is asked for its cluster.
 const CLUSTER_POLL: Duration = Duration::from_millis(5);
+/// The delay before a revocation is repeated.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The link between a node's replicas and its policy. Dropping it ends that.
 #[derive(Debug)]
@@ -37,11 +46,25 @@ impl Membership {
     ) -> Self {
         let (follower, weak) = (PolicyFollower::of(node), node.weak());
         let kv = Kv::local(&weak, store);
+        if node.keys().is_some() {
+            store.set_gate(gate::PolicyGate::new(node, store, log));
+        }
+        let upkeep = sessions::CredentialUpkeep::new(node, tables.clone());
+        let mut tasks = vec![
+            spawn_leader_task(store, move || upkeep.clone()),
+            node.spawn_task(cluster_keys::maintain(node.weak(), tables.clone())).abort_handle(),
+            node.spawn_task(repeat_revocations(node.weak())).abort_handle(),
+        ];
         let log = (!log.is_empty()).then(|| Log::local(&weak, log.to_vec()));
-        let member = LocalReplicas { store: store.as_local(), log: log.clone(), applied: None };
+        let member = LocalReplicas {
+            store: store.as_local(),
+            log: log.clone(),
+            applied: None,
+            cluster_key: None,
+        };
         follower.update_member(|own| *own = Some(member));
         let audit = log.map(|log| ChangeAudit { kv, log, tables: tables.clone() });
-        let audit = audit.map(|audit| spawn_leader_task(store, move || audit.clone()));
+        tasks.extend(audit.map(|audit| spawn_leader_task(store, move || audit.clone())));
         let (store, shared) = (store.clone(), Arc::clone(&follower));
         let offering = node.spawn_task(async move {
             tokio::select! {
@@ -50,7 +73,8 @@ impl Membership {
                 () = offer(&shared, &store, tables) => {}
             }
         });
-        Self { follower, tasks: audit.into_iter().chain([offering.abort_handle()]).collect() }
+        tasks.push(offering.abort_handle());
+        Self { follower, tasks }
     }
 }
 
@@ -75,13 +99,47 @@ async fn offer(
                 None => tokio::time::sleep(CLUSTER_POLL).await,
             }
         };
-        let definition = tables.borrow_and_update().definition.clone();
-        let applied = PolicyCopy::of_store(cluster, Arc::new(definition));
+        let table = Arc::clone(&tables.borrow_and_update());
+        let applied =
+            PolicyCopy::of_store(cluster, table.definition.clone(), table.ledger.session_changes);
         follower.update_member(|own| {
             if let Some(own) = own {
                 own.applied = applied;
+                own.cluster_key = table.ledger.cluster_keys.first().map(|key| key.public);
             }
         });
+    }
+}
+
+/// Revokes again what this node knows as revoked, if the store has been recovered without that.
+async fn repeat_revocations(node: Node) {
+    let mut revived = PolicyFollower::of(&node).revived.subscribe();
+    while revived.changed().await.is_ok() {
+        let keys = revived.borrow_and_update().clone();
+        loop {
+            let access = node.access();
+            let changes = keys.iter().copied().map(Change::RevokeKey).collect();
+            match access.has(Feature::FinalRevocations).await {
+                // At this level, an administrator may undo a revocation.
+                Ok(false) => break,
+                Ok(true) => match access.amend(Vec::new(), changes).await {
+                    Ok(_) => {
+                        break tracing::warn!(
+                            count = keys.len(),
+                            "repeated revocations that the store had lost"
+                        );
+                    }
+                    Err(error)
+                        if error.effect() == Effect::None && !error.code().is_retryable() =>
+                    {
+                        break tracing::warn!(%error, "cannot repeat revocations that the store has lost");
+                    }
+                    Err(_) => {}
+                },
+                Err(_) => {}
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
     }
 }
 
@@ -104,7 +162,7 @@ impl LeaderTask for ChangeAudit {
             Err(_idle) => return Ok(()),
         };
         journal::append_changes(&self.log, &Vec::from_iter(table.journal.iter().cloned())).await?;
-        self.kv.change_policy(&PolicyCommand::Audited(table.definition.revision)).await??;
+        self.kv.change_policy(&PolicyCommand::Audited(table.position())).await??;
         Ok(())
     }
 }

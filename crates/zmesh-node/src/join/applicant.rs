@@ -11,6 +11,7 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use zmesh_protocol::join::{Admission, Application, SUBJECT, Token};
 
+use super::replacements::replacement;
 use crate::error::ErrorCode;
 use crate::id::{Incarnation, NodeId, RequestId};
 use crate::keys::{KeyPair, Proof};
@@ -88,16 +89,8 @@ impl Applicant<'_> {
         let (high, low) = uuid::Uuid::new_v4().as_u64_pair();
         let incarnation = Incarnation((high ^ low).max(1));
         let mut links = MemberLinks::new();
-        for (number, address) in (1..).zip(addresses) {
-            let id = LinkId(number);
-            let dialed = transport.dial_eagerly(id, address, RoutingId::new(incarnation, number));
-            let problem = dialed.map_or_else(|it| it.to_string(), |()| "no response".to_owned());
-            let (address, asked) = (address.clone(), 0);
-            let (is_ready, is_refused, was_ready) = (false, false, false);
-            links.insert(
-                id,
-                MemberLink { address, is_ready, is_refused, was_ready, asked, problem },
-            );
+        for address in addresses {
+            dial(&mut transport, &mut links, address.clone(), incarnation);
         }
         let exchange = self.exchange(&mut transport, &mut links, incarnation, timeout);
         let decided = tokio::time::timeout(timeout, exchange).await;
@@ -112,6 +105,8 @@ impl Applicant<'_> {
         from: Incarnation,
         timeout: Duration,
     ) -> Option<Result<Admission, ApplyError>> {
+        // The links that replace these are not replaced again.
+        let named = links.last_key_value().map_or(0, |(id, _)| id.0);
         let mut pause = Box::pin(tokio::time::sleep(Duration::ZERO));
         while !links.values().all(|link| link.is_refused) {
             while let Some(report) = transport.next_report() {
@@ -129,8 +124,17 @@ impl Applicant<'_> {
             match (event, next) {
                 (Some(event), _) => {
                     let was_idle = next.is_none();
+                    let closed =
+                        if let Event::Closed { link, .. } = &event { Some(*link) } else { None };
                     if let Some(decision) = handle(links, event) {
                         return Some(decision);
+                    }
+                    if let Some(id) = closed.filter(|id| id.0 <= named)
+                        && let Some(member) =
+                            replacement(self.token, &links.get(&id)?.address).await
+                    {
+                        dial(transport, links, member.address, from);
+                        links.remove(&id);
                     }
                     if was_idle {
                         pause.set(tokio::time::sleep(Duration::ZERO));
@@ -188,12 +192,27 @@ impl Applicant<'_> {
         let has_expired = self.token.until().is_some_and(|until| until <= SystemTime::now());
         ApplyError::Refused(if has_expired {
             "the join token has expired; ask for a new one".to_owned()
+        } else if self.token.cluster_key().is_some() {
+            format!("the join token is revoked, or another cluster has its addresses ({problems})")
         } else {
             format!(
                 "the join token is revoked, or the members that it names were replaced ({problems})"
             )
         })
     }
+}
+
+fn dial(
+    transport: &mut NativeTransport,
+    links: &mut MemberLinks,
+    address: Address,
+    from: Incarnation,
+) {
+    let id = LinkId(links.last_key_value().map_or(1, |(last, _)| last.0 + 1));
+    let dialed = transport.dial_eagerly(id, &address, RoutingId::new(from, id.0));
+    let problem = dialed.map_or_else(|it| it.to_string(), |()| "no response".to_owned());
+    let (is_ready, is_refused, was_ready) = (false, false, false);
+    links.insert(id, MemberLink { address, is_ready, is_refused, was_ready, asked: 0, problem });
 }
 
 /// Records an event, and returns the decision that it brings, if any.

@@ -1,7 +1,7 @@
 //! Shell: Keeps a program with a join token admitted.
 //!
 //! The program presents its token when it starts, and again whenever it has no link to a member:
-//! the policy keeps only so many temporary keys, and may have dropped this one.
+//! a temporary key is removed once it has been unused for a while.
 
 use std::time::Duration;
 

@@ -49,10 +49,11 @@ async fn admit(call: Call, log_groups: u16) -> Result<Bytes, HandlerError> {
     if list.role(&key) == Role::Revoked {
         let timeout = call.peer.time_left().unwrap_or(Duration::ZERO);
         let (access, mut policies) = (access.with_timeout(timeout), node.guard().changes());
-        let revision = access.change([Change::Redeem(redemption)]).await.map_err(failed)?;
+        access.change([Change::Redeem(redemption)]).await.map_err(failed)?;
         tracing::info!(identity = %name, %role, %key, "a join token has admitted a key");
         // The newcomer dials as soon as it has the reply.
-        let applied = async { policies.wait_for(|it| it.revision() >= revision).await.is_ok() };
+        let applied =
+            async { policies.wait_for(|it| it.identify_key(&key).is_some()).await.is_ok() };
         let _is_applied = tokio::time::timeout(timeout, applied).await;
     }
     let admission = Admission { name, role, log_groups, members: super::members(&node) };
@@ -88,9 +89,10 @@ fn decide(
     }
 }
 
-/// Only a rejection is final; after any other error the newcomer applies again.
+/// Only a rejection is final; after any other error the newcomer applies again. So it does if the
+/// policy is full, because unused keys expire.
 fn failed(error: access::Error) -> HandlerError {
-    if matches!(error, access::Error::Rejected(_)) {
+    if matches!(&error, access::Error::Rejected(it) if *it != Rejected::TooLarge) {
         HandlerError::refused(error.to_string())
     } else {
         HandlerError::new(ErrorCode::Busy, format!("{}: {error}", error.code()))

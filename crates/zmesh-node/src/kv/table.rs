@@ -12,6 +12,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_protocol::access::amendment::Amendment;
+use zmesh_protocol::access::ledger::StoredPolicy;
 use zmesh_protocol::access::{Definition, Rejected};
 
 use super::command::ceiling::Ceiling;
@@ -154,6 +156,10 @@ zmesh_protocol::table! {
     [24] AccessPolicy => ChangePolicy {
         command: PolicyCommand as Json
     } -> Result<u64, Rejected> as Tagged<24, Json>;
+    /// A [`ChangePolicy`] that also edits the ledger of credentials.
+    [28] FinalRevocations => AmendPolicy {
+        amendment: Amendment as Json
+    } -> Result<u64, Rejected> as Tagged<24, Json>;
     /// A restriction and another command, which the server separates first.
     [30] Permissions => RestrictedCommand { rest: Bytes as Rest } -> Bytes as Rest;
 }
@@ -220,6 +226,8 @@ zmesh_protocol::table! {
 
     /// Gets the access policy.
     [24] AccessPolicy => GetPolicy {} -> Definition as Tagged<25, Json>;
+    /// Gets the access policy with its ledger.
+    [28] FinalRevocations => GetStoredPolicy {} -> StoredPolicy as Tagged<28, Json>;
     /// A restriction and another query, which the server separates first.
     [30] Permissions => RestrictedQuery { rest: Bytes as Rest } -> Bytes as Rest;
 }

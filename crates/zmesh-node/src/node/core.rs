@@ -93,6 +93,8 @@ pub(crate) enum Output<T> {
     Allow(Arc<AllowList>),
     /// Answer a forwarded request.
     Answer(ReplyTo, Result<(Format, Bytes), HandlerError>),
+    /// Answer the lookups of join tokens with these keys of the cluster.
+    AnswerLookups(crate::id::NodeId, Vec<crate::keys::KeyPair>),
     /// Dispatch a request or a tick to the handlers.
     Deliver(Inbound),
     /// Record that the policy did not allow a message of this node.

@@ -170,6 +170,7 @@ impl Driver {
             match output {
                 Output::Allow(list) => self.transport.allow(list),
                 Output::Answer(to, outcome) => self.dispatcher.answer_forwarded(to, outcome),
+                Output::AnswerLookups(name, keys) => self.transport.answer_lookups(&name, keys),
                 Output::Deliver(delivery) => {
                     self.delivered = true;
                     self.dispatcher.deliver(delivery);
@@ -411,6 +412,7 @@ impl Drop for Driver {
                 | Output::Denied(_)
                 | Output::RightsChanged(_)
                 | Output::Answer(..)
+                | Output::AnswerLookups(..)
                 | Output::Deliver(_)
                 | Output::Dial { .. }
                 | Output::HangUp(_) => {}

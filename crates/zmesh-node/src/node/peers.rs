@@ -29,6 +29,8 @@ pub(crate) const RELAYED_LABEL: &str = "_publish.relayed";
 pub(crate) const IDENTITY_LABEL: &str = "_site.identity";
 /// The label that a node announces when it dials another site. Keys of any role may announce it.
 pub(crate) const UPLINK_LABEL: &str = "_site.uplink";
+/// The label in which members and gateways announce their access policy. Only a peer's key may set it.
+pub(crate) const POLICY_LABEL: &str = "_policy";
 /// The label in which a hub announces its access policy. Only nodes that have dialed it read it.
 pub(crate) const HUB_POLICY_LABEL: &str = "_policy.hub";
 /// The label of a short-lived node, such as a CLI command. Such a node is not advertised to other

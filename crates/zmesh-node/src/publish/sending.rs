@@ -72,6 +72,11 @@ impl Publish {
         let _pending = (topic.is_some() || via.is_some()).then(|| service.pending());
         // Futures that the burst path does not need are boxed, to keep this future small.
         if let Some(topic) = &topic {
+            // The members check only the append, and subscribers trust the topic.
+            if node.keys().is_some() && node.guard().policy().revision() == 0 {
+                Box::pin(topic.client()).await?;
+                Box::pin(node.first_policy()).await;
+            }
             admit(&content)?;
             Box::pin(topic.append(kept::record(&node, &content))).await?;
         }

@@ -5,6 +5,7 @@
 mod admission;
 mod bootstrap;
 mod disk_gauge;
+pub(crate) mod gate;
 mod handle;
 pub(crate) mod leader_task;
 mod members;

@@ -55,6 +55,8 @@ impl Overview {
             disk_free_bytes: None,
             failing_tasks: Vec::new(),
             resources: None,
+            expiring_credentials: Vec::new(),
+            unlinked_members: Vec::new(),
         };
         overview.count("handler", &node.handled());
         overview

@@ -75,6 +75,9 @@ impl Overview {
         overview.disk_free_bytes = replica.and_then(|replica| replica.disk_free_bytes(node));
         if replica.is_some() {
             overview.resources = Some(resources(node, log).await);
+            overview.expiring_credentials = node.access().expiring();
+            let links = overview.status.member_links().filter(|(_, is_linked)| !is_linked);
+            overview.unlinked_members = links.map(|(member, _)| member.clone()).collect();
         }
         // A program may pass the replica of its own state machine, which knows no query of the store.
         let has_store = overview.status.labels.contains_key(&format!("_{SERVICE}.raft"));

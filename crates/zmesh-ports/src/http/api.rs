@@ -23,6 +23,7 @@ mod messages;
 mod mirrors;
 mod monitor;
 mod outbox;
+mod policy;
 mod publications;
 mod scheduled;
 mod status;
@@ -44,6 +45,7 @@ pub(super) async fn handle(
 ) -> Result<Response<Body>, HttpProblem> {
     contract::check(route, request)?;
     let result = match route {
+        HttpRoute::Access => policy::describe(mesh, request),
         HttpRoute::Call { subject } => messages::call(mesh, request, subject).await,
         HttpRoute::DeadLetter { topic, group, offset } => {
             dead_letters::one(mesh, request, groups::named(mesh, topic, group)?, offset).await

@@ -95,7 +95,9 @@ fn contracts(route: HttpRoute<'_>) -> Vec<Contract> {
         HttpRoute::Feed { .. } => {
             vec![get(&[]), put(&["prefix", "topic", "current_keys"]), delete(&[])]
         }
-        HttpRoute::Feeds | HttpRoute::Mirrors | HttpRoute::Outbox => vec![get(&[])],
+        HttpRoute::Access | HttpRoute::Feeds | HttpRoute::Mirrors | HttpRoute::Outbox => {
+            vec![get(&[])]
+        }
         HttpRoute::Promotion => vec![post(&[])],
         HttpRoute::Queue { .. } => vec![get(&[]), put(QUEUE_OPTIONS), delete(&[])],
         HttpRoute::MonitorHistory => vec![get(&["node", "topic", "group"])],

@@ -141,6 +141,11 @@ impl Numbers {
         if replicas.is_empty() {
             return;
         }
+        let mut linked =
+            text.gauge("zmesh_member_linked", "Whether this member has a link to another.");
+        for (member, is_linked) in self.status.member_links() {
+            linked.with(&[("member", member.as_str())], is_linked);
+        }
         let mut up = text.gauge("zmesh_replica_running", "Whether the replica is running.");
         for (service, replica) in &replicas {
             up.with(&[("service", service)], replica.running().is_some());

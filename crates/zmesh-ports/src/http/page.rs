@@ -33,6 +33,7 @@ const FILES: &[(&str, &str)] = files![
     "/parts.js",
     "/style.css",
     "/value.js",
+    "/views/access.js",
     "/views/alerts.js",
     "/views/group.js",
     "/views/groups.js",

@@ -8,6 +8,7 @@ use super::problem::HttpProblem;
 /// A route. Its path parameters are still percent-encoded.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) enum HttpRoute<'a> {
+    Access,
     Call { subject: &'a str },
     DeadLetter { topic: &'a str, group: &'a str, offset: &'a str },
     DeadLetters { topic: &'a str, group: &'a str },
@@ -72,6 +73,7 @@ impl<'a> HttpRoute<'a> {
             ["metrics"] => Self::Metrics,
             ["openapi.json"] => Self::OpenApi,
             ["readyz"] => Self::Readyz,
+            ["v1", "access"] => Self::Access,
             ["v1", "calls", subject] => Self::Call { subject },
             ["v1", "feeds"] => Self::Feeds,
             ["v1", "feeds", name] => Self::Feed { name },
@@ -121,6 +123,7 @@ impl<'a> HttpRoute<'a> {
     /// Returns the path template, with placeholders for the parameters.
     pub(super) const fn pattern(self) -> &'static str {
         match self {
+            Self::Access => "/v1/access",
             Self::Call { .. } => "/v1/calls/{subject}",
             Self::DeadLetter { .. } => "/v1/topics/{topic}/groups/{group}/dead/{offset}",
             Self::DeadLetters { .. } => "/v1/topics/{topic}/groups/{group}/dead",

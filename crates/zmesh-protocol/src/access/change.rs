@@ -17,10 +17,19 @@ use crate::keys::{PublicKey, Role};
 
 /// What a full policy keeps free, so that it can still be tightened.
 const RESERVE_BYTES: usize = 64 << 10;
-/// How many temporary keys an identity keeps. The owner of a dropped key joins again.
+/// How many temporary keys an identity keeps under [`SessionLimit::Count`].
 const TEMPORARY_KEYS_MAX: usize = 256;
 /// How many keys join tokens can give one identity.
-const KEYS_MAX: usize = 1_024;
+const KEYS_MAX: usize = zmesh_base::limit::IDENTITY_KEYS;
+
+/// What limits the temporary keys.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum SessionLimit {
+    /// At feature level 4, a new key displaces the oldest.
+    Count,
+    /// Only the size of the policy does, because unused keys expire.
+    Size,
+}
 
 /// One edit of a [`Definition`].
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -55,7 +64,8 @@ pub enum Change {
     Redeem(Redemption),
     /// Revokes the credentials of an identity, and frees its name. Its rules remain.
     RemoveIdentity(NodeId),
-    /// Replaces everything but the revision.
+    /// Replaces everything but the revision. From feature level 5 on, it undoes no revocation, leaves
+    /// the temporary keys as they are, and revokes the tokens that it lacks.
     Replace(Definition),
     /// Revokes an identity with its keys and tokens. No join token can claim its name.
     RevokeIdentity(NodeId),
@@ -124,12 +134,14 @@ pub enum Rejected {
 impl Definition {
     /// Returns the definition after `changes`. It has the next revision, unless nothing changed.
     ///
+    /// From feature level 5 on, the store also keeps revoked credentials out of the result.
+    ///
     /// # Errors
     ///
     /// [`Rejected`]: one of the changes is not possible.
     pub fn changed(&self, changes: &[Change], now: SystemTime) -> Result<Self, Rejected> {
         let mut next = self.clone();
-        changes.iter().try_for_each(|change| next.apply(change, now))?;
+        changes.iter().try_for_each(|change| next.apply(change, now, SessionLimit::Count))?;
         if next == *self {
             return Ok(next);
         }
@@ -139,16 +151,26 @@ impl Definition {
             account.temporary_keys.retain(|key| account.keys.contains(key));
             account.tokens.retain(|_, token| !has_expired(token.until, now));
         }
-        next.validate().map_err(|invalid| Rejected::Invalid(invalid.0))?;
+        next.check(changes).map(|()| next)
+    }
+
+    /// Checks the result of `changes`.
+    pub(super) fn check(&self, changes: &[Change]) -> Result<(), Rejected> {
+        self.validate().map_err(|invalid| Rejected::Invalid(invalid.0))?;
         let reserve = if changes.iter().all(Change::may_use_reserve) { 0 } else { RESERVE_BYTES };
-        if next.encode().len() + reserve > POLICY_BYTES_MAX {
+        if self.encode().len() + reserve > POLICY_BYTES_MAX {
             Err(Rejected::TooLarge)
         } else {
-            Ok(next)
+            Ok(())
         }
     }
 
-    fn apply(&mut self, change: &Change, now: SystemTime) -> Result<(), Rejected> {
+    pub(super) fn apply(
+        &mut self,
+        change: &Change,
+        now: SystemTime,
+        limit: SessionLimit,
+    ) -> Result<(), Rejected> {
         match change {
             Change::AddIdentity(name, account) => self.add_identity(name, account.clone()),
             Change::AddJoinToken(token) => self.add_join_token(token, now)?,
@@ -164,7 +186,7 @@ impl Definition {
             Change::Grant(rule) => {
                 self.rules.insert(rule.clone());
             }
-            Change::Redeem(redemption) => self.redeem(redemption, now)?,
+            Change::Redeem(redemption) => self.redeem(redemption, now, limit)?,
             Change::RemoveIdentity(name) => {
                 self.revoke(name)?;
                 self.identities.remove(name);
@@ -268,7 +290,12 @@ impl Definition {
         Ok(())
     }
 
-    fn redeem(&mut self, redemption: &Redemption, now: SystemTime) -> Result<(), Rejected> {
+    fn redeem(
+        &mut self,
+        redemption: &Redemption,
+        now: SystemTime,
+        limit: SessionLimit,
+    ) -> Result<(), Rejected> {
         let Redemption { token, name, role, key, temporary } = redemption;
         let before = self.identities.get(name);
         if before.is_some_and(|it| it.keys.contains(key) && it.role_at(now) != Role::Revoked) {
@@ -298,7 +325,11 @@ impl Definition {
         if !is_its_name || !before.is_none_or(|it| it.is_open_to(*role, now)) {
             return Err(Rejected::Name(name.clone()));
         }
-        if before.is_some_and(|it| it.keys.len() >= KEYS_MAX) {
+        let is_full = |account: &Account| match limit {
+            SessionLimit::Count => account.keys.len() >= KEYS_MAX,
+            SessionLimit::Size => !temporary && account.lasting_keys().count() >= KEYS_MAX,
+        };
+        if before.is_some_and(is_full) {
             return Err(Rejected::Invalid(format!("{name} has {KEYS_MAX} keys; revoke some")));
         }
         let new = Account { discoverable: token.discoverable, ..Account::new(*role) };
@@ -308,7 +339,7 @@ impl Definition {
         account.joined = true;
         account.keys.insert(*key);
         account.temporary_keys.extend(temporary.then_some(*key));
-        if account.temporary_keys.len() > TEMPORARY_KEYS_MAX {
+        if limit == SessionLimit::Count && account.temporary_keys.len() > TEMPORARY_KEYS_MAX {
             account.keys.remove(&account.temporary_keys.remove(0));
         }
         Ok(())

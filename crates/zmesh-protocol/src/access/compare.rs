@@ -4,6 +4,7 @@
 
 use super::definition::{Account, Definition};
 use super::quota::Quota;
+use super::revocation::tokens;
 use crate::keys::Role;
 
 impl Definition {
@@ -23,7 +24,9 @@ impl Definition {
         let removed = self.identities.keys().filter(|name| !next.identities.contains_key(*name));
         lines.extend(removed.map(|name| format!("remove identity {name}")));
         let (before, after) = (&self.revoked_keys, &next.revoked_keys);
-        lines.extend(after.difference(before).map(|key| format!("revoke key {key}")));
+        let tokens = tokens(self);
+        let revoked = after.difference(before).filter(|key| !tokens.contains_key(key));
+        lines.extend(revoked.map(|key| format!("revoke key {key}")));
         lines.extend(before.difference(after).map(|key| format!("forget revoked key {key}")));
         lines.extend(next.rules.difference(&self.rules).map(|rule| format!("grant {rule}")));
         lines.extend(self.rules.difference(&next.rules).map(|rule| format!("withdraw {rule}")));

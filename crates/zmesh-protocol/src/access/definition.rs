@@ -19,20 +19,22 @@ use crate::id::NodeId;
 use crate::keys::{PublicKey, Role};
 
 /// The maximum size of an encoded policy.
-pub const POLICY_BYTES_MAX: usize = 2 << 20;
+pub const POLICY_BYTES_MAX: usize = zmesh_base::limit::POLICY_BYTES;
 
 /// The identities, rules, quotas and join tokens of a cluster. It contains no secret.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Definition {
-    /// Increases with every change; 0 if the cluster has never had a policy.
+    /// Increases with every change, except when programs start and stop; 0 if the cluster has never
+    /// had a policy.
     pub revision: u64,
     /// Whether clients are limited to what rules allow. Identities apply in either case.
     pub enforced: bool,
     /// The identities, by name.
     pub identities: BTreeMap<NodeId, Account>,
-    /// Keys that may not connect, unless a node's allow-list file has them.
+    /// Keys that may not connect, unless a node's allow-list file has them. For a week, it also has
+    /// the keys and hashes of revoked tokens.
     #[serde(deserialize_with = "text::keys")]
     pub revoked_keys: BTreeSet<PublicKey>,
     /// What clients may do.

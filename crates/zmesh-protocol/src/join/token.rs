@@ -1,8 +1,9 @@
 //! The join token as its holder has it.
 //!
-//! The text is `zmj_` and unpadded URL-safe base64 of the secret, a MessagePack array and a
+//! The text is `zmj_` and unpadded URL-safe base64 of the secret, its terms in MessagePack and a
 //! CRC-32C. The checksum only detects typing errors: the cluster enforces its own record of the
-//! role and the expiry.
+//! role and the expiry. Terms with a key of the cluster are a map instead of an array, so that
+//! earlier releases skip that key.
 //!
 //! Pure. Invariant: only [`Token::reveal`] discloses the secret.
 
@@ -17,7 +18,7 @@ use zeroize::Zeroizing;
 use super::Contact;
 use crate::access::JoinToken;
 use crate::id::NodeId;
-use crate::keys::{KEY_BYTES, KeyPair, Role, Secret};
+use crate::keys::{KEY_BYTES, KeyPair, PublicKey, Role, Secret};
 use crate::protocol::payload;
 
 const PREFIX: &str = "zmj_";
@@ -43,6 +44,8 @@ struct Terms {
     /// Seconds since 1970.
     until: Option<u64>,
     kind: Kind,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    cluster_key: Option<PublicKey>,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -66,6 +69,7 @@ impl Token {
             name: record.name.clone(),
             until: record.until.map(|until| seconds(until).as_secs()),
             kind: if record.single_use { Kind::Once } else { Kind::Reusable },
+            cluster_key: None,
         };
         let token = Self { secret, terms };
         record.key = token.applicant().public();
@@ -78,7 +82,10 @@ impl Token {
     pub fn of_administrator(secret: Secret, cluster: &str, name: NodeId) -> Self {
         let (cluster, name, kind) = (cluster.to_owned(), Some(name), Kind::Identity);
         let (members, role, until) = (Vec::new(), Role::Admin, None);
-        Self { secret, terms: Terms { cluster, members, role, name, until, kind } }
+        Self {
+            secret,
+            terms: Terms { cluster, members, role, name, until, kind, cluster_key: None },
+        }
     }
 
     /// The same token with other members.
@@ -87,6 +94,19 @@ impl Token {
     pub fn with_members(mut self, members: &[Contact]) -> Self {
         self.terms.members = members.iter().take(MEMBERS_MAX).cloned().collect();
         self
+    }
+
+    /// The same token with another [key of the cluster](Self::cluster_key).
+    #[must_use]
+    pub fn with_cluster_key(mut self, key: Option<PublicKey>) -> Self {
+        self.terms.cluster_key = key;
+        self
+    }
+
+    /// The key with which the token recognizes members that have replaced those which it names.
+    /// Tokens from below feature level 5 have none.
+    pub const fn cluster_key(&self) -> Option<PublicKey> {
+        self.terms.cluster_key
     }
 
     /// The name of the mesh.
@@ -112,7 +132,11 @@ impl Token {
     /// The text of the token. Anyone who has it can join.
     #[expect(clippy::missing_panics_doc, reason = "names and numbers always encode")]
     pub fn reveal(&self) -> String {
-        let terms = rmp_serde::to_vec(&self.terms).expect("names and numbers always encode");
+        let terms = match self.terms.cluster_key {
+            Some(_) => rmp_serde::to_vec_named(&self.terms),
+            None => rmp_serde::to_vec(&self.terms),
+        };
+        let terms = terms.expect("names and numbers always encode");
         let checksum = checksum(self.secret.as_bytes(), &terms);
         let bytes = Zeroizing::new([&self.secret.as_bytes()[..], &terms, &checksum].concat());
         format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(&bytes[..]))

@@ -17,7 +17,9 @@ use std::ops::Range;
 use std::time::Duration;
 
 use zmesh_base::feature::Feature;
-use zmesh_node::access::{Access, Definition};
+use zmesh_node::__private::stored_policy;
+use zmesh_node::access::Access;
+use zmesh_protocol::access::ledger::StoredPolicy;
 
 use super::elements::{CollectionBuilder, line_of};
 use super::leased::Leased;
@@ -275,7 +277,7 @@ impl Export {
         &self,
         mut view: PinnedView,
         version_min: u32,
-        mirrored_policy: Option<Definition>,
+        mirrored_policy: Option<StoredPolicy>,
         out: W,
         progress: Progress<'_>,
     ) -> Result<Writer<W>, ExportError> {
@@ -288,16 +290,23 @@ impl Export {
         let is_typed = !as_rows && view.has_attributes(&self.range, |key| !is_note(key)).await?;
         let policy = match (&self.access, mirrored_policy) {
             (Some(_), Some(policy)) => Some(policy),
-            (Some(access), None) => Some(access.read().await?).filter(|policy| policy.revision > 0),
+            (Some(access), None) => Some(stored_policy(access).await?.portable())
+                .filter(|it| it.definition.revision > 0),
             (None, _) => None,
         };
-        let version =
-            version_min.max(if is_typed || policy.is_some() { TYPED_VERSION } else { VERSION });
+        let (policy, version) = match policy {
+            Some(policy) if !policy.ledger.is_empty() => {
+                (Some(Line::Access(Box::new(policy))), VERSION_MAX)
+            }
+            Some(policy) => (Some(Line::Policy(Box::new(policy.definition))), TYPED_VERSION),
+            None => (None, if is_typed { TYPED_VERSION } else { VERSION }),
+        };
+        let version = version.max(version_min);
         let (cluster, revision) = (self.cluster.clone(), view.revision.number);
         let leased = Leased::read(&view, &self.range).await?;
         let mut writer = Writer::new(out, &Header { version, cluster, revision })?;
         if let Some(policy) = policy {
-            writer.line(&Line::Policy(Box::new(policy)))?;
+            writer.line(&policy)?;
         }
         let mut keys = view.keys(&self.range);
         if as_rows {

@@ -19,6 +19,7 @@ use crate::kv::{self, Kv};
 use crate::log::position::HOLD;
 use crate::log::{self, Log};
 use crate::node::Node;
+use crate::policy_copy::{self, RestoredCredentials, RevivedCredentials};
 use crate::replica::Client;
 use crate::replica::session::NUMBER_MAX;
 
@@ -69,7 +70,9 @@ pub struct Import {
     keys: Writer,
     written: Counts,
     removed_records: u64,
+    credentials: RestoredCredentials,
     has_restored_policy: Option<bool>,
+    revived: Vec<RevivedCredentials>,
     kept_groups: Vec<(String, String)>,
     /// Empty unless the dump was checked.
     ahead: DumpPreview,
@@ -88,7 +91,9 @@ impl Import {
             is_merge: false,
             written: Counts::default(),
             removed_records: 0,
+            credentials: RestoredCredentials::default(),
             has_restored_policy: None,
+            revived: Vec::new(),
             kept_groups: Vec::new(),
             ahead: DumpPreview::default(),
         }
@@ -98,6 +103,24 @@ impl Import {
     /// that name. A topic's existing records must match the dump, and the rest are appended.
     pub fn merge(self) -> Self {
         Self { is_merge: true, ..self }
+    }
+
+    /// Restores identities, rules and revocations, but none of the dump's keys and tokens. Use it if
+    /// some of those may have been revoked since the dump was made.
+    pub fn without_credentials(self) -> Self {
+        Self { credentials: RestoredCredentials::None, ..self }
+    }
+
+    /// Also restores the join tokens of clients and administrators, which then work with the members
+    /// at the old addresses. `holder` is a key pair of an administrator or a member of the dumped
+    /// cluster: only those can decrypt the cluster's key in the dump. A merge keeps no join tokens.
+    pub fn keep_tokens(self, holder: zmesh_transport::keys::KeyPair) -> Self {
+        Self { credentials: RestoredCredentials::WithJoinTokens(holder), ..self }
+    }
+
+    /// Returns the credentials of the dump that have become valid in the cluster.
+    pub fn revived_credentials(&self) -> &[RevivedCredentials] {
+        &self.revived
     }
 
     /// Returns how much of the dump is known to be in the cluster. That includes the
@@ -114,7 +137,7 @@ impl Import {
 
     /// Returns whether the dump's access policy was added to the cluster's; `None` if the dump has
     /// none. A merge adds it only while the cluster has no rules and no enforcement. Join tokens
-    /// are never restored.
+    /// are restored only with [`keep_tokens`](Self::keep_tokens).
     pub fn has_restored_policy(&self) -> Option<bool> {
         self.has_restored_policy
     }
@@ -187,8 +210,10 @@ impl Import {
         if let Some(backup) = reader.take_policy()? {
             let access = self.node.access().with_timeout(OPERATION_MAX);
             // This comes before any data, so that no client sees what the policy would hide.
-            let restored = crate::policy_copy::restore(&access, backup, self.is_merge).await?;
-            self.has_restored_policy = Some(restored);
+            let revived =
+                policy_copy::restore(&access, backup, &self.credentials, self.is_merge).await?;
+            self.has_restored_policy = Some(revived.is_some());
+            self.revived.extend(revived.into_iter().flatten());
         }
         self.number_above(reader.header().revision.saturating_add(NUMBERS_AFTER_DUMP)).await?;
         let mut present =

@@ -25,6 +25,8 @@ const TEXT_BYTES_MAX: usize = 12 << 20;
 pub(super) enum Line {
     Zmesh(Header),
     Policy(Box<zmesh_node::access::Definition>),
+    /// The policy with its ledger, instead of a `Policy` line.
+    Access(Box<zmesh_protocol::access::ledger::StoredPolicy>),
     Key(Pair),
     Collection(CollectionLine),
     Field {

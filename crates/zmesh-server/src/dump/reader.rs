@@ -7,7 +7,8 @@ use std::io::{self, BufRead, Read};
 use std::time::Duration;
 
 use bytes::Bytes;
-use zmesh_node::access::{AUDIT_TOPIC, Definition};
+use zmesh_node::access::AUDIT_TOPIC;
+use zmesh_protocol::access::ledger::StoredPolicy;
 
 use super::elements::{CollectionBuilder, kind_named};
 use super::group::DumpedGroup;
@@ -49,7 +50,7 @@ pub struct Reader<R> {
     input: R,
     header: Header,
     /// The access policy, once the second line has been read.
-    policy: Option<Definition>,
+    policy: Option<StoredPolicy>,
     line: u64,
     bytes: u64,
     tally: LineTally,
@@ -187,7 +188,7 @@ impl<R: BufRead> Reader<R> {
     }
 
     /// Returns the access policy, if the dump has one.
-    pub(super) fn take_policy(&mut self) -> Result<Option<Definition>, DumpError> {
+    pub(super) fn take_policy(&mut self) -> Result<Option<StoredPolicy>, DumpError> {
         if self.line == 1 {
             self.advance()?;
         }
@@ -251,14 +252,10 @@ impl<R: BufRead> Reader<R> {
                 self.tally.add_key(&key, &value);
                 Piece::String { key, value, expires_at }
             }
-            Line::Policy(_) if self.line != 2 || self.header.version < TYPED_VERSION => {
-                return Err(format!(
-                    "a policy must be the second line, in version {TYPED_VERSION}"
-                ));
-            }
-            Line::Policy(policy) => {
-                self.policy = Some(*policy);
-                return Ok(());
+            Line::Access(policy) => return self.set_policy(*policy, VERSION_MAX),
+            Line::Policy(definition) => {
+                let policy = StoredPolicy { definition: *definition, ..StoredPolicy::default() };
+                return self.set_policy(policy, TYPED_VERSION);
             }
             Line::Record(_) if self.scheduled > 0 => {
                 return Err("a record after the scheduled records of its topic".to_owned());
@@ -269,6 +266,14 @@ impl<R: BufRead> Reader<R> {
         };
         self.close_collection();
         self.pieces.push_back(piece);
+        Ok(())
+    }
+
+    fn set_policy(&mut self, policy: StoredPolicy, version: u32) -> Result<(), String> {
+        if self.line != 2 || self.header.version < version {
+            return Err(format!("a policy must be the second line, in version {version}"));
+        }
+        self.policy = Some(policy);
         Ok(())
     }
 

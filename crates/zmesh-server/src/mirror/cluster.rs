@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::task::{AbortHandle, JoinSet};
 use zmesh_base::feature::Feature;
 use zmesh_base::time::Time;
+use zmesh_protocol::access::ledger::StoredPolicy;
 
 use super::checkpoint::{self, MirrorCheckpoint};
 use super::checks::has_data;
@@ -323,15 +324,18 @@ impl Supervisor<'_> {
     }
 
     async fn store_notes(&mut self, omitted: BTreeMap<String, String>) -> Result<(), MirrorError> {
-        let own = self.whole.source.access().with_timeout(OPERATION_TIMEOUT).read().await?;
+        let access = self.whole.source.access().with_timeout(OPERATION_TIMEOUT);
+        let own = zmesh_node::__private::stored_policy(&access).await?.portable();
         // A source that is a standby itself has not applied the policy of its own source yet.
         let upstream = self
             .source
             .get(checkpoint::CLUSTER)
             .await?
-            .and_then(|it| ClusterNotes::of(&it.value).policy);
-        let mut policy = upstream.or_else(|| (own.revision > 0).then_some(own));
-        policy.iter_mut().for_each(|policy| policy.join_tokens.clear());
+            .and_then(|it| ClusterNotes::of(&it.value).stored_policy());
+        let StoredPolicy { mut definition, mut ledger } = upstream.unwrap_or(own);
+        definition.join_tokens.clear();
+        ledger.cluster_keys.clear();
+        let policy = (definition.revision > 0).then_some(definition);
         let replaces = match &self.stored {
             Some(stored) => stored.replaces,
             None => self
@@ -340,7 +344,8 @@ impl Supervisor<'_> {
                 .await?
                 .is_some_and(|it| ClusterNotes::of(&it.value).replaces),
         };
-        let notes = ClusterNotes { policy, replaces: replaces || self.whole.replaces, omitted };
+        let notes =
+            ClusterNotes { policy, ledger, replaces: replaces || self.whole.replaces, omitted };
         if self.stored.as_ref() != Some(&notes) {
             let is_mirror = Condition::exists(checkpoint::key(&What::Keys(String::new())));
             self.target

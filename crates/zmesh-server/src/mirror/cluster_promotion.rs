@@ -83,11 +83,12 @@ async fn apply_notes(
     notes: ClusterNotes,
     promotion: &mut ClusterPromotion,
 ) -> Result<(), MirrorError> {
+    let policy = notes.stored_policy();
     let is_copied = |name: &str| promotion.mirrors.keys().any(|what| what.to_string() == name);
     let omitted =
         notes.omitted.into_iter().filter(|(name, why)| why != NOT_YET || !is_copied(name));
     promotion.omitted.extend(Vec::from_iter(omitted));
-    if let Some(policy) = notes.policy {
+    if let Some(policy) = policy {
         let node = store.client().node();
         let access = node.access().with_timeout(OPERATION_TIMEOUT);
         if notes.replaces {
@@ -95,7 +96,7 @@ async fn apply_notes(
             let members = roster.map_err(kv::Error::from)?.members.into_iter().map(|it| it.node);
             policy_copy::replace(&access, &policy, &Vec::from_iter(members)).await?;
         } else {
-            policy_copy::restore(&access, policy, false).await?;
+            policy_copy::restore(&access, policy, &Default::default(), false).await?;
         }
         promotion.has_applied_policy = true;
     }

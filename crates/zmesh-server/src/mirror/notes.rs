@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use zmesh_node::access::Definition;
+use zmesh_protocol::access::ledger::{CredentialLedger, StoredPolicy};
 
 /// Why a new topic is omitted.
 pub(super) const NOT_YET: &str = "it was not copied yet";
@@ -18,6 +19,9 @@ pub(super) struct ClusterNotes {
     /// The source's access policy, without join tokens. In force it could lock the mirror out, so
     /// only a promotion applies it.
     pub(super) policy: Option<Definition>,
+    /// The source's revocations.
+    #[serde(skip_serializing_if = "CredentialLedger::is_empty")]
+    pub(super) ledger: CredentialLedger,
     /// Whether the target's data was replaced, so that the policy is too.
     pub(super) replaces: bool,
     /// What is not being copied, such as `topic orders`, and why.
@@ -28,6 +32,10 @@ impl ClusterNotes {
     /// Parses the value. An invalid one has nothing.
     pub(super) fn of(value: &[u8]) -> Self {
         serde_json::from_slice(value).unwrap_or_default()
+    }
+
+    pub(super) fn stored_policy(&self) -> Option<StoredPolicy> {
+        Some(StoredPolicy { definition: self.policy.clone()?, ledger: self.ledger.clone() })
     }
 
     pub(super) fn to_bytes(&self) -> Bytes {

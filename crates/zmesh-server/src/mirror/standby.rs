@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
 
 use uuid::Uuid;
-use zmesh_node::access::Definition;
+use zmesh_protocol::access::ledger::StoredPolicy;
 
 use super::checkpoint::{self, MirrorCheckpoint, Promoted};
 use super::held::{self, HeldTail};
@@ -23,6 +23,7 @@ use crate::kv::whole::PinnedView;
 use crate::kv::{self, KeyRange};
 use crate::log::relayed::Run;
 use crate::log::{PAGE_ROWS_MAX, Topic};
+use crate::mutant;
 use crate::node::Node;
 
 /// The present and promoted mirrors of a cluster.
@@ -130,6 +131,7 @@ impl Standby {
         end: u64,
     ) -> Result<HeldTail, kv::Error> {
         let revisions = match self.mirrors.get(&What::Topic(topic.to_owned())) {
+            _ if mutant::standby_drops_outbox::is_planted() => return Ok(HeldTail::default()),
             Some(mirror) if mirror.is_promoted || !mirror.record.outbox.has_placements => {
                 return Ok(HeldTail::default());
             }
@@ -155,12 +157,15 @@ impl Standby {
     }
 
     /// The source's access policy, if all of a cluster is mirrored.
-    pub(crate) async fn policy(&self, view: &PinnedView) -> Result<Option<Definition>, kv::Error> {
+    pub(crate) async fn policy(
+        &self,
+        view: &PinnedView,
+    ) -> Result<Option<StoredPolicy>, kv::Error> {
         if self.mirrors.is_empty() {
             return Ok(None);
         }
         let row = view.rows([KeyRange::key(checkpoint::CLUSTER)]).next().await?;
-        Ok(row.and_then(|row| notes::ClusterNotes::of(&row.value).policy))
+        Ok(row.and_then(|row| notes::ClusterNotes::of(&row.value).stored_policy()))
     }
 
     /// The jobs of the topics that are not promoted yet. The store itself knows those of the others.
@@ -178,6 +183,9 @@ impl CopiedJobs {
         end_of: impl Fn(&Promoted) -> u64,
     ) -> Result<Self, kv::Error> {
         let mut all = Self::default();
+        if mutant::standby_forgets_jobs::is_planted() {
+            return Ok(all);
+        }
         for MirrorPair { keys, name, topic: record } in pairs {
             all.is_partial |= keys.outbox.lacks_jobs;
             let topic = target::topic(node, name);

@@ -81,7 +81,7 @@ impl Proof {
     }
 }
 
-fn between(ours: &KeyPair, theirs: &PublicKey) -> SalsaBox {
+pub(super) fn between(ours: &KeyPair, theirs: &PublicKey) -> SalsaBox {
     SalsaBox::new(&crypto_box::PublicKey::from(*theirs.as_bytes()), ours.secret())
 }
 

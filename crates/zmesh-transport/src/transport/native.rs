@@ -34,6 +34,7 @@ use tokio::time::Sleep;
 mod connection;
 mod failures;
 mod link;
+pub(crate) mod lookup;
 mod socket;
 mod tls;
 mod wire;
@@ -49,7 +50,7 @@ use super::refusal_log::RefusalLog;
 use super::report::Reports;
 use super::run_queue::{self, Polled, RunQueue, Step};
 use super::zmtp::WireError;
-use super::zmtp::curve::CurveSession;
+use super::zmtp::curve::{CurveSession, LookupAnswers};
 use super::{
     Address, BindError, Counters, DialError, Event, Linger, LinkId, Options, Report, Route,
     RoutingId, SendError, Transport,
@@ -78,6 +79,7 @@ pub struct NativeTransport {
     /// Makes a connection's offer of TLS.
     offer: fn() -> Option<TlsKeys>,
     allowed: Arc<AllowList>,
+    lookups: Option<Arc<LookupAnswers>>,
     refusals: RefusalLog,
     reports: Reports,
     listener: Option<Listener>,
@@ -128,6 +130,7 @@ impl NativeTransport {
             keys: None,
             offer: TlsKeys::generate,
             allowed: Arc::default(),
+            lookups: None,
             refusals: RefusalLog::default(),
             reports: Reports::default(),
             listener: None,
@@ -180,6 +183,7 @@ impl NativeTransport {
                     has_capacity && (keys.is_none() || stream.ip().is_none_or(may_try));
                 match is_accepted.then(|| keys.map(CurveSession::server).transpose()) {
                     Some(Ok(curve)) => {
+                        let curve = curve.map(|curve| curve.answering(self.lookups.clone()));
                         self.open(stream, ConnectionOwner::Listener, LocalEnd::Listener, curve)
                     }
                     Some(Err(_)) | None => self.counters.handshakes_failed += 1,
@@ -343,6 +347,13 @@ impl NativeTransport {
         tracing::debug!(owner = ?connection.owner, %loss, "connection lost");
         let established = connection.established;
         match (connection.owner, &mut self.listener) {
+            (ConnectionOwner::Listener, Some(listener)) if connection.is_lookup() => {
+                listener.half_open.remove(&id);
+                connection
+                    .ip
+                    .into_iter()
+                    .for_each(|from| listener.failures.note_lookup(now(), from));
+            }
             (ConnectionOwner::Listener, Some(listener)) => {
                 listener.half_open.remove(&id);
                 if let Some(peer) = connection.peer {
@@ -597,6 +608,10 @@ impl Transport for NativeTransport {
 
     fn allow(&mut self, allowed: Arc<AllowList>) {
         self.allowed = allowed;
+    }
+
+    fn answer_lookups(&mut self, name: &crate::id::NodeId, cluster_keys: Vec<KeyPair>) {
+        self.lookups = Some(Arc::new(LookupAnswers { name: name.clone(), cluster_keys }));
     }
 
     fn counters(&self) -> Counters {

@@ -175,6 +175,10 @@ impl Codec {
         self.curve.is_some()
     }
 
+    pub(super) fn is_lookup(&self) -> bool {
+        self.curve.as_ref().is_some_and(|curve| curve.is_lookup)
+    }
+
     /// Leaves encryption to another layer after the handshake: further frames are unencrypted.
     pub(super) fn end_curve(&mut self) {
         self.curve = None;
@@ -301,6 +305,9 @@ impl Codec {
         let curve = self.curve.as_mut().ok_or(WireError::Early)?;
         let mut output = BytesMut::new();
         match (&self.client, name) {
+            (Some(_), b"WELCOME") if curve.is_lookup => {
+                return Ok(Item::Command(body.slice_ref(name), curve.open_welcome(body)?.into()));
+            }
             (Some(properties), b"WELCOME") => curve.initiate(body, properties, &mut output)?,
             (Some(_), b"READY") => {
                 let properties = curve.finish(body)?;

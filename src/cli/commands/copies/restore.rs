@@ -10,7 +10,8 @@ use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
 use serde_json::json;
-use zmesh::dump::{Counts, DumpError, Import, ImportError, Reader};
+use zmesh::dump::{Counts, DumpError, Import, ImportError, Reader, RevivedCredentials};
+use zmesh::keys::{KeyPair, read_key_pair};
 use zmesh::{Effect, ErrorCode, kv};
 use zmesh_server::backup::{Backup, BackupName, BackupTarget, Location};
 
@@ -50,6 +51,14 @@ pub(crate) struct Args {
     /// and receives the remaining records.
     #[arg(long)]
     merge: bool,
+    /// Restore identities, rules and revocations, but none of the keys and tokens, which may have
+    /// been revoked since.
+    #[arg(long)]
+    without_credentials: bool,
+    /// Keep the services' join tokens valid. FILE is the old cluster's admin.token, or the key file
+    /// of one of its administrators or members.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["merge", "without_credentials"])]
+    keep_tokens: Option<PathBuf>,
     #[command(flatten)]
     connect: Connect,
 }
@@ -66,6 +75,7 @@ impl Args {
 
 /// Runs `zmesh restore`.
 pub(crate) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
+    let holder = args.keep_tokens.as_deref().map(read_holder).transpose()?;
     let found = match args.target() {
         Some(target) => Some(backup::find(target, args.backup, args.merge, &args.connect).await?),
         None => None,
@@ -76,12 +86,24 @@ pub(crate) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     };
     let name = found.map(|(_, backup)| backup.name);
     let client = Client::connect(&args.connect).await?;
-    let restored = restore(&client, args, &source, counts, context).await;
+    let mut import = Import::new(&client.node);
+    if args.merge {
+        import = import.merge();
+    }
+    if args.without_credentials {
+        import = import.without_credentials();
+    }
+    let mut import = holder.into_iter().fold(import, Import::keep_tokens);
+    let restored = restore(&client, &mut import, &source, counts, context).await;
     client.close().await;
+    import.revived_credentials().iter().for_each(warn_of_revival);
     let removed = restored?;
     if context.out.is_json() {
         let omitted = json!({ "removed_records": removed });
         let mut json = json!({ "restored": counts, "omitted": omitted });
+        if import.has_restored_policy() == Some(true) {
+            json["revived"] = json!(import.revived_credentials());
+        }
         if let Some(name) = name {
             json["backup"] = json!(name);
         }
@@ -101,7 +123,7 @@ pub(crate) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 /// Restores the dump, and returns how many of its records their topics no longer have.
 async fn restore(
     client: &Client,
-    args: &Args,
+    import: &mut Import,
     source: &DumpSource,
     counts: Counts,
     context: &Context,
@@ -110,10 +132,6 @@ async fn restore(
         let message =
             "the dump has topics, but no node in this mesh runs the log; nothing was written";
         return Err(Failure::new(Exit::Refused, message).next("start nodes with the log enabled"));
-    }
-    let mut import = Import::new(&client.node);
-    if args.merge {
-        import = import.merge();
     }
     let checked = async {
         require_quorum(client).await?;
@@ -124,7 +142,7 @@ async fn restore(
     let mut progress = ProgressMeter::at_terminal(context.out);
     let mut on_progress = |what: &str, done, total| progress.set(what, done, total);
     let restored = with_deadline(client, import.run(reader, counts, &mut on_progress)).await;
-    warn_of_omissions(client, &import).await;
+    warn_of_omissions(client, import).await;
     let (failure, effect) = match restored {
         Ok(Ok(())) => return Ok(import.removed_records()),
         Ok(Err(error)) => (failed(&error), error.effect()),
@@ -139,6 +157,28 @@ async fn restore(
         (true, Effect::Unknown) => failure.adding("no write is known to have succeeded"),
         (false, _) => failure.adding(&format!("{} have been written", summarize(&written))),
     })
+}
+
+/// Reads the keys of a former administrator or member from a token or a key file.
+fn read_holder(file: &Path) -> Result<KeyPair, Failure> {
+    let of_token = zmesh::env::read_join_token(file).ok().and_then(|token| token.guest());
+    of_token.map_or_else(|| read_key_pair(file), Ok).map_err(|_| {
+        let message = "the file of --keep-tokens is neither a readable token nor a key file";
+        Failure::new(Exit::Usage, message).next("pass the copy of the old cluster's admin.token")
+    })
+}
+
+fn warn_of_revival(revived: &RevivedCredentials) {
+    let RevivedCredentials { identity, role, keys, bearer_tokens, join_tokens, .. } = revived;
+    let counts = [("keys", keys), ("bearer tokens", bearer_tokens), ("join tokens", join_tokens)];
+    let counts = counts
+        .iter()
+        .filter(|(_, count)| **count > 0)
+        .map(|(what, count)| format!("{what}: {count}"));
+    let counts = Vec::from_iter(counts).join(", ");
+    tracing::warn!(
+        "revived the credentials of {identity} ({role}; {counts}): revoke any that you had revoked since"
+    );
 }
 
 /// Says what a merge has left as the cluster had it.
@@ -187,7 +227,11 @@ fn failed(error: &ImportError) -> Failure {
     }
     if let ImportError::Policy(cause) = error {
         let failure = Failure::from_code(cause.code(), cause.effect(), error);
-        return failure.next("run the command again, with the key of an administrator");
+        return failure.next(if let zmesh::access::Error::Rejected(_) = cause {
+            "correct that, and run the command again"
+        } else {
+            "run the command again, with the key of an administrator"
+        });
     }
     if let ImportError::NoSpace { .. } = error {
         let failure = Failure::from_code(ErrorCode::QuotaExceeded, Effect::None, error);

@@ -127,6 +127,7 @@ pub(crate) async fn run(
     if prepared.config().node.keys.is_some() {
         forbid_core_dumps();
     }
+    let data_dir = prepared.config().replica.as_ref().map(|replica| replica.data_dir.clone());
     let started = prepared.start_unless(stop.requested()).await;
     let ended = match started {
         Ok(Some(server)) => serve(server, args, init, context.out, stop).await,
@@ -134,6 +135,7 @@ pub(crate) async fn run(
         Err(error) => Err(not_started(error)),
     };
     exporter.iter().for_each(Exporter::finish);
+    data_dir.iter().for_each(|dir| process::ownership::give_to_owner_of(dir, dir));
     ended
 }
 

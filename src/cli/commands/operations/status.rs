@@ -56,6 +56,8 @@ pub(crate) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             policy,
             failing_tasks,
             resources,
+            expiring_credentials,
+            unlinked_members,
             ..
         } = overview;
         status.peers.retain(|peer| peer.node != own);
@@ -72,6 +74,8 @@ pub(crate) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             policy,
             failing_tasks,
             resources,
+            expiring_credentials,
+            unlinked_members,
         }
     });
     print(&rows.collect::<Vec<_>>(), context.out)
@@ -125,7 +129,7 @@ fn print(rows: &[Row], out: Output) -> Result<(), Failure> {
     remarks.try_for_each(|remark| out.text(&remark))
 }
 
-/// Returns each node's revision of the access policy, and the nodes that ignore the policy.
+/// Returns each node's revision of the access policy, the nodes that ignore it, and what expires.
 fn policy_remarks(rows: &[Row]) -> Vec<String> {
     use crate::cli::commands::security::access::status::{outdated, remark};
     let newest = rows.iter().filter_map(|row| Some(row.policy?.revision)).max().unwrap_or(0);
@@ -134,12 +138,18 @@ fn policy_remarks(rows: &[Row]) -> Vec<String> {
     let outdated = names.filter(|_| newest > 0).map(|names| {
         format!("these nodes run an earlier release, and ignore the access policy: {names}")
     });
-    each.chain(outdated).collect()
+    let expiring = rows.iter().map(|row| &row.expiring_credentials).max_by_key(|all| all.len());
+    let expiring = expiring.into_iter().flatten().map(ToString::to_string);
+    each.chain(outdated).chain(expiring).collect()
 }
 
-/// Returns a node's links to other sites and its publish/subscribe totals, if it has any.
+/// Returns a node's missing links, its links to other sites and its publish/subscribe totals, if it has any.
 fn messaging_remarks(row: &Row) -> Vec<String> {
     let (node, mut remarks) = (&row.status.node, Vec::new());
+    if !row.unlinked_members.is_empty() {
+        remarks
+            .push(format!("{node} has no link to these members: {}", names(&row.unlinked_members)));
+    }
     remarks.extend(row.sites.uplink.iter().map(|uplink| format!("{node} uplink: {uplink}")));
     let linked = row.status.peers.iter().filter(|peer| peer.is_in_other_site()).map(|it| &it.node);
     let remote: Vec<_> = linked.chain(row.remote.iter().map(|it| &it.node)).cloned().collect();
@@ -319,6 +329,10 @@ struct Row {
     failing_tasks: Vec<FailingTask>,
     #[serde(skip_serializing_if = "Option::is_none")]
     resources: Option<status::ResourceStatus>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    expiring_credentials: Vec<zmesh::access::ExpiringCredential>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    unlinked_members: Vec<NodeId>,
 }
 
 impl TableRow for Row {

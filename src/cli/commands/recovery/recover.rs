@@ -66,7 +66,14 @@ pub(crate) fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let services: Vec<_> = services.collect::<Result<_, Failure>>()?;
     confirm(args, &best)?;
     // Print only at the end, so that a closed standard output cannot stop the recovery halfway.
-    for (service, recovered) in write(&disk, &best.dir, &services, &args.to)? {
+    let written = write(&disk, &best.dir, &services, &args.to)?;
+    crate::cli::process::ownership::give_to_owner_of(&best.dir, &args.to);
+    if best.dir.join(zmesh::access::POLICY_FILE).exists() {
+        tracing::warn!(
+            "this member may have missed revocations: compare `zmesh access list` with your records"
+        );
+    }
+    for (service, recovered) in written {
         print(service.name(), &recovered, context)?;
     }
     for service in empty_groups(&best) {

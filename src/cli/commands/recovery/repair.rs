@@ -55,7 +55,11 @@ pub(crate) fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     if args.rejoin {
         rejoin::run(&args.dir, args.apply, &disk, &reports, context)
     } else {
-        repair(args, &disk, &reports, context)
+        let repaired = repair(args, &disk, &reports, context);
+        if args.apply {
+            crate::cli::process::ownership::give_to_owner_of(&args.dir, &args.dir);
+        }
+        repaired
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use serde_json::json;
 use zmesh::access::{self, Change, Definition, Rejected};
 use zmesh::config::Period;
-use zmesh::{Effect, ErrorCode};
+use zmesh::{Effect, ErrorCode, NodeId};
 
 use crate::cli::commands::copies::dump::QUORUM;
 use crate::cli::connect::client::Client;
@@ -15,6 +15,7 @@ use crate::cli::{Connect, Context};
 mod audit;
 mod identities;
 mod policy;
+mod rotate;
 mod rules;
 pub(crate) mod status;
 mod tokens;
@@ -30,11 +31,13 @@ pub(crate) enum Command {
     Revoke(With<identities::RevokeIdentityArgs>),
     /// Revoke an identity, and free its name for another.
     Remove(With<identities::Remove>),
+    /// Replace the keys and tokens of an identity, keep its rules, and print the new tokens.
+    Rotate(With<rotate::RotateArgs>),
     /// Issue, list and revoke bearer tokens for the HTTP, Redis and NATS ports.
     #[command(subcommand)]
     Token(tokens::Command),
     /// Allow identities to use subjects, keys or topics.
-    Grant(With<rules::Rules>),
+    Grant(With<rules::GrantArgs>),
     /// Remove rules.
     Withdraw(With<rules::Rules>),
     /// List the rules.
@@ -45,9 +48,9 @@ pub(crate) enum Command {
     Check(With<rules::CheckRuleArgs>),
     /// Turn the enforcement of rules and quotas on or off.
     Enforce(With<policy::Enforce>),
-    /// Print the whole policy as JSON.
-    Show(With<Nothing>),
-    /// Replace the whole policy with a file in the format of `show`.
+    /// Print the policy as JSON.
+    Show(With<policy::ShowArgs>),
+    /// Make the rules and quotas those of a file in the format of `show`, and print what changes.
     Apply(With<policy::Apply>),
     /// Print the latest denials and policy changes.
     Audit(With<audit::Args>),
@@ -66,6 +69,33 @@ pub(crate) struct With<A: clap::Args> {
 /// No arguments.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Nothing {}
+
+/// Overrides the refusal of a dangerous change.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Force {
+    /// Go ahead although the change locks out NAME, or the cluster does not know NAME.
+    #[arg(long, value_name = "NAME")]
+    force: Vec<NodeId>,
+}
+
+impl Force {
+    pub(crate) fn apply(&self, access: access::Access) -> access::Access {
+        self.force.iter().cloned().fold(access, access::Access::force)
+    }
+
+    /// Fails for a name that the policy does not know, unless it is forced. Allow-list files and
+    /// other sites may still have it.
+    fn require_known(&self, name: &str, is_known: bool) -> Result<(), Failure> {
+        if is_known || self.force.iter().any(|forced| forced.as_str() == name) {
+            return Ok(());
+        }
+        let message = format!("the policy does not know {name}; nothing was changed");
+        let next = format!(
+            "see `zmesh access list`; if it is not a typo, add it first, or pass --force {name}"
+        );
+        Err(Failure::coded(Exit::Refused, ErrorCode::NotFound, message).next(next))
+    }
+}
 
 /// A connection to the policy.
 struct PolicySession<'a> {
@@ -86,6 +116,7 @@ pub(crate) async fn run(command: &Command, context: &Context) -> Result<(), Fail
         Command::Quota(with) => with.run(context, rules::quota).await,
         Command::Remove(with) => with.run(context, identities::remove).await,
         Command::Revoke(with) => with.run(context, identities::revoke).await,
+        Command::Rotate(with) => with.run(context, rotate::run).await,
         Command::Rules(with) => with.run(context, rules::list).await,
         Command::Show(with) => with.run(context, policy::show).await,
         Command::Token(command) => tokens::run(command, context).await,
@@ -121,7 +152,12 @@ impl PolicySession<'_> {
 
     /// Applies changes, and prints the revision.
     async fn change(&self, changes: Vec<Change>) -> Result<(), Failure> {
-        let revision = self.access().change(changes).await.map_err(|error| failed(&error))?;
+        self.change_by_force(changes, &Force { force: Vec::new() }).await
+    }
+
+    async fn change_by_force(&self, changes: Vec<Change>, force: &Force) -> Result<(), Failure> {
+        let revision =
+            force.apply(self.access()).change(changes).await.map_err(|error| failed(&error))?;
         if self.context.out.is_json() {
             self.context.out.json(&json!({ "revision": revision }))
         } else {
@@ -144,7 +180,9 @@ pub(crate) fn failed(error: &access::Error) -> Failure {
     let code = error.code();
     let failure = Failure::from_code(code, error.effect(), error);
     if code == ErrorCode::Outdated {
-        failure.next("upgrade every member: an access policy needs feature level 4")
+        failure.next(
+            "upgrade every member: an access policy needs feature level 4, and a rotation level 5",
+        )
     } else if matches!(error, access::Error::Rejected(Rejected::NotFound(_))) {
         failure.next("see `zmesh access show`")
     } else if error.effect() == Effect::Unknown {

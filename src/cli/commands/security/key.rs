@@ -16,6 +16,7 @@ use zmesh::keys::{
 use crate::cli::Context;
 use crate::cli::output::TableRow;
 use crate::cli::output::failure::{Exit, Failure};
+use crate::cli::process::ownership::give_to_owner_of;
 
 /// Subcommands of `zmesh key`.
 #[derive(Debug, clap::Subcommand)]
@@ -88,6 +89,10 @@ pub(crate) fn run(command: &Command, context: &Context) -> Result<(), Failure> {
         Command::New(args) => {
             let pair = KeyPair::generate().map_err(KeyFileError::New)?;
             write_key_pair(&args.file, &pair)?;
+            let dir = args.file.with_file_name(".");
+            if dir.join(zmesh::host::GROUPS_FILE).exists() {
+                give_to_owner_of(&dir, &args.file);
+            }
             print(&pair, context)
         }
         Command::Show(args) => print(&read_key_pair(&args.file)?, context),
@@ -123,7 +128,10 @@ fn edit(path: &Path, entries: &[(PublicKey, Allowed)]) -> Result<(), Failure> {
     let path = target.as_deref().unwrap_or(path);
     let before = fs::metadata(path);
     put_in_allow_list(path, entries)?;
-    let Ok(before) = before else { return Ok(()) };
+    let Ok(before) = before else {
+        give_to_owner_of(&path.with_file_name("."), path);
+        return Ok(());
+    };
     let owner = std::os::unix::fs::chown(path, Some(before.uid()), Some(before.gid()));
     if let Err(error) = fs::set_permissions(path, before.permissions()).and(owner) {
         tracing::warn!(file = %path.display(), %error, "the allow-list has a new owner or mode: \

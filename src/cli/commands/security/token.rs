@@ -3,12 +3,12 @@
 use std::time::{Duration, SystemTime};
 
 use serde::Serialize;
-use zmesh::access::{Change, JoinToken};
+use zmesh::access::{Change, Error, JoinToken, Rejected};
 use zmesh::join::{self, Terms, Token};
 use zmesh::keys::Role;
 use zmesh::{ErrorCode, NodeId};
 
-use super::access::{failed, unread};
+use super::access::{Force, failed, unread};
 use crate::cli::connect::client::Client;
 use crate::cli::connect::secrets::Hidden;
 use crate::cli::output::failure::{Exit, Failure};
@@ -75,6 +75,8 @@ pub(crate) struct RevokeArgs {
     #[arg(value_name = "ID|TOKEN")]
     which: Hidden,
     #[command(flatten)]
+    force: Force,
+    #[command(flatten)]
     connect: Connect,
 }
 
@@ -83,7 +85,7 @@ fn role(text: &str) -> Result<Role, &'static str> {
     role.filter(|role| *role != Role::Revoked).ok_or("expected client, admin or peer")
 }
 
-fn ttl(text: &str) -> Result<Ttl, String> {
+pub(super) fn ttl(text: &str) -> Result<Ttl, String> {
     if text.eq_ignore_ascii_case("never") {
         Ok(Ttl(None))
     } else {
@@ -105,7 +107,7 @@ pub(crate) async fn run(command: &Command, context: &Context) -> Result<(), Fail
     let done = match command {
         Command::Create(args) => create(args, &client, context.out).await,
         Command::List(_) => list(&client, context.out).await,
-        Command::Revoke(args) => revoke(&args.which.0, &client, context.out).await,
+        Command::Revoke(args) => revoke(args, &client, context.out).await,
     };
     client.close().await;
     done
@@ -118,7 +120,13 @@ async fn create(args: &CreateArgs, client: &Client, out: Output) -> Result<(), F
     terms.name.clone_from(&args.name);
     (terms.single_use, terms.discoverable) = (args.single_use, args.discoverable);
     let issued = join::issue(&client.node, &terms, client.time_left()).await;
-    let (token, record) = issued.map_err(|error| failed(&error))?;
+    let (token, record) = issued.map_err(|error| {
+        let Error::Rejected(Rejected::Name(name)) = &error else { return failed(&error) };
+        failed(&error).next(format!(
+            "see `zmesh access list`: readmit a revoked identity with `zmesh access add {name}`, and free \
+             the name of a lost member with `zmesh access remove {name}`"
+        ))
+    })?;
     print(&token, &record, out)
 }
 
@@ -145,7 +153,8 @@ async fn list(client: &Client, out: Output) -> Result<(), Failure> {
     out.table_or_json(&rows.collect::<Vec<_>>())
 }
 
-async fn revoke(which: &str, client: &Client, out: Output) -> Result<(), Failure> {
+async fn revoke(args: &RevokeArgs, client: &Client, out: Output) -> Result<(), Failure> {
+    let which = args.which.0.trim();
     let key = which.parse::<Token>().ok().map(|token| token.applicant().public());
     let is_meant = |it: &JoinToken| Some(it.key) == key || it.id().eq_ignore_ascii_case(which);
     let Some(token) = read(client).await?.into_iter().find(is_meant) else {
@@ -153,7 +162,7 @@ async fn revoke(which: &str, client: &Client, out: Output) -> Result<(), Failure
         return Err(Failure::coded(Exit::Refused, ErrorCode::NotFound, message)
             .next("see `zmesh token list`"));
     };
-    let access = client.node.access().with_timeout(client.time_left());
+    let access = args.force.apply(client.node.access().with_timeout(client.time_left()));
     let revision = access.change([Change::RevokeJoinToken(token.key)]).await;
     let revision = revision.map_err(|error| failed(&error))?;
     if out.is_json() {

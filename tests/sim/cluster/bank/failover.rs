@@ -389,3 +389,26 @@ fn seeds_keep_one_state_through_promotions_and_restores() {
         println!("{} promotions that warned of repeated jobs", sum(|it| it.warnings));
     }
 }
+
+/// The releases had these faults: a promotion lost jobs and records, and a restored standby repeated
+/// jobs.
+#[cfg(feature = "__mutants")]
+#[test]
+#[ignore = "full tier: searches up to 60 seeds for each fault"]
+fn faults_of_the_releases_are_found() {
+    use zmesh_server::mutant::{
+        standby_drops_outbox, standby_forgets_jobs, topic_runs_ahead_of_keys,
+    };
+    let faults: [(_, fn(bool)); 3] = [
+        ("a dropped outbox", standby_drops_outbox::plant),
+        ("forgotten jobs", standby_forgets_jobs::plant),
+        ("a topic ahead of the keys", topic_runs_ahead_of_keys::plant),
+    ];
+    for (fault, plant) in faults {
+        plant(true);
+        let found = (0..60).find_map(|seed| Some((seed, run(seed, Trace::default()).err()?)));
+        plant(false);
+        let (seed, failure) = found.unwrap_or_else(|| panic!("{fault} was not found"));
+        println!("{fault} is found by seed {seed}: {failure}");
+    }
+}

@@ -64,6 +64,7 @@ mod tests {
             time,
             by: "ops".to_owned(),
             differences: Vec::new(),
+            session_changes: 0,
         };
         let journal = [change(6, 60), change(7, 70)];
         assert_eq!(unrecorded(&journal, &[change(5, 50), change(6, 60)]), &journal[1..]);

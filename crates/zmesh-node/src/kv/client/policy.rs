@@ -1,17 +1,37 @@
 //! Shell: Reads and changes the access policy in the store.
 
+use zmesh_protocol::access::amendment::Amendment;
+use zmesh_protocol::access::ledger::StoredPolicy;
 use zmesh_protocol::access::{Definition, Rejected};
 
 use super::Kv;
 use crate::kv::command::policy::PolicyCommand;
 use crate::kv::error::Error;
-use crate::kv::table::{ChangePolicy, GetPolicy};
+use crate::kv::table::{AmendPolicy, ChangePolicy, GetPolicy, GetStoredPolicy};
 use crate::replica::Acks;
 
 impl Kv {
     /// Reads the policy from the leader. A leader of an earlier release has none.
     pub(crate) async fn policy(&self) -> Result<Definition, Error> {
         Ok(self.query(&GetPolicy {}).await?.unwrap_or_default())
+    }
+
+    /// Like [`policy`](Self::policy), with the ledger.
+    pub(crate) async fn stored_policy(&self) -> Result<StoredPolicy, Error> {
+        match self.query(&GetStoredPolicy {}).await? {
+            Some(stored) => Ok(stored),
+            None => {
+                Ok(StoredPolicy { definition: self.policy().await?, ..StoredPolicy::default() })
+            }
+        }
+    }
+
+    /// Changes the policy and its ledger, and returns the revision.
+    pub(crate) async fn amend_policy(
+        &self,
+        amendment: Amendment,
+    ) -> Result<Result<u64, Rejected>, Error> {
+        Ok(self.clone().with_acks(Acks::Quorum).command(&AmendPolicy { amendment }).await?.found)
     }
 
     /// Changes the policy, and returns its revision.

@@ -44,6 +44,28 @@ impl Topic {
                 || view.options.records.is_some_and(|limit| view.next - view.first > limit)))
     }
 
+    /// Discards the finished records that the queue keeps for a dump or a mirror that has stopped for
+    /// good. `name` is that of its [holder](QueueStatus::held_by). One that still runs renews its hold,
+    /// but misses those records.
+    ///
+    /// # Errors
+    ///
+    /// [`Error`]; see [`Error::effect`]. A name without a hold is no error.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future does not cancel the operation.
+    pub async fn release_hold(&self, name: &str) -> Result<(), Error> {
+        let name = bytes::Bytes::from(name.to_owned()).try_into()?;
+        let release = crate::log::table::HoldRecords {
+            topic: self.valid_name()?,
+            name,
+            offset: 0,
+            duration_ms: 0,
+        };
+        request::command(&*self.client().await?, release).await
+    }
+
     /// Returns the queue options, and what keeps the oldest record from being discarded.
     ///
     /// # Errors

@@ -7,6 +7,7 @@ use crate::keys::{KeyPair, Role};
 use crate::node::core::Core;
 use crate::node::error::StartError;
 use crate::time::Time;
+use crate::transport::Address;
 
 impl Builder {
     /// Joins the cluster that has issued this token, which supplies the name of the mesh and the
@@ -33,9 +34,11 @@ impl Builder {
         self
     }
 
-    /// Completes the keys, addresses and allow-list from the token. Returns the token if it must be
-    /// presented, and whether the node's key was generated for this start.
-    pub(crate) fn apply_token(&mut self) -> Result<Option<(Token, bool)>, StartError> {
+    /// Completes the keys, addresses and allow-list from the token. Returns the token, whether
+    /// the node's key was generated for this start, and the addresses that the node dials.
+    pub(crate) fn apply_token(
+        &mut self,
+    ) -> Result<Option<(Token, bool, Vec<Address>)>, StartError> {
         let Some(token) = self.token.clone() else { return Ok(None) };
         if self.transport.is_some() || self.insecure {
             let text = "a join token needs encrypted links on the native or the libzmq transport";
@@ -47,11 +50,17 @@ impl Builder {
             let keys = keys.map_or_else(KeyPair::generate, Ok);
             self.keys = Some(keys.map_err(|error| StartError::Options(error.to_string()))?);
         }
+        // An address without a key is looked up, as one whose member was replaced.
+        for seed in
+            self.seeds.iter_mut().flatten().filter(|it| it.key().is_none() && self.bind.is_none())
+        {
+            *seed = seed.clone().with_key(token.cluster_key());
+        }
         self.seeds.extend(token.members().iter().map(|member| Ok(member.address.clone())));
         if self.bind.is_some() || self.allowed.is_some() {
             self.allowed.get_or_insert_default().imply_all(&Contact::allow_list(token.members()));
         }
-        Ok(token.is_redeemable().then_some((token, is_temporary)))
+        Ok(Some((token, is_temporary, self.seeds.iter().flatten().cloned().collect())))
     }
 
     /// Prepares the core of a node with a token, before it gets any address.

@@ -34,6 +34,10 @@ impl<T> Core<T> {
         self.merge_allow_list(now);
     }
 
+    pub(crate) fn answer_lookups(&mut self, cluster_keys: Vec<crate::keys::KeyPair>) {
+        self.outputs.push(Output::AnswerLookups(self.settings.identity.node.clone(), cluster_keys));
+    }
+
     /// Suspends dialing, or dials every address without a link immediately.
     pub(crate) fn hold_dialing(&mut self, now: Time, is_held: bool) {
         self.authority.hold_dialing(is_held);

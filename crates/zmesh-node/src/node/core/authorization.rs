@@ -72,6 +72,11 @@ impl<T> Core<T> {
         self.authority.list().cloned().unwrap_or_default()
     }
 
+    /// Who owns which key.
+    pub(crate) fn authority(&self) -> &super::state::authority::Authority {
+        &self.authority
+    }
+
     /// Joined peers that the current allow-list would refuse, or whose system labels it would drop.
     fn outdated(&self, before: &AllowList) -> Vec<(Route, NodeId)> {
         let dialed = self.dialers.iter().map(|(link, _)| Route::Upstream(link));

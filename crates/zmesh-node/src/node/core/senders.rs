@@ -30,6 +30,12 @@ impl<T> Core<T> {
         self.merge_allow_list(now);
     }
 
+    /// Records who a member takes this node for.
+    pub(crate) fn set_seen_as(&mut self, now: Time, identity: Identity) {
+        self.principals.seen_as = Some(identity);
+        self.merge_allow_list(now);
+    }
+
     pub(crate) fn own_rights(&self) -> &OwnRights {
         self.principals.own()
     }

@@ -28,7 +28,10 @@ impl<T> Core<T> {
     /// The addresses that should be linked and are not.
     pub(crate) fn unlinked(&self, now: Time) -> Vec<Unlinked> {
         let namesake = self.name_conflicts.namesake(now).cloned();
-        let unlinked = self.discovery.unlinked().into_iter().chain(namesake);
+        let revoked = &self.authority.policy().definition().revoked_keys;
+        // A member that was removed is not missing.
+        let is_wanted = |address: &Address| address.key().is_none_or(|key| !revoked.contains(&key));
+        let unlinked = self.discovery.unlinked().into_iter().filter(is_wanted).chain(namesake);
         unlinked.map(|address| self.missing_links.describe(address)).collect()
     }
 

@@ -6,10 +6,10 @@ use zmesh_base::watch;
 use zmesh_protocol::access::{Denied, Identity, Policy, Verb};
 
 use crate::keys::KeyPair;
-use crate::node::Node;
 use crate::node::core::Message;
 use crate::node::error::InvalidMessage;
 use crate::node::permissions::{Behalf, OwnRights, Principal};
+use crate::node::{Node, POLICY_LABEL};
 
 impl Node {
     /// Returns another handle to this node that acts on behalf of `identity`. This is for gateways
@@ -57,6 +57,24 @@ impl Node {
     pub fn set_policy(&self, policy: Arc<Policy>) {
         let key = self.keys().map(KeyPair::public);
         self.handle.shared.with(|core, now| core.set_policy(now, policy, key));
+    }
+
+    /// Records who a member takes this node for, so that it can check its own operations.
+    pub(crate) fn set_seen_as(&self, identity: Identity) {
+        self.handle.shared.with(|core, now| core.set_seen_as(now, identity));
+    }
+
+    /// Waits for the first copy of the policy if a linked node has one, but at most for the timeout
+    /// of a request.
+    pub(crate) async fn first_policy(&self) {
+        let (mut changes, mut is_announced) = (self.rights_changes(), false);
+        self.for_each_peer(|_, labels| is_announced |= labels.contains_key(POLICY_LABEL));
+        let arrival = async {
+            while is_announced && self.own_rights().policy.revision() == 0 {
+                drop(changes.changed().await);
+            }
+        };
+        drop(tokio::time::timeout(self.request_timeout(), arrival).await);
     }
 
     /// The sender of an earlier message, with the rights that it has now.

@@ -1,7 +1,10 @@
 //! The [`Node`] methods on which joining with a token is built.
 
+use std::collections::BTreeSet;
+
 use zmesh_protocol::join::Contact;
 
+use crate::keys::{AllowList, KeyPair, PublicKey};
 use crate::node::Node;
 
 impl Node {
@@ -14,6 +17,21 @@ impl Node {
     #[doc(hidden)]
     pub fn introduce(&self, members: &[Contact]) {
         self.handle.shared.with(|core, now| core.introduce(now, &Contact::allow_list(members)));
+    }
+
+    /// Answers the lookups of tokens that have one of these keys.
+    pub(crate) fn answer_lookups(&self, cluster_keys: Vec<KeyPair>) {
+        self.handle.shared.with(|core, _| core.answer_lookups(cluster_keys));
+    }
+
+    /// The keys of the nodes that have dialed this one.
+    pub(crate) fn inbound_keys(&self) -> BTreeSet<PublicKey> {
+        self.handle.shared.read(|core| core.authority().inbound_keys())
+    }
+
+    /// The entries of the allow-list that override the policy.
+    pub(crate) fn overrides(&self) -> AllowList {
+        self.handle.shared.read(|core| core.authority().overrides())
     }
 
     /// Dials every address without a link immediately, even if it has just refused this node.

@@ -428,6 +428,11 @@ impl Replica {
         (self.handle.shared.name, self.handle.task_failures.current())
     }
 
+    /// Makes the commands of clients pass a gate. Only the first call has an effect.
+    pub(crate) fn set_gate(&self, gate: impl super::gate::CommandGate + 'static) {
+        self.handle.shared.gate.get_or_init(|| Box::new(gate));
+    }
+
     /// The replica as its node's clients use it.
     pub(crate) fn as_local(&self) -> Arc<dyn LocalReplica> {
         Arc::<ReplicaOwner>::clone(&self.handle)

@@ -324,6 +324,14 @@ impl Forwarder<'_> {
     async fn run_locally(&self, bytes: Bytes, deadline: Time) -> Result<Reply, HandlerError> {
         let purpose = if self.shared.driver.leads() { Purpose::Run } else { Purpose::Verify };
         let Admitted { bytes, review } = self.admit(bytes, purpose)?;
+        let _turn =
+            match self.shared.gated(self.operation, &bytes).filter(|_| purpose == Purpose::Run) {
+                Some((gate, command)) => {
+                    gate.pass(command, deadline.saturating_since(self.shared.driver.clock.now()))
+                        .await?
+                }
+                None => None,
+            };
         let (ticket, answer) = ReplyTicket::awaited();
         submit(self.shared, self.operation, bytes, deadline, ticket);
         let reply = if self.operation == OperationKind::Command {
@@ -348,6 +356,9 @@ impl Forwarder<'_> {
                 let node = self.asker.forwarding(self.node);
                 let sent = node.system_tick_if_announced(&leader, &subject, &bytes, announced);
                 sent.map_err(|_| ReplicaError::NotLeader { leader: Some(leader) })
+            }
+            Some(_) | None if self.shared.gated(self.operation, &bytes).is_some() => {
+                return Err(HandlerError::refused("this command must be sent as a request"));
             }
             Some(_) | None => {
                 // The requested level is irrelevant, because no caller waits for a response.

@@ -8,9 +8,12 @@ use zmesh_replica::__private::{DriverHandle, DriverInput};
 use zmesh_replica::Reply;
 
 use super::admission::AccessCheck;
+use super::gate::CommandGate;
 use crate::node::trace::Span;
-use crate::replica::ack::Acks;
+use crate::replica::ack::{self, Acks};
 use crate::replica::locator::Locator;
+use crate::replica::operation::OperationKind;
+use crate::replica::submission;
 use crate::time::Time;
 
 /// Maximum total size of the client operations that a replica holds while waiting for a leader or
@@ -23,6 +26,7 @@ pub(super) struct ReplicaState {
     pub(super) name: &'static str,
     pub(super) driver: DriverHandle,
     pub(super) admission: AccessCheck,
+    pub(super) gate: OnceLock<Box<dyn CommandGate>>,
     /// The node's locator for the replica's cluster, once an operation has been forwarded.
     pub(super) locator: OnceLock<Arc<Locator>>,
     /// Bytes of the operations that are held for clients and not answered yet.
@@ -41,7 +45,7 @@ impl ReplicaState {
     ) -> Self {
         let (held_bytes, bytes_max) = held.unwrap_or_else(|| (Arc::default(), HELD_BYTES_MAX));
         let (locator, held_bytes_max) = (OnceLock::new(), bytes_max.min(HELD_BYTES_MAX));
-        Self { name, driver, admission, locator, held_bytes, held_bytes_max }
+        Self { name, driver, admission, gate: OnceLock::new(), locator, held_bytes, held_bytes_max }
     }
 
     /// Reserves `bytes` for a client operation, unless that exceeds the budget.
@@ -50,6 +54,18 @@ impl ReplicaState {
         // On rejection the guard is dropped here, which releases the bytes.
         let held = HeldBytes { total: Arc::clone(&self.held_bytes), bytes };
         (before == 0 || before + bytes <= self.held_bytes_max).then_some(held)
+    }
+
+    /// The command in an operation, with the gate that it has to pass.
+    #[inline]
+    pub(super) fn gated(
+        &self,
+        operation: OperationKind,
+        bytes: &Bytes,
+    ) -> Option<(&dyn CommandGate, Bytes)> {
+        let gate = self.gate.get().filter(|_| operation == OperationKind::Command)?;
+        let command = submission::command_of(&ack::split(bytes.clone())?.1)?;
+        gate.concerns(&command).then_some((&**gate, command))
     }
 
     /// Proposes a command on this replica, which must be the leader.

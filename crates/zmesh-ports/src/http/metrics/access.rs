@@ -1,11 +1,13 @@
 //! Metrics of the access policy.
 
+use std::collections::BTreeMap;
+
 use zmesh_node::node::Node;
 use zmesh_node::status::PolicyStatus;
 
 use super::text::MetricsText;
 
-/// Writes the policy that the node applies, and how often it has denied something.
+/// Writes the policy that the node applies, how often it has denied something, and what expires.
 pub(super) fn access(node: &Node, text: &mut MetricsText) {
     let policy = PolicyStatus::of(node);
     let help = "Revision of the access policy that the node applies; 0 without one.";
@@ -14,4 +16,14 @@ pub(super) fn access(node: &Node, text: &mut MetricsText) {
     text.gauge("zmesh_policy_enforced", help).value(policy.enforced);
     let help = "Operations that the node has denied by the access policy or a quota.";
     text.counter("zmesh_access_denied_total", help).value(policy.denied);
+    let mut soonest = BTreeMap::new();
+    for credential in node.access().expiring() {
+        soonest.entry((credential.identity, credential.kind)).or_insert(credential.seconds);
+    }
+    let help =
+        "Time until an identity's next credential of a kind expires, if that is within a week.";
+    let mut expiry = text.gauge("zmesh_credential_expiry_seconds", help);
+    for ((identity, kind), seconds) in &soonest {
+        expiry.with(&[("identity", identity.as_str()), ("kind", kind)], *seconds);
+    }
 }

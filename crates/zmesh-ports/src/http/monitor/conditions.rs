@@ -229,6 +229,40 @@ pub(super) fn records_skipped(facts: &Facts<'_>) -> Vec<Finding> {
     groups_with_more(facts, "skipped")
 }
 
+pub(super) fn link_missing(facts: &Facts<'_>) -> Vec<Finding> {
+    let is_up = |member: &&NodeId| facts.roster.reports().any(|it| it.status.node == **member);
+    let missing = facts.roster.reports().flat_map(|report| {
+        report.unlinked_members.iter().filter(is_up).map(|member| {
+            Finding::new(
+                &[("instance", report.status.node.as_str()), ("member", member.as_str())],
+                "",
+            )
+        })
+    });
+    missing.collect()
+}
+
+pub(super) fn outbox_blocked(facts: &Facts<'_>) -> Vec<Finding> {
+    of_store(facts, |it| {
+        (it.outbox_blocked_topics > 0).then(|| format!("{} records wait", it.outbox_records))
+    })
+}
+
+pub(super) fn credential_expires(facts: &Facts<'_>) -> Vec<Finding> {
+    let mut soonest = BTreeMap::new();
+    for credential in facts.roster.reports().flat_map(|it| &it.expiring_credentials) {
+        soonest.entry((&credential.identity, &credential.kind)).or_insert(credential);
+    }
+    let found = soonest.into_values().map(|it| Finding {
+        value: it.time_left(),
+        ..Finding::new(
+            &[("identity", it.identity.as_str()), ("kind", &it.kind)],
+            it.id.clone().unwrap_or_default(),
+        )
+    });
+    found.collect()
+}
+
 /// Finds the consumer groups of which a figure has grown.
 fn groups_with_more(facts: &Facts<'_>, figure: &str) -> Vec<Finding> {
     let failing = facts.lags.groups().filter_map(|(topic, group)| {

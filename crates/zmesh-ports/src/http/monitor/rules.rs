@@ -239,4 +239,32 @@ pub(in crate::http) const RULES: &[AlertRule] = &[
         next: "Unless it was moved on purpose, make the topic a queue: zmesh log queue enable.",
         check: conditions::records_skipped,
     },
+    AlertRule {
+        alert: "ZmeshLinkMissing",
+        expr: "zmesh_member_linked == 0 and on (job, member) \
+               label_replace(zmesh_node_info, \"member\", \"$1\", \"node\", \"(.+)\")",
+        for_seconds: 60,
+        severity: "critical",
+        summary: "{{ $labels.instance }} has no link to {{ $labels.member }}, although both are up",
+        next: "Open the port of each member to all others: one more failure may stop the cluster.",
+        check: conditions::link_missing,
+    },
+    AlertRule {
+        alert: "ZmeshOutboxBlocked",
+        expr: "max by (job) (zmesh_outbox_blocked_topics) > 0",
+        for_seconds: 300,
+        severity: "warning",
+        summary: "Records wait in the outbox for a topic that does not accept them",
+        next: "Find the topic and the reason: zmesh kv outbox.",
+        check: conditions::outbox_blocked,
+    },
+    AlertRule {
+        alert: "ZmeshCredentialExpires",
+        expr: "min by (job, identity, kind) (zmesh_credential_expiry_seconds)",
+        for_seconds: 0,
+        severity: "warning",
+        summary: "The {{ $labels.kind }} of {{ $labels.identity }} expires in {{ $value | humanizeDuration }}",
+        next: "Replace it with zmesh access rotate --overlap, or revoke it if it is no longer used.",
+        check: conditions::credential_expires,
+    },
 ];

@@ -8,6 +8,7 @@ import { parseQuery } from "./bytes.js";
 import { h, render } from "./dom.js";
 import { clock } from "./format.js";
 import { badge, button, empty, href, nodeLink, quiet } from "./parts.js";
+import { access } from "./views/access.js";
 import { alerts, toneOf } from "./views/alerts.js";
 import { group } from "./views/group.js";
 import { groups } from "./views/groups.js";
@@ -23,10 +24,10 @@ import { sites } from "./views/sites.js";
 import { topic } from "./views/topic.js";
 import { topics } from "./views/topics.js";
 
-const VIEWS = { alerts, group, groups, keys, locks, members, mirrors, node, overview, services, sites, topic, topics };
+const VIEWS = { access, alerts, group, groups, keys, locks, members, mirrors, node, overview, services, sites, topic, topics };
 const MENU = [
   ["Health", { overview: "Overview", alerts: "Alerts" }],
-  ["Mesh", { members: "Members", services: "Services", sites: "Sites", mirrors: "Mirrors" }],
+  ["Mesh", { members: "Members", services: "Services", sites: "Sites", mirrors: "Mirrors", access: "Access" }],
   ["Log", { topics: "Topics", groups: "Consumer groups" }],
   ["Store", { keys: "Keys", locks: "Locks" }],
 ];

@@ -54,7 +54,14 @@ impl KvMachine {
             C::SetEviction(it) => it.answer(|it| Ok(self.set_eviction(it.eviction))),
             C::PinState(it) => it.answer(|it| Ok(self.pin(it.id))),
             C::UnpinState(it) => it.answer(|it| Ok(self.unpin(it.id))),
-            C::ChangePolicy(it) => it.answer(|it| Ok(self.change_policy(it.command))),
+            C::ChangePolicy(it) => {
+                let has_ledger = Feature::FinalRevocations.is_enabled_at(effects.level());
+                it.answer(|it| {
+                    Ok(self.change_policy(|table, time| table.apply(it.command, time, has_ledger)))
+                })
+            }
+            C::AmendPolicy(it) => it
+                .answer(|it| Ok(self.change_policy(|table, time| table.amend(it.amendment, time)))),
 
             C::RunBatch(it) => self.apply_batch(
                 revision,

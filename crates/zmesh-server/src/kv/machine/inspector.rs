@@ -20,7 +20,8 @@ use crate::kv::command::outbox::Output;
 use crate::kv::command::{Failure, KeyRange, Operation, Response, is_internal};
 use crate::kv::mirror::MARKS;
 use crate::kv::table::{
-    AddFeed, ChangePolicy, CheckFeed, ClearKey, RestoreDelayed, SetKey, StoreCommand, TransactJobs,
+    AddFeed, AmendPolicy, ChangePolicy, CheckFeed, ClearKey, RestoreDelayed, SetKey, StoreCommand,
+    TransactJobs,
 };
 use crate::replica::{Checked, Inspection, Inspector};
 use crate::restriction::{self, ByteAllowance, Restriction};
@@ -58,7 +59,9 @@ impl Inspector for StoreInspector {
     }
 
     fn reserved(&self, command: &[u8]) -> Option<&'static str> {
-        ChangePolicy::matches(Restriction::skip(command)).then_some("the access policy")
+        let command = Restriction::skip(command);
+        (ChangePolicy::matches(command) || AmendPolicy::matches(command))
+            .then_some("the access policy")
     }
 
     fn review(&self, inspection: &Inspection<'_>, response: &Bytes) -> Result<(), Denied> {
@@ -147,7 +150,10 @@ impl RightsCheck<'_, '_> {
             | C::CopyKeys(_)
             | C::ForgetGroup(_) => self.administrator(Write, "the outbox"),
 
-            C::ChangePolicy(_) | C::RestrictedCommand(_) | C::RunPrepared(_) => self.unknown(Write),
+            C::AmendPolicy(_)
+            | C::ChangePolicy(_)
+            | C::RestrictedCommand(_)
+            | C::RunPrepared(_) => self.unknown(Write),
         };
         checked.map(|()| None)
     }

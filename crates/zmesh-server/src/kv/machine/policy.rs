@@ -9,7 +9,7 @@ use std::sync::Arc;
 use zmesh_protocol::access::Rejected;
 
 use super::KvMachine;
-use crate::kv::command::policy::{PolicyCommand, PolicyTable};
+use crate::kv::command::policy::PolicyTable;
 use crate::replica::InvalidSnapshot;
 
 /// Is called with the table after each change, on the replica's task.
@@ -25,9 +25,12 @@ impl KvMachine {
         Self { policy_observer: Observer(Some(Arc::new(observer))), ..self }
     }
 
-    pub(super) fn change_policy(&mut self, command: PolicyCommand) -> Result<u64, Rejected> {
+    pub(super) fn change_policy(
+        &mut self,
+        change: impl FnOnce(&mut PolicyTable, u64) -> Result<u64, Rejected>,
+    ) -> Result<u64, Rejected> {
         let time = self.time.to_wall(self.time.now);
-        let revision = Arc::make_mut(&mut self.policy).apply(command, time);
+        let revision = change(Arc::make_mut(&mut self.policy), time);
         self.report_policy();
         revision
     }

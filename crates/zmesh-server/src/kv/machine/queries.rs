@@ -88,6 +88,7 @@ impl KvMachine {
             Q::GetState(it) if lens == Lens::Keys => it.answer(|_| Ok(self.state(moment))),
             Q::GetState(it) => it.answer(|_| Ok(self.store.state())),
             Q::GetUsage(it) => it.answer(|_| Ok(self.usage(moment))),
+            Q::GetStoredPolicy(it) => it.answer(|_| Ok(self.policy.stored())),
             Q::GetPolicy(it) => it.answer(|_| Ok(self.policy.definition.clone())),
 
             Q::QueryBatch(it) => return self.answer_batch(it.batch, restriction, moment),

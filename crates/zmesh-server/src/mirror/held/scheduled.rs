@@ -11,7 +11,7 @@ use crate::log::{self, ReadLimits, Refusal, Topic};
 use crate::mirror::target;
 
 /// The most pages that the keys wait for. A topic that lags further catches up first.
-const PAGES_MAX: usize = 8;
+const PAGES_MAX: usize = zmesh_base::limit::MIRROR_JOB_PAGES;
 
 /// A topic of the source whose jobs the keys contain.
 pub(in crate::mirror) struct JobTopic<'a> {

@@ -96,6 +96,7 @@ impl<'a> KeysGate<'a> {
     pub(super) fn awaits(&self, revision: u64) -> bool {
         let mut known = self.known.lock();
         match known.keys {
+            Some(_) if crate::mutant::topic_runs_ahead_of_keys::is_planted() => false,
             Some(keys) => keys.revision < revision,
             None if self.mirror.cluster.is_some() => revision > 0,
             None => {

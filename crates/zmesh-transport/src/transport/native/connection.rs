@@ -313,6 +313,11 @@ impl Connection {
         self.established && has_more && (has_record || !self.input.is_empty())
     }
 
+    /// Whether the peer has only [looked up](super::lookup) this listener's key.
+    pub(super) fn is_lookup(&self) -> bool {
+        self.codec.zmtp.is_lookup()
+    }
+
     /// Whether the peer has sent any bytes.
     pub(super) fn has_received(&self) -> bool {
         self.has_received

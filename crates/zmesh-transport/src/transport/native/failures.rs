@@ -30,11 +30,20 @@ impl Failures {
 
     /// Records a failed handshake from this address.
     pub(super) fn note(&mut self, now: Instant, from: IpAddr) {
+        self.add(now, from, WEIGHT);
+    }
+
+    /// Records a [lookup](super::lookup). It is no failure, but costs work and proves no key.
+    pub(super) fn note_lookup(&mut self, now: Instant, from: IpAddr) {
+        self.add(now, from, WEIGHT / 10);
+    }
+
+    fn add(&mut self, now: Instant, from: IpAddr, weight: Duration) {
         if self.clear_at.len() >= ADDRESSES_MAX {
             self.evict(now);
         }
         let clear_at = self.clear_at.entry(bucket_key(from)).or_insert(now);
-        *clear_at = (*clear_at).max(now) + WEIGHT;
+        *clear_at = (*clear_at).max(now) + weight;
     }
 
     fn evict(&mut self, now: Instant) {

@@ -19,12 +19,15 @@
 //! Pure, except for generating random keys and nonces. Invariant: each nonce is used once per
 //! direction, and a nonce that is not greater than the last is rejected.
 
+use std::sync::Arc;
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use crypto_box::aead::AeadInPlace;
 use crypto_box::aead::generic_array::GenericArray;
 use crypto_box::{SalsaBox, SecretKey};
 use zeroize::Zeroizing;
 
+use crate::id::NodeId;
 use crate::keys::{KEY_BYTES, KeyPair, PublicKey};
 
 /// Bytes added to each message: command name, nonce, authentication tag and flags.
@@ -44,6 +47,8 @@ const LONG_NONCE_BYTES: usize = 16;
 const COOKIE_BYTES: usize = 96;
 /// Padding in a HELLO, so that the response is not larger than the request.
 const PADDING_BYTES: usize = 72;
+/// In a lookup, the padding starts with this much of the cluster's key.
+const HINT_BYTES: usize = 8;
 const HELLO_BYTES: usize =
     HELLO.len() + 2 + PADDING_BYTES + KEY_BYTES + NUMBER_BYTES + TAG_BYTES + 64;
 const VOUCH_BYTES: usize = TAG_BYTES + 2 * KEY_BYTES;
@@ -63,6 +68,13 @@ enum CurveSide {
     Server,
 }
 
+/// What a listener needs to answer [lookups](crate::transport::native::lookup).
+#[derive(Debug)]
+pub(crate) struct LookupAnswers {
+    pub(crate) name: NodeId,
+    pub(crate) cluster_keys: Vec<KeyPair>,
+}
+
 /// The CURVE handshake and session state of one end of a connection.
 pub(crate) struct CurveSession {
     side: CurveSide,
@@ -76,6 +88,9 @@ pub(crate) struct CurveSession {
     session: Option<SalsaBox>,
     sent: u64,
     seen: u64,
+    lookups: Option<Arc<LookupAnswers>>,
+    /// Whether the handshake ends with the WELCOME.
+    pub(super) is_lookup: bool,
 }
 
 impl std::fmt::Debug for CurveSession {
@@ -95,6 +110,17 @@ impl CurveSession {
         Self::new(CurveSide::Server, ours)
     }
 
+    /// The dialing end of a lookup.
+    pub(crate) fn lookup(cluster_key: PublicKey) -> Result<Self> {
+        let unused = KeyPair::generate().map_err(|_| Broken)?;
+        Ok(Self { is_lookup: true, ..Self::client(unused, cluster_key)? })
+    }
+
+    /// Lets the listening end answer a lookup instead.
+    pub(crate) fn answering(self, lookups: Option<Arc<LookupAnswers>>) -> Self {
+        Self { lookups, ..self }
+    }
+
     fn new(side: CurveSide, ours: KeyPair) -> Result<Self> {
         let transient = Zeroizing::new(random::<KEY_BYTES>()?);
         Ok(Self {
@@ -106,6 +132,8 @@ impl CurveSession {
             session: None,
             sent: 0,
             seen: 0,
+            lookups: None,
+            is_lookup: false,
         })
     }
 
@@ -117,11 +145,22 @@ impl CurveSession {
         let number = self.next_number();
         output.put_slice(HELLO);
         output.put_slice(&[1, 0]);
-        output.put_bytes(0, PADDING_BYTES);
+        let hint = &server.as_bytes()[..if self.is_lookup { HINT_BYTES } else { 0 }];
+        output.put_slice(hint);
+        output.put_bytes(0, PADDING_BYTES - hint.len());
         output.put_slice(self.transient.public_key().as_bytes());
         output.put_u64(number);
         let to_server = SalsaBox::new(&boxed(&server), &self.transient);
         seal(&to_server, &short(b"CurveZMQHELLO---", number), &[0; 64], output)
+    }
+
+    /// Returns the content of the WELCOME.
+    pub(super) fn open_welcome(&self, welcome: &[u8]) -> Result<Vec<u8>> {
+        let CurveSide::Client(server) = self.side else { return Err(Broken) };
+        let mut input = welcome.strip_prefix(WELCOME).ok_or(Broken)?;
+        let nonce: [u8; LONG_NONCE_BYTES] = take(&mut input)?;
+        let from_server = SalsaBox::new(&boxed(&server), &self.transient);
+        open(&from_server, &long(b"WELCOME-", &nonce), input)
     }
 
     /// Handles the WELCOME and writes the INITIATE; `metadata` contains the local routing id.
@@ -132,10 +171,7 @@ impl CurveSession {
         output: &mut BytesMut,
     ) -> Result<()> {
         let CurveSide::Client(server) = self.side else { return Err(Broken) };
-        let mut input = welcome.strip_prefix(WELCOME).ok_or(Broken)?;
-        let nonce: [u8; LONG_NONCE_BYTES] = take(&mut input)?;
-        let from_server = SalsaBox::new(&boxed(&server), &self.transient);
-        let opened = open(&from_server, &long(b"WELCOME-", &nonce), input)?;
+        let opened = self.open_welcome(welcome)?;
         let mut opened = &opened[..];
         let peer_transient = take_key(&mut opened)?;
         let cookie: [u8; COOKIE_BYTES] = take(&mut opened)?;
@@ -175,15 +211,23 @@ impl CurveSession {
         if hello.len() != HELLO_BYTES
             || self.side != CurveSide::Server
             || self.peer_transient.is_some()
+            || self.is_lookup
         {
             return Err(Broken);
         }
         let input = hello.strip_prefix(HELLO).ok_or(Broken)?;
         let mut input = input.strip_prefix(&[1, 0]).ok_or(Broken)?;
-        input.advance(PADDING_BYTES);
+        let padding: [u8; PADDING_BYTES] = take(&mut input)?;
+        let lookups = self.lookups.take();
+        let lookup = lookups.as_deref().and_then(|answers| {
+            let is_asked =
+                |keys: &&KeyPair| keys.public().as_bytes().starts_with(&padding[..HINT_BYTES]);
+            Some((answers.cluster_keys.iter().find(is_asked)?, &answers.name))
+        });
         let peer_transient = take_key(&mut input)?;
         let number = self.take_number(&mut input)?;
-        let with_client = SalsaBox::new(&peer_transient, self.ours.secret());
+        let with_client =
+            SalsaBox::new(&peer_transient, lookup.map_or(&self.ours, |it| it.0).secret());
         let opened = open(&with_client, &short(b"CurveZMQHELLO---", number), input)?;
         if opened != [0; 64] {
             return Err(Broken);
@@ -191,10 +235,13 @@ impl CurveSession {
         let nonce = random()?;
         output.put_slice(WELCOME);
         output.put_slice(&nonce);
-        let content = [&self.transient.public_key().as_bytes()[..], &self.cookie[..]].concat();
-        seal(&with_client, &long(b"WELCOME-", &nonce), &content, output)?;
-        self.peer_transient = Some(peer_transient);
-        Ok(())
+        let content = match lookup {
+            Some((_, name)) => [self.ours.public().as_bytes(), name.as_str().as_bytes()].concat(),
+            None => [&self.transient.public_key().as_bytes()[..], &self.cookie[..]].concat(),
+        };
+        self.is_lookup = lookup.is_some();
+        self.peer_transient = lookup.is_none().then_some(peer_transient);
+        seal(&with_client, &long(b"WELCOME-", &nonce), &content, output)
     }
 
     /// Handles the INITIATE; returns the key that the client has proved, and its metadata.

@@ -16,6 +16,8 @@ pub(crate) enum Command {
     Disable(TopicArgs),
     /// Print the queue options, and what keeps the oldest record.
     Status(TopicArgs),
+    /// Discard the finished records that are kept for a dump or a mirror that has stopped for good.
+    Release(ReleaseArgs),
 }
 
 #[derive(Debug, clap::Args)]
@@ -31,6 +33,14 @@ pub(crate) struct EnableArgs {
 }
 
 #[derive(Debug, clap::Args)]
+pub(crate) struct ReleaseArgs {
+    #[command(flatten)]
+    of: TopicArgs,
+    /// Name of the copy, as `status` prints it.
+    copy: String,
+}
+
+#[derive(Debug, clap::Args)]
 pub(crate) struct TopicArgs {
     /// Topic name.
     topic: String,
@@ -42,6 +52,7 @@ pub(crate) struct TopicArgs {
 pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Failure> {
     let (Command::Enable(EnableArgs { of: args, .. })
     | Command::Disable(args)
+    | Command::Release(ReleaseArgs { of: args, .. })
     | Command::Status(args)) = command;
     let session = LogSession::open(&args.connect).await?;
     let (topic, plain) = (session.log.topic(args.topic.clone()), QueueOptions::default());
@@ -51,6 +62,13 @@ pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Fail
             session.change(topic.configure_queue(options)).await?
         }
         Command::Disable(_) => session.change(topic.existing().configure_queue(plain)).await?,
+        Command::Release(ReleaseArgs { copy, .. }) => {
+            let release = async {
+                topic.release_hold(copy).await?;
+                topic.queue_status().await
+            };
+            session.change(release).await?
+        }
         Command::Status(_) => session.read(topic.queue_status()).await.map_err(Failure::unread)?,
     };
     if !context.out.is_json() {

@@ -175,6 +175,7 @@ fn prepare(
         fs::File::open(new.join(GROUPS_FILE))?.sync_all()?;
     }
     credentials::carry_over(old, new)?;
+    crate::cli::process::ownership::give_to_owner_of(old, new);
     disk.sync_dir(new)
 }
 

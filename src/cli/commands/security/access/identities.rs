@@ -1,11 +1,13 @@
 //! `zmesh access add`, `list`, `revoke` and `remove`.
 
 use serde::Serialize;
-use zmesh::NodeId;
-use zmesh::access::{Account, Change, Quota, Scope, Who};
+use zmesh::access::{Account, Change, Definition, Quota, Scope, Who};
 use zmesh::keys::{PublicKey, Role};
+use zmesh::transport::Kind;
+use zmesh::{NodeId, PeerView, status};
+use zmesh_node::__private::stored_policy;
 
-use super::{ExpiryArgs, Nothing, PolicySession, time};
+use super::{ExpiryArgs, Force, Nothing, PolicySession, time};
 use crate::cli::output::TableRow;
 use crate::cli::output::failure::{Exit, Failure};
 
@@ -34,6 +36,8 @@ pub(crate) struct AddIdentityArgs {
     speaks_for: Vec<Who>,
     #[command(flatten)]
     expiry: ExpiryArgs,
+    #[command(flatten)]
+    force: Force,
 }
 
 /// Arguments of `zmesh access revoke`.
@@ -42,6 +46,8 @@ pub(crate) struct RevokeIdentityArgs {
     /// Name of an identity, or a public key.
     #[arg(value_name = "NAME|KEY")]
     whose: NodeId,
+    #[command(flatten)]
+    force: Force,
 }
 
 /// Arguments of `zmesh access remove`.
@@ -49,6 +55,8 @@ pub(crate) struct RevokeIdentityArgs {
 pub(crate) struct Remove {
     /// Name of the identity. The rules and the quota for exactly this name are removed too.
     name: NodeId,
+    #[command(flatten)]
+    force: Force,
 }
 
 #[derive(Debug, Serialize)]
@@ -97,7 +105,7 @@ pub(super) async fn add(
         account.speaks_for = args.speaks_for.iter().cloned().collect();
     }
     changes.push(Change::AddIdentity(args.name.clone(), account));
-    session.change(changes).await
+    session.change_by_force(changes, &args.force).await
 }
 
 pub(super) async fn list(_: &Nothing, session: &PolicySession<'_>) -> Result<(), Failure> {
@@ -118,21 +126,57 @@ pub(super) async fn revoke(
     args: &RevokeIdentityArgs,
     session: &PolicySession<'_>,
 ) -> Result<(), Failure> {
-    let change = match args.whose.as_str().parse() {
-        Ok(key) => Change::RevokeKey(key),
-        Err(_) => Change::RevokeIdentity(args.whose.clone()),
+    let (policy, name) = (session.read().await?, &args.whose);
+    let change = match name.as_str().parse() {
+        Ok(key) => {
+            let is_dialed = |peer: PeerView| peer.address.and_then(|it| it.key()) == Some(key);
+            let is_known = policy.revoked_keys.contains(&key)
+                || policy.identities.values().any(|account| account.keys.contains(&key))
+                || session.client.node.peers().into_iter().any(is_dialed);
+            args.force.require_known(name.as_str(), is_known)?;
+            Change::RevokeKey(key)
+        }
+        Err(_) => Change::RevokeIdentity(name.clone()),
     };
-    session.change(vec![change]).await
+    session.change_by_force(vec![change], &args.force).await?;
+    warn_of_tokens(&policy, name, session).await;
+    Ok(())
 }
 
 pub(super) async fn remove(args: &Remove, session: &PolicySession<'_>) -> Result<(), Failure> {
     let policy = session.read().await?;
     let is_it = |who: &Who| who.as_str() == args.name.as_str();
-    let rules = policy.rules.into_iter().filter(|rule| is_it(rule.who()));
-    let scopes = policy.quotas.into_iter().map(|quota| quota.scope);
+    let scopes = policy.quotas.iter().map(|quota| quota.scope.clone());
     let scopes = scopes.filter(|scope| matches!(scope, Scope::Identity(who) if is_it(who)));
     let mut changes = vec![Change::RemoveIdentity(args.name.clone())];
-    changes.extend(rules.map(Change::Withdraw));
+    changes.extend(
+        policy.rules.iter().filter(|rule| is_it(rule.who())).cloned().map(Change::Withdraw),
+    );
     changes.extend(scopes.map(|scope| Change::SetQuota(Quota::new(scope, None, None))));
-    session.change(changes).await
+    session.change_by_force(changes, &args.force).await?;
+    for rule in policy.rules.iter().filter(|rule| is_it(rule.who())) {
+        tracing::warn!("withdrew the rule `{rule}`");
+    }
+    warn_of_tokens(&policy, &args.name, session).await;
+    Ok(())
+}
+
+/// If `name` was a member, names the join tokens that will not find its replacement.
+async fn warn_of_tokens(before: &Definition, name: &NodeId, session: &PolicySession<'_>) {
+    if before.identities.get(name).is_none_or(|account| account.role != Role::Peer) {
+        return;
+    }
+    let (client, timeout) = (session.client, session.client.time_left() / 3);
+    let Ok(stored) = stored_policy(&session.access().with_timeout(timeout)).await else { return };
+    let status = status::ask(&client.node, &client.peer, timeout).await;
+    let has_lookups = !status.is_ok_and(|it| it.build.transport == Kind::Libzmq);
+    let tokens =
+        stored.definition.join_tokens.iter().filter(|it| it.role != Role::Peer && !it.single_use);
+    for token in tokens.filter(|token| !has_lookups || !stored.ledger.outlives_members(token)) {
+        let (id, name) = (token.id(), token.program().0);
+        tracing::warn!(
+            "the join token {id} stops working once all members that it names are replaced: renew it \
+             with `zmesh access rotate {name} --overlap 7d`"
+        );
+    }
 }

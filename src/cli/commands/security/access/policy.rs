@@ -1,15 +1,18 @@
 //! `zmesh access enforce`, `show` and `apply`: the policy as a whole.
 
 use std::fs;
-use std::io;
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use serde_json::json;
-use zmesh::access::{Change, Definition};
+use serde_json::{Map, Value, json};
+use zmesh::access::{Change, Definition, Quota, Rejected};
 use zmesh::{ErrorCode, status};
+use zmesh_node::__private::stored_policy;
+use zmesh_protocol::access::amendment::Amendment;
 
+use super::rules::may_exist;
 use super::status::outdated;
-use super::{Nothing, PolicySession, failed};
+use super::{PolicySession, failed, unread};
 use crate::cli::connect::client;
 use crate::cli::output::failure::{Exit, Failure};
 
@@ -30,19 +33,33 @@ enum PolicyState {
     Off,
 }
 
+/// Arguments of `zmesh access show`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ShowArgs {
+    /// Print only the rules, the quotas and whether they are enforced: a file for version control.
+    #[arg(long)]
+    rules: bool,
+}
+
 /// Arguments of `zmesh access apply`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Apply {
-    /// The policy, or `-` for standard input. Its `revision` must be the current one, so that it
-    /// undoes no later change.
+    /// A file from `show --rules`, or `-` for standard input. One from `show` has a revision, which
+    /// must be the current one; only then do its identities and tokens apply too.
     file: PathBuf,
     /// Print what would change, and change nothing.
     #[arg(long)]
     dry_run: bool,
-    /// Apply it whatever its revision, and although it removes administrators or peers, or nodes of
-    /// an earlier release would not enforce it.
+    /// Apply its rules whatever its revision, and although it removes administrators or peers, or nodes
+    /// of an earlier release would not enforce it.
     #[arg(long)]
     force: bool,
+}
+
+/// A policy as an operator has written it, with the fields that the file has.
+struct PolicyFile {
+    policy: Definition,
+    fields: Map<String, Value>,
 }
 
 pub(super) async fn enforce(args: &Enforce, session: &PolicySession<'_>) -> Result<(), Failure> {
@@ -52,47 +69,110 @@ pub(super) async fn enforce(args: &Enforce, session: &PolicySession<'_>) -> Resu
     session.change(vec![Change::Enforce(args.state == PolicyState::On)]).await
 }
 
-pub(super) async fn show(_: &Nothing, session: &PolicySession<'_>) -> Result<(), Failure> {
+pub(super) async fn show(args: &ShowArgs, session: &PolicySession<'_>) -> Result<(), Failure> {
     let (policy, out) = (session.read().await?, session.context.out);
-    if out.is_json() {
-        out.json(&policy)
-    } else {
-        out.text(&serde_json::to_string_pretty(&policy).expect("every map has text keys"))
+    let Definition { enforced, rules, quotas, .. } = &policy;
+    let rules =
+        args.rules.then(|| json!({ "enforced": enforced, "rules": rules, "quotas": quotas }));
+    let print = |json: &dyn Fn() -> serde_json::Result<String>| {
+        out.text(&json().expect("every map has text keys"))
+    };
+    match (rules, out.is_json()) {
+        (Some(rules), true) => out.json(&rules),
+        (Some(rules), false) => print(&|| serde_json::to_string_pretty(&rules)),
+        (None, true) => out.json(&policy),
+        (None, false) => print(&|| serde_json::to_string_pretty(&policy)),
     }
 }
 
 pub(super) async fn apply(args: &Apply, session: &PolicySession<'_>) -> Result<(), Failure> {
-    let (wanted, current, out) = (load(&args.file)?, session.read().await?, session.context.out);
-    let revision = if args.force { current.revision } else { wanted.revision };
-    let changes = vec![Change::Expect(revision), Change::Replace(wanted)];
-    let next = current.changed(&changes, session.now()).map_err(|error| failed(&error.into()))?;
-    let differences = current.differences(&next);
-    if args.dry_run {
-        return if out.is_json() {
-            out.json(&json!({ "dry_run": true, "differences": differences }))
-        } else {
-            differences.iter().try_for_each(|line| out.text(line))
-        };
+    let (file, out) = (PolicyFile::load(&args.file)?, session.context.out);
+    let stored = stored_policy(&session.access()).await.map_err(|error| unread(&error))?;
+    let current = &stored.definition;
+    if file.fields.contains_key("revision")
+        && file.policy.revision != current.revision
+        && !args.force
+    {
+        let next = "pass --force to apply only its rules and quotas; a file from `zmesh access show \
+                    --rules` has no revision";
+        return Err(failed(&Rejected::Conflict(current.revision).into()).next(next));
     }
-    if !args.force {
-        require_administrators(&current, &next)?;
+    let amendment = Amendment { changes: file.changes(current), ..Amendment::default() };
+    let predict =
+        |amendment| stored.amended(amendment, session.now()).map_err(|it| failed(&it.into()));
+    // What has expired is not the file's doing.
+    let (nothing, next) = (Amendment::default(), predict(&amendment)?.definition);
+    let differences = predict(&nothing)?.definition.differences(&next);
+    let mut known = next.clone();
+    known.rules.clone_from(&current.rules);
+    for rule in next.rules.iter().filter(|rule| !may_exist(&known, rule.who())) {
+        tracing::warn!("the policy has no identity for the rule `{rule}`");
+    }
+    if !args.dry_run && !args.force {
+        require_administrators(current, &next)?;
         if next.enforced && !current.enforced {
             require_current_nodes(session).await?;
         }
     }
-    session.change(changes).await
+    let mut printed = json!({ "dry_run": true, "differences": differences });
+    let mut lines = differences.clone();
+    if !args.dry_run {
+        let revision =
+            session.access().change(amendment.changes).await.map_err(|it| failed(&it))?;
+        printed = json!({ "revision": revision, "differences": differences });
+        lines.push(format!("OK policy revision {revision}"));
+    }
+    if out.is_json() {
+        out.json(&printed)
+    } else {
+        lines.iter().try_for_each(|line| out.text(line))
+    }
 }
 
-fn load(file: &Path) -> Result<Definition, Failure> {
-    let invalid =
-        |reason: String| Failure::new(Exit::Usage, format!("{}: {reason}", file.display()));
-    let text = if file == Path::new("-") {
-        io::read_to_string(io::stdin())
-    } else {
-        fs::read(file).map(|bytes| zmesh::text::decode_any(&bytes))
-    };
-    let text = text.map_err(|error| invalid(error.to_string()))?;
-    Definition::decode(text.as_bytes()).map_err(|error| invalid(error.to_string()))
+impl PolicyFile {
+    fn load(file: &Path) -> Result<Self, Failure> {
+        let invalid =
+            |reason: String| Failure::new(Exit::Usage, format!("{}: {reason}", file.display()));
+        let mut bytes = Vec::new();
+        let read = if file == Path::new("-") {
+            io::stdin().read_to_end(&mut bytes)
+        } else {
+            fs::File::open(file).and_then(|mut file| file.read_to_end(&mut bytes))
+        };
+        read.map_err(|error| invalid(error.to_string()))?;
+        let text = zmesh::text::decode_any(&bytes);
+        let policy =
+            Definition::decode(text.as_bytes()).map_err(|error| invalid(error.to_string()))?;
+        let fields = serde_json::from_str(&text).map_err(|error| invalid(error.to_string()))?;
+        Ok(Self { policy, fields })
+    }
+
+    /// The changes that make the policy agree with the file. Credentials count only in an edited copy
+    /// of the current revision: in any other file, they are an outdated record.
+    fn changes(&self, current: &Definition) -> Vec<Change> {
+        let (wanted, has_credentials) = (&self.policy, self.fields.contains_key("identities"));
+        if has_credentials && wanted.revision == current.revision {
+            return vec![Change::Expect(current.revision), Change::Replace(wanted.clone())];
+        }
+        if ["identities", "join_tokens", "revoked_keys"]
+            .iter()
+            .any(|it| self.fields.contains_key(*it))
+        {
+            tracing::warn!(
+                "the file's identities, keys and tokens are ignored, because it is not of the current revision"
+            );
+        }
+        let cleared =
+            current.quotas.iter().map(|quota| Quota::new(quota.scope.clone(), None, None));
+        let mut changes =
+            Vec::from_iter(cleared.chain(wanted.quotas.iter().cloned()).map(Change::SetQuota));
+        changes.extend(current.rules.difference(&wanted.rules).cloned().map(Change::Withdraw));
+        changes.extend(wanted.rules.difference(&current.rules).cloned().map(Change::Grant));
+        changes.extend(
+            self.fields.contains_key("enforced").then_some(Change::Enforce(wanted.enforced)),
+        );
+        changes
+    }
 }
 
 /// A file that lacks a member's key would cut the cluster apart, and could not be taken back.

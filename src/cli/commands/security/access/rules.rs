@@ -5,15 +5,26 @@ use std::num::NonZeroU32;
 use serde::Serialize;
 use serde_json::json;
 use zmesh::NodeId;
-use zmesh::access::{Change, Decision, Identity, Policy, Quota, Rule, Scope, Verb, Who};
+use zmesh::access::{
+    Change, Decision, Definition, Identity, Policy, Quota, Rule, Scope, Verb, Who,
+};
 use zmesh::config::Size;
 use zmesh::keys::Role;
 
-use super::PolicySession;
+use super::{Force, PolicySession};
 use crate::cli::output::TableRow;
 use crate::cli::output::failure::{Exit, Failure};
 
-/// Arguments of `zmesh access grant` and `withdraw`.
+/// Arguments of `zmesh access grant`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct GrantArgs {
+    #[command(flatten)]
+    rules: Rules,
+    #[command(flatten)]
+    force: Force,
+}
+
+/// The rules of `zmesh access grant` and `withdraw`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Rules {
     /// Name of an identity, or a prefix of names followed by `*`.
@@ -51,6 +62,8 @@ pub(crate) struct SetQuota {
     /// Remove the quota. Without this flag, the given limits replace both earlier ones.
     #[arg(long, group = "limit", requires = "scope", conflicts_with_all = ["bytes", "rate"])]
     remove: bool,
+    #[command(flatten)]
+    force: Force,
 }
 
 /// Arguments of `zmesh access check`.
@@ -101,8 +114,24 @@ impl Rules {
     }
 }
 
-pub(super) async fn grant(args: &Rules, session: &PolicySession<'_>) -> Result<(), Failure> {
-    session.change(args.changes(Change::Grant)?).await
+pub(super) async fn grant(args: &GrantArgs, session: &PolicySession<'_>) -> Result<(), Failure> {
+    let (changes, who) = (args.rules.changes(Change::Grant)?, &args.rules.who);
+    args.force.require_known(who.as_str(), may_exist(&session.read().await?, who))?;
+    session.change(changes).await
+}
+
+/// Whether a name is more than a typo. Without identities in the policy, they are all in files.
+pub(super) fn may_exist(policy: &Definition, who: &Who) -> bool {
+    let (name, accounts) = (who.as_str(), || policy.identities.values());
+    let programs =
+        || policy.join_tokens.iter().filter(|it| it.role != Role::Peer).map(|it| it.program().0);
+    name.ends_with('*')
+        || name == Identity::anonymous().name().as_str()
+        || policy.identities.contains_key(name)
+        || programs().any(|program| program.as_str() == name)
+        || policy.rules.iter().any(|rule| rule.who() == who)
+        || accounts().flat_map(|it| &it.speaks_for).any(|names| names.matches(name))
+        || accounts().count() + programs().count() == 0
 }
 
 pub(super) async fn withdraw(args: &Rules, session: &PolicySession<'_>) -> Result<(), Failure> {
@@ -124,6 +153,9 @@ pub(super) async fn quota(args: &SetQuota, session: &PolicySession<'_>) -> Resul
     let Some(scope) = scope.or_else(|| args.prefix.as_ref().map(prefix)) else {
         return session.context.out.table_or_json(&session.read().await?.quotas);
     };
+    if let Some(who) = args.identity.as_ref().filter(|_| !args.remove) {
+        args.force.require_known(who.as_str(), may_exist(&session.read().await?, who))?;
+    }
     let quota = if args.remove {
         Quota::new(scope, None, None)
     } else {

@@ -137,6 +137,15 @@ impl Authority {
         list_of(&self.trust)
     }
 
+    /// The entries that override the policy.
+    pub(crate) fn overrides(&self) -> AllowList {
+        let mut list = AllowList::default();
+        for (key, allowed) in self.own.iter().filter(|(key, _)| self.own.is_explicit(key)) {
+            list.insert(*key, allowed.clone());
+        }
+        list
+    }
+
     /// Whether the node has no keys, and accepts the name that a peer claims.
     #[inline]
     pub(crate) fn is_open(&self) -> bool {
@@ -171,6 +180,11 @@ impl Authority {
 
     pub(crate) fn inbound_key(&self, route: RoutingId) -> Option<PublicKey> {
         self.inbound_keys.get(&route).copied()
+    }
+
+    /// The keys of the nodes that have dialed this one.
+    pub(crate) fn inbound_keys(&self) -> BTreeSet<PublicKey> {
+        self.inbound_keys.values().copied().collect()
     }
 
     /// The inbound routes whose key is known.

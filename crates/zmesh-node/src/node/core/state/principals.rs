@@ -24,6 +24,8 @@ const CACHED_MAX: usize = 32_768;
 #[derive(Debug, Default)]
 pub(crate) struct Principals {
     own_key: Option<PublicKey>,
+    /// Who a member takes this node for. It counts unless the node knows the owner of its key.
+    pub(crate) seen_as: Option<Identity>,
     own: OwnRights,
     /// The number of changes of the policy and the allow-list.
     epoch: u64,
@@ -63,7 +65,8 @@ impl Principals {
     /// Applies a change of the policy or the allow-list, which outdates all cached results.
     pub(crate) fn refresh(&mut self, authority: &Authority, peers: &mut Peers) {
         let policy = Arc::clone(authority.policy());
-        let own = self.own_key.and_then(|key| authority.owner(&key));
+        let own =
+            self.own_key.and_then(|key| authority.owner(&key)).or_else(|| self.seen_as.clone());
         let rights = own.map_or(Rights::UNRESTRICTED, |own| policy.rights(&own));
         self.own = OwnRights { policy, rights };
         self.epoch += 1;

@@ -254,6 +254,7 @@ impl World {
                     sim.deliveries.push(delivery);
                 }
                 Output::Allow(list) => sim.allowed = list,
+                Output::AnswerLookups(..) => {}
                 Output::Answer(to, Ok((format, payload))) => {
                     sim.core.reply(self.now, to, format, &payload);
                 }

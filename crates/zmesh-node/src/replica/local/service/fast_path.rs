@@ -30,6 +30,9 @@ impl OperationHandler {
         let Some(shared) = self.replica.upgrade().filter(|shared| shared.driver.leads()) else {
             return;
         };
+        if shared.gated(self.operation, offer.payload()).is_some() {
+            return;
+        }
         let Some(held) = shared.hold(offer.payload().len().max(HELD_BYTES_MIN)) else { return };
         let (began, bytes) = (shared.driver.clock.now(), offer.payload().clone());
         let deadline = began + time_to_work(offer.deadline().map(|end| end - began));

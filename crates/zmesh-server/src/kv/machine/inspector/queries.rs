@@ -44,7 +44,7 @@ impl RightsCheck<'_, '_> {
                 Ok(())
             }
             // Every node follows the policy.
-            Q::GetPolicy(_) | Q::GetState(_) | Q::GetUsage(_) => Ok(()),
+            Q::GetPolicy(_) | Q::GetState(_) | Q::GetStoredPolicy(_) | Q::GetUsage(_) => Ok(()),
             Q::QueryBatch(it) => {
                 return self.batch(RedisBatch::from_bytes(it.batch), false, RedisBatch::encode);
             }

@@ -1,0 +1,83 @@
+//! Shell: Finds the members that have taken the place of those which a token names.
+//!
+//! A member that listens at one of the token's addresses proves with the
+//! [cluster's key](Token::cluster_key) which key it has now.
+
+use std::time::Duration;
+
+use tokio::task::JoinSet;
+use zmesh_protocol::join::{Contact, Token};
+use zmesh_transport::__private::look_up;
+
+use super::linked_members;
+use crate::link::dialer::DialerEvent;
+use crate::node::{Event, Events, Node};
+use crate::transport::Address;
+
+/// How often a node without a link to a member looks for one. It does not dial a revoked key, so no
+/// handshake would fail.
+const SEARCH_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The member at `address`, if it has another key than the address names.
+pub async fn replacement(token: &Token, address: &Address) -> Option<Contact> {
+    let (node, key) = look_up(address, token.cluster_key()?).await?;
+    (address.key() != Some(key))
+        .then(|| Contact { node, address: address.clone().with_key(Some(key)) })
+}
+
+/// Keeps the keys of the `seeds` of a node current, until it stops.
+pub fn follow_replacements(node: &Node, token: &Token, seeds: Vec<Address>) {
+    if token.cluster_key().is_some() {
+        node.spawn_task(follow(node.weak(), token.clone(), seeds, node.events()));
+    }
+}
+
+async fn follow(node: Node, token: Token, mut seeds: Vec<Address>, mut events: Events) {
+    let (mut lookups, mut pending) = (JoinSet::new(), vec![false; seeds.len()]);
+    loop {
+        let refused = tokio::select! {
+            biased;
+            Some(Ok((at, found))) = lookups.join_next() => {
+                pending[at] = false;
+                if let Some(member) = found {
+                    replace(&node, &mut seeds[at], member);
+                }
+                continue;
+            }
+            address = next_refusal(&mut events) => Some(address),
+            () = tokio::time::sleep(SEARCH_INTERVAL) => None,
+        };
+        let is_suspect = |seed: &Address| match &refused {
+            Some(refused) => refused == seed,
+            None => linked_members(&node).is_empty(),
+        };
+        for (at, seed) in seeds.iter().enumerate().filter(|(_, seed)| is_suspect(seed)) {
+            if !std::mem::replace(&mut pending[at], true) {
+                let (token, seed) = (token.clone(), seed.clone());
+                lookups.spawn(async move { (at, replacement(&token, &seed).await) });
+            }
+        }
+    }
+}
+
+fn replace(node: &Node, seed: &mut Address, member: Contact) {
+    tracing::info!(member = %member.node, address = %member.address, "found a new member");
+    node.disconnect(seed);
+    node.introduce(std::slice::from_ref(&member));
+    *seed = member.address;
+    if let Err(error) = node.connect(seed.clone()) {
+        tracing::warn!(%error, "cannot connect to a new member");
+    }
+}
+
+async fn next_refusal(events: &mut Events) -> Address {
+    loop {
+        match events.next().await {
+            Ok(Some(Event::Client { address, event: DialerEvent::Closed { .. } })) => {
+                return address;
+            }
+            Ok(None) => std::future::pending().await,
+            Ok(Some(_)) | Err(_) => {}
+        }
+    }
+}

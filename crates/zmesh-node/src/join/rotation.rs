@@ -1,0 +1,133 @@
+//! Shell: Replaces the credentials of an identity in one step.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use zmesh_protocol::access::amendment::LedgerStep;
+use zmesh_protocol::access::{Account, Change, Definition, JoinToken, Rejected};
+
+use super::{Terms, Token, TokenDraft};
+use crate::access::{self, Access};
+use crate::id::NodeId;
+use crate::keys::{PublicKey, Role};
+
+/// The lifetime of new tokens if the old ones had any.
+const TTL: Duration = Duration::from_secs(90 * 24 * 3_600);
+
+/// How to [`rotate`] credentials.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Rotation {
+    /// How long the old credentials keep working [default: not at all].
+    pub overlap: Duration,
+    /// The lifetime of the new tokens; `Some(None)` for no limit [default: 90 days if an old token
+    /// had a limit, and otherwise none].
+    pub ttl: Option<Option<Duration>>,
+    /// New keys for the identity.
+    pub keys: Vec<PublicKey>,
+}
+
+/// The new tokens of an identity. They cannot be shown again.
+#[derive(Clone)]
+#[non_exhaustive]
+pub struct Rotated {
+    /// The revision of the policy.
+    pub revision: u64,
+    /// A join token and its record, if the identity had one or would have no other credential.
+    pub join_token: Option<(Token, JoinToken)>,
+    /// A bearer token, if the identity had one.
+    pub bearer_token: Option<String>,
+}
+
+/// Revokes all keys and tokens of a client or an administrator after an overlap, and issues new
+/// tokens of the same kinds. Its rules and quotas remain. Keys that an old join token admits during
+/// the overlap end with it.
+///
+/// # Errors
+///
+/// As [`Access::change`]. It needs feature level 5, and is `Rejected` for a peer, for a revoked
+/// identity and for a key that is not new.
+///
+/// # Cancel safety
+///
+/// Dropping the future may replace the credentials with tokens that nobody has. Rotate them again.
+pub async fn rotate(
+    access: &Access,
+    name: &NodeId,
+    rotation: &Rotation,
+) -> Result<Rotated, access::Error> {
+    let (stored, now) = (access.read_stored().await?, access.now());
+    let (account, old_tokens) = credentials_of(&stored.definition, name)?;
+    if let Some(key) = rotation.keys.iter().find(|key| account.keys.contains(key)) {
+        return Err(
+            Rejected::Invalid(format!("{name} has the key {key}; generate a new one")).into()
+        );
+    }
+    let mut expiries =
+        old_tokens.iter().map(|it| it.until).chain(account.tokens.values().map(|it| it.until));
+    let ttl = rotation.ttl.unwrap_or_else(|| expiries.any(|until| until.is_some()).then_some(TTL));
+    let has_other = !account.tokens.is_empty() || !rotation.keys.is_empty();
+    let joins = !old_tokens.is_empty() || !account.temporary_keys.is_empty() || !has_other;
+    let at = now.duration_since(UNIX_EPOCH).unwrap_or_default().saturating_add(rotation.overlap);
+    // Without an overlap, the cluster's clock must not matter.
+    let at = if rotation.overlap.is_zero() {
+        0
+    } else {
+        u64::try_from(at.as_millis()).unwrap_or(u64::MAX)
+    };
+    let (mut steps, mut changes) =
+        (vec![LedgerStep::Retire { name: name.clone(), at, joins }], Vec::new());
+    let mut join_token = None;
+    if joins {
+        let (name, discoverable) = (Some(name.clone()), account.discoverable);
+        let terms = Terms { name, discoverable, ..Terms::new(account.role, ttl) };
+        let draft = TokenDraft::new(access, &terms, Some(&stored))?;
+        steps.extend(draft.steps);
+        changes.extend(draft.changes);
+        join_token = Some(draft.issued);
+    }
+    let mut bearer_token = None;
+    if !account.tokens.is_empty() {
+        let (token, change) =
+            access::draft_bearer(name.clone(), ttl.and_then(|ttl| now.checked_add(ttl)))?;
+        changes.push(change);
+        bearer_token = Some(token);
+    }
+    if !rotation.keys.is_empty() {
+        let mut renewed = account;
+        (renewed.keys, renewed.tokens) =
+            (rotation.keys.iter().copied().collect(), Default::default());
+        changes.insert(0, Change::Expect(stored.definition.revision));
+        changes.push(Change::AddIdentity(name.clone(), renewed));
+    }
+    Ok(Rotated { revision: access.amend(steps, changes).await?, join_token, bearer_token })
+}
+
+/// The account of an identity, which may exist only as the name on its tokens, and those tokens.
+fn credentials_of<'a>(
+    policy: &'a Definition,
+    name: &NodeId,
+) -> Result<(Account, Vec<&'a JoinToken>), Rejected> {
+    let is_its =
+        |token: &&JoinToken| token.name.as_ref() == Some(name) || token.program().0 == *name;
+    let tokens = Vec::from_iter(policy.join_tokens.iter().filter(is_its));
+    let implied = tokens.last().map(|token| Account::new(token.role));
+    let account = policy.identities.get(name).cloned().or(implied);
+    let mut account = account.ok_or_else(|| Rejected::NotFound(format!("identity {name}")))?;
+    account.discoverable |= tokens.iter().any(|token| token.discoverable);
+    let reason = match account.role {
+        Role::Admin | Role::Client if tokens.iter().all(|it| it.role != Role::Peer) => {
+            return Ok((account, tokens));
+        }
+        Role::Admin | Role::Client | Role::Peer => {
+            "is a peer or has a peer's token, and needs a new key file instead"
+        }
+        Role::Revoked => "is revoked: add it again, and then create a token",
+    };
+    Err(Rejected::Invalid(format!("{name} {reason}")))
+}
+
+impl std::fmt::Debug for Rotated {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Rotated").field("revision", &self.revision).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,24 @@
+//! A check that the leader makes before it proposes certain commands of clients.
+//!
+//! It is for what a state machine cannot know, such as which members respond.
+//!
+//! Shell: the check may wait.
+
+use std::pin::Pin;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::OwnedMutexGuard;
+
+use crate::node::HandlerError;
+
+/// A refusal, or a lock that is held until the command has its outcome.
+pub(crate) type Passage<'a> =
+    Pin<Box<dyn Future<Output = Result<Option<OwnedMutexGuard<()>>, HandlerError>> + Send + 'a>>;
+
+pub(crate) trait CommandGate: Send + Sync {
+    /// Whether a command has to pass. This is called for each, so it must be cheap.
+    fn concerns(&self, command: &[u8]) -> bool;
+
+    fn pass(&self, command: Bytes, timeout: Duration) -> Passage<'_>;
+}

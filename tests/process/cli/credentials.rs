@@ -1,0 +1,331 @@
+//! Credentials over the life of a cluster: revocation, rotation, new members and restores, with the
+//! mistakes of a tired operator.
+
+use std::fs;
+
+use serde_json::Value;
+use zmesh_testkit::waiting::until;
+
+use super::joining::Machines;
+
+impl Machines {
+    fn write(&self, file: &str, text: &str) {
+        fs::write(self.dir.path().join(file), text).unwrap();
+    }
+
+    fn works(&self, token: &str) -> bool {
+        self.run(&format!("kv get colour --join-token {token} --timeout 10s")).exit == 0
+    }
+
+    async fn stops_working(&self, token: &str) {
+        until("the token is refused", async || (!self.works(token)).then_some(())).await;
+    }
+
+    /// Starts a cluster of these members, with one key in its store.
+    async fn start(&mut self, others: &[&'static str]) {
+        let token = self.init();
+        others.iter().for_each(|name| self.join(name, &token, ""));
+        self.voters(1 + others.len()).await;
+        self.ok("kv set colour green");
+    }
+}
+
+async fn one_member() -> Machines {
+    let mut machines = Machines::new();
+    machines.start(&[]).await;
+    machines
+}
+
+#[tokio::test]
+async fn neither_readmission_nor_a_file_nor_a_merge_revives_a_token() {
+    let machines = one_member().await;
+    let leaked = machines.ok("token create --name reports --ttl 90d");
+    machines.ok("access token issue reports");
+    machines.write("saved.json", &machines.ok("access show"));
+    machines.ok("dump all.dump");
+    machines.ok("access revoke reports");
+    machines.refused("token create --name reports", "zmesh access add reports");
+    machines.ok("access add reports");
+    let new = machines.ok("token create --name reports");
+    machines.refused("access apply saved.json", "--force");
+    machines.ok("access apply saved.json --force");
+    assert!(machines.works(&new) && !machines.works(&leaked));
+
+    machines.ok("access remove reports");
+    machines.ok("restore all.dump --merge");
+    assert_eq!(machines.ok("access token list --json"), "");
+    assert!(!machines.works(&leaked));
+}
+
+#[tokio::test]
+async fn rules_file_shows_its_differences_and_leaves_credentials_alone() {
+    let machines = one_member().await;
+    let token = machines.ok("token create --name orders");
+    machines.ok("access grant orders read colour");
+    machines.ok("access quota --identity orders --rate 100");
+    let rules = machines.ok("access show --rules");
+    machines.ok("access add later");
+    machines.ok("access grant later read other/");
+    machines.write("rules.json", &format!("\u{feff}{}", rules.replace("false", "true")));
+    let applied = machines.ok("access apply rules.json");
+    assert!(applied.starts_with("enforce on\nwithdraw later read other/*\nOK"), "{applied}");
+    assert_eq!(machines.ok("access apply rules.json --dry-run"), "");
+    assert!(machines.works(&token) && machines.ok("access list").contains("later"));
+}
+
+#[tokio::test]
+async fn rotation_keeps_the_rules_and_ends_old_credentials_after_the_overlap() {
+    let machines = one_member().await;
+    let first = machines.ok("token create --name orders --ttl never");
+    machines.ok("access token issue orders");
+    machines.ok("access grant orders read colour");
+    machines.ok("access enforce on");
+    let rotate = |more: &str| {
+        let rotated: Value =
+            serde_json::from_str(&machines.ok(&format!("access rotate orders --json {more}")))
+                .unwrap();
+        assert!(rotated["bearer_token"].is_string());
+        rotated["join_token"].as_str().unwrap().to_owned()
+    };
+    let second = rotate("--overlap 1h");
+    let with_key_file = format!("{first} --key-file old.key");
+    assert!(machines.works(&first) && machines.works(&second) && machines.works(&with_key_file));
+    let status = machines.ok("status");
+    assert!(
+        status.contains("the join token") && status.contains("of orders expires in 59m"),
+        "{status}"
+    );
+
+    let third = rotate("--overlap 1s");
+    for old in [first, second, with_key_file] {
+        machines.stops_working(&old).await;
+    }
+    assert!(machines.works(&third));
+    assert_eq!(machines.ok("access token list --json").lines().count(), 1);
+}
+
+#[tokio::test]
+async fn typos_and_the_last_administrator_are_refused_unless_forced() {
+    let machines = one_member().await;
+    let unknown_key = machines.ok("key new unknown.key");
+    for typo in [
+        "grant odrers read x",
+        "quota --identity odrers --rate 1",
+        &format!("revoke {unknown_key}"),
+    ] {
+        machines.refused(&format!("access {typo}"), "does not know");
+    }
+    machines.ok("access grant odrers read x --force odrers");
+    for mistake in [
+        "revoke operator",
+        "remove operator",
+        "add operator --role client",
+        "add operator --ttl 1h",
+    ] {
+        machines.refused(&format!("access {mistake}"), "last administrator");
+    }
+    machines.refused("access revoke operator --force a", "--force operator");
+    machines.refused("access revoke a", "would lose its quorum");
+    machines.ok("access revoke operator --force operator");
+}
+
+#[tokio::test]
+async fn wrong_name_of_a_member_takes_no_quorum_away() {
+    let mut machines = Machines::new();
+    machines.start(&["b", "c"]).await;
+    machines.refused("access remove b", "running member");
+    machines.kill("c");
+    let key = machines.ok("key show b/node.key");
+    for mistake in ["remove b", "revoke b", &format!("revoke {key}"), "add b --role client"] {
+        machines.refused(&format!("access {mistake}"), "would lose its quorum");
+    }
+    assert!(machines.ok("status").contains("a has no link to these members: c"));
+    machines.ok("member remove c");
+    machines.ok("access remove c");
+    machines.ok("kv set colour blue");
+    until("c is not missed", async || (!machines.ok("status").contains("linked to")).then_some(()))
+        .await;
+}
+
+#[tokio::test]
+async fn denied_commands_say_so_and_have_no_effect() {
+    let machines = one_member().await;
+    let token = machines.ok("token create --name shop");
+    machines.ok("access grant shop publish,subscribe shop.>");
+    machines.ok("access grant shop append events");
+    machines.ok("access enforce on");
+    let (node, key) = (machines.ok("key show a/node.key"), machines.ok("key new shop.key"));
+    machines.ok(&format!("key allow shop {key} --allow-list a/node.allow"));
+    let of_file = format!("--connect {}#{node} --key-file shop.key", machines.address("a"));
+    for flags in [format!("--join-token {token}"), of_file] {
+        let allowed =
+            async || (machines.run(&format!("publish shop.open {flags}")).exit == 0).then_some(());
+        until("the key is allowed", allowed).await;
+        machines.refused(&format!("publish payroll.run now --keep events {flags}"), "may not");
+        machines.refused(&format!("subscribe payroll.> {flags}"), "may not");
+        assert!(!machines.ok("log topics").contains("events"));
+        machines.ok("access revoke shop");
+    }
+}
+
+#[tokio::test]
+#[ignore = "full tier: restarts many members"]
+async fn tokens_outlive_all_members_and_a_restore() {
+    let mut machines = Machines::new();
+    machines.start(&["b", "c"]).await;
+    let token = machines.ok("token create --name orders --ttl 90d");
+    let (with_key_file, old_admin) = (
+        format!("{token} --key-file orders.key"),
+        fs::read_to_string(machines.dir.path().join("a/admin.token")).unwrap(),
+    );
+    machines.write("old.token", &old_admin);
+    let admin = "--join-token-file old.token";
+    for (name, times) in [("c", 2), ("b", 2), ("a", 1)] {
+        machines.wipe(name);
+        machines.ok(&format!("access remove {name} {admin}"));
+        let of_peer = machines.ok(&format!("token create --role peer --single-use {admin}"));
+        machines.join(name, &of_peer, "");
+        machines.promoted(name, times).await;
+    }
+    assert!(machines.works(&token) && machines.works(&with_key_file));
+    let program = zmesh::Node::builder("program")
+        .bind("tcp://127.0.0.1:0")
+        .join_token(token.parse().unwrap());
+    let kv = zmesh::kv::Kv::new(&program.start().unwrap());
+    until("a program finds the members", async || kv.get("colour").await.ok()).await;
+
+    let newer = machines.ok(&format!("token create --name reports {admin}"));
+    let key_of =
+        |token: &str| token.trim().parse::<zmesh::join::Token>().unwrap().cluster_key().unwrap();
+    assert_ne!(key_of(&newer), key_of(&token), "former members know the old key");
+    machines.ok(&format!("dump all.dump {admin}"));
+    ["a", "b", "c"].into_iter().for_each(|name| machines.wipe(name));
+    machines.init();
+    machines.refused(
+        "restore all.dump --keep-tokens a/admin.token",
+        "administrator of the old cluster",
+    );
+    let restored = machines.run("restore all.dump --keep-tokens old.token");
+    assert!(
+        restored.stderr.contains("credentials of orders (client; keys: 1, join tokens: 1)"),
+        "{restored:?}"
+    );
+    for token in [token, newer, with_key_file] {
+        until("the token works", async || machines.works(&token).then_some(())).await;
+    }
+    until("the running program finds the new cluster", async || kv.get("colour").await.ok()).await;
+
+    machines.wipe("a");
+    machines.init();
+    assert!(!machines.run("restore all.dump --without-credentials").stderr.contains("revived"));
+    assert!(
+        machines.ok("access list --json").contains(r#""name":"orders","role":"client","keys":[]"#)
+    );
+}
+
+#[tokio::test]
+#[ignore = "full tier: restarts many members"]
+async fn name_returns_to_a_cluster_from_one_secret() {
+    let mut machines = Machines::new();
+    let peers = ["a", "b", "c"].map(|name| format!("{name}@{}", machines.address(name))).join(",");
+    let flags = |name: &str| {
+        format!("--id {name} --log-groups 1 --peer {peers} --cluster-secret {}", "x".repeat(32))
+    };
+    ["a", "b", "c"].into_iter().for_each(|name| machines.serve(name, &flags(name)));
+    machines.voters(3).await;
+    until("all have an identity", async || {
+        (machines.ok("access list").matches("peer").count() == 3).then_some(())
+    })
+    .await;
+    machines.ok("member remove c");
+    machines.wipe("c");
+    machines.refused("access revoke c", "change the secret");
+    machines.ok("access remove c");
+    machines.serve("c", &flags("c"));
+    machines.voters(3).await;
+}
+
+#[tokio::test]
+#[ignore = "full tier: restarts many members"]
+async fn member_repeats_a_revocation_that_a_recovery_has_lost() {
+    let mut machines = Machines::new();
+    machines.start(&["b", "c"]).await;
+    let leaked = machines.ok("token create --name reports");
+    machines.ok("kv set colour green --acks all");
+    machines.kill("c");
+    machines.ok("access revoke reports");
+    let revoked = || {
+        fs::read_to_string(machines.dir.path().join("b/node.policy"))
+            .unwrap()
+            .contains(r#""role":"revoked""#)
+    };
+    until("b has saved the policy", async || revoked().then_some(())).await;
+    machines.kill("b");
+    fs::copy(machines.dir.path().join("a/admin.token"), machines.dir.path().join("old.token"))
+        .unwrap();
+    machines.kill("a");
+
+    machines.ok("recover c --to recovered --force --yes");
+    fs::remove_dir_all(machines.dir.path().join("c")).unwrap();
+    fs::rename(machines.dir.path().join("recovered"), machines.dir.path().join("c")).unwrap();
+    machines.serve("c", "");
+    until("the recovery has lost it", async || machines.works(&leaked).then_some(())).await;
+    for replica in ["kv", "log0"] {
+        fs::remove_dir_all(machines.dir.path().join("b").join(replica)).unwrap();
+    }
+    machines.serve("b", "");
+    machines.stops_working(&leaked).await;
+}
+
+/// The pure model of `zmesh-protocol` has far more steps. This one has the real commands and members.
+#[tokio::test]
+#[ignore = "full tier: restarts many members"]
+async fn random_commands_keep_the_quorum_and_every_promise() {
+    let seed = std::env::var("ZMESH_SEED").map_or(1, |seed| seed.parse().unwrap());
+    let (mut machines, mut rng) = (Machines::new(), fastrand::Rng::with_seed(seed));
+    machines.start(&["b", "c"]).await;
+    machines.kill("c");
+    machines.write("saved.json", &machines.ok("access show"));
+    machines.ok("dump all.dump");
+    let (mut valid, mut revoked) = (Vec::<(&str, String)>::new(), Vec::new());
+    for _ in 0..40 {
+        let (name, service) = (
+            rng.choice(["a", "b", "operator", "orders", "reports"]).unwrap(),
+            rng.choice(["orders", "reports"]).unwrap(),
+        );
+        let (line, owner) = match rng.u8(..12) {
+            0..3 => (format!("token create --name {service}"), service),
+            3 => (format!("access rotate {service}"), service),
+            4 | 5 => (format!("access {} {name}", rng.choice(["revoke", "remove"]).unwrap()), name),
+            6 | 7 => (format!("access add {service}"), ""),
+            8 => ("access apply saved.json --force".to_owned(), ""),
+            9 => ("restore all.dump --merge".to_owned(), ""),
+            10 => {
+                machines.write("saved.json", &machines.ok("access show"));
+                fs::remove_file(machines.dir.path().join("all.dump")).unwrap();
+                ("dump all.dump".to_owned(), "")
+            }
+            _ => {
+                let member = rng.choice(["a", "b"]).unwrap();
+                machines.kill(member);
+                machines.serve(member, "");
+                ("kv get colour".to_owned(), "")
+            }
+        };
+        let run = machines.run(&line);
+        eprintln!("{line}: {}", run.exit);
+        if run.exit == 0 && line.starts_with("access") {
+            revoked
+                .extend(valid.extract_if(.., |(name, _)| *name == owner).map(|(_, token)| token));
+        }
+        valid.extend(run.stdout.starts_with("zmj_").then(|| (owner, run.stdout.trim().to_owned())));
+        machines.ok("kv set colour green");
+        if let Some((_, token)) = rng.choice(&valid) {
+            until("a valid token works", async || machines.works(token).then_some(())).await;
+        }
+        if let Some(token) = rng.choice(&revoked) {
+            machines.stops_working(token).await;
+        }
+    }
+    assert!(!revoked.is_empty() && revoked.iter().all(|token| !machines.works(token)));
+}
