@@ -231,6 +231,10 @@ impl Access {
         &self.node
     }
 
+    pub(crate) const fn timeout(&self) -> Duration {
+        self.timeout
+    }
+
     pub(crate) fn now(&self) -> SystemTime {
         follower::now(&self.node)
     }

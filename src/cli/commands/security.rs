@@ -3,3 +3,4 @@
 pub(crate) mod access;
 pub(crate) mod key;
 pub(crate) mod token;
+mod ttl;

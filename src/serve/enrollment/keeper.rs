@@ -98,6 +98,13 @@ impl RecordKeeper {
             (self.record.members, self.is_saved) = (members, false);
         }
         self.set_cluster_key(cluster_key(node));
+        // The operator may put the token that has replaced this one into its file.
+        let revoked = self.administrator_key().map(|(_, key)| key);
+        if revoked
+            .is_some_and(|key| node.access().policy().definition().revoked_keys.contains(&key))
+        {
+            self.administrator = None;
+        }
         if self.is_saved {
             return Ok(());
         }

@@ -126,7 +126,31 @@ async fn typos_and_the_last_administrator_are_refused_unless_forced() {
     }
     machines.refused("access revoke operator --force a", "--force operator");
     machines.refused("access revoke a", "would lose its quorum");
-    machines.ok("access revoke operator --force operator");
+    // The link may close before the response arrives.
+    let forced = machines.run("access revoke operator --force operator --timeout 2s");
+    assert!(matches!(forced.exit, 0 | 4), "{forced:?}");
+    let is_out = async || machines.run("access list").stderr.contains("revoked").then_some(());
+    until("the operator is locked out", is_out).await;
+}
+
+#[tokio::test]
+async fn administrator_replaces_its_own_token() {
+    let mut machines = one_member().await;
+    let old = fs::read_to_string(machines.dir.path().join("a/admin.token")).unwrap();
+    let new = machines.ok("access rotate operator --timeout 3s");
+    machines.stops_working(old.trim()).await;
+    machines.write("a/admin.token", &new);
+    let of_peer = machines.ok("token create --role peer");
+    machines.join("b", &of_peer, "");
+    machines.voters(2).await;
+}
+
+#[tokio::test]
+async fn join_token_outlives_the_first_key_of_its_identity() {
+    let machines = one_member().await;
+    let token = machines.ok("token create --name orders");
+    machines.ok(&format!("access add orders --key {}", machines.ok("key new orders.key")));
+    assert!(machines.works(&token));
 }
 
 #[tokio::test]
@@ -139,7 +163,9 @@ async fn wrong_name_of_a_member_takes_no_quorum_away() {
     for mistake in ["remove b", "revoke b", &format!("revoke {key}"), "add b --role client"] {
         machines.refused(&format!("access {mistake}"), "would lose its quorum");
     }
-    assert!(machines.ok("status").contains("a has no link to these members: c"));
+    let is_missed =
+        async || machines.ok("status").contains("a has no link to these members: c").then_some(());
+    until("c is missed", is_missed).await;
     machines.ok("member remove c");
     machines.ok("access remove c");
     machines.ok("kv set colour blue");
@@ -151,20 +177,19 @@ async fn wrong_name_of_a_member_takes_no_quorum_away() {
 async fn denied_commands_say_so_and_have_no_effect() {
     let machines = one_member().await;
     let token = machines.ok("token create --name shop");
-    machines.ok("access grant shop publish,subscribe shop.>");
-    machines.ok("access grant shop append events");
+    machines.ok("access grant shop* publish,subscribe shop.>");
+    machines.ok("access grant shop* append events");
     machines.ok("access enforce on");
     let (node, key) = (machines.ok("key show a/node.key"), machines.ok("key new shop.key"));
-    machines.ok(&format!("key allow shop {key} --allow-list a/node.allow"));
+    machines.ok(&format!("key allow shop2 {key} --allow-list a/node.allow"));
     let of_file = format!("--connect {}#{node} --key-file shop.key", machines.address("a"));
-    for flags in [format!("--join-token {token}"), of_file] {
+    for flags in [of_file, format!("--join-token {token}")] {
         let allowed =
             async || (machines.run(&format!("publish shop.open {flags}")).exit == 0).then_some(());
         until("the key is allowed", allowed).await;
         machines.refused(&format!("publish payroll.run now --keep events {flags}"), "may not");
         machines.refused(&format!("subscribe payroll.> {flags}"), "may not");
         assert!(!machines.ok("log topics").contains("events"));
-        machines.ok("access revoke shop");
     }
 }
 

@@ -1,6 +1,6 @@
 //! Shell: Replaces the credentials of an identity in one step.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use zmesh_protocol::access::amendment::LedgerStep;
 use zmesh_protocol::access::{Account, Change, Definition, JoinToken, Rejected};
@@ -8,7 +8,7 @@ use zmesh_protocol::access::{Account, Change, Definition, JoinToken, Rejected};
 use super::{Terms, Token, TokenDraft};
 use crate::access::{self, Access};
 use crate::id::NodeId;
-use crate::keys::{PublicKey, Role};
+use crate::keys::{KeyPair, PublicKey, Role};
 
 /// The lifetime of new tokens if the old ones had any.
 const TTL: Duration = Duration::from_secs(90 * 24 * 3_600);
@@ -17,7 +17,8 @@ const TTL: Duration = Duration::from_secs(90 * 24 * 3_600);
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Rotation {
-    /// How long the old credentials keep working [default: not at all].
+    /// How long the old credentials keep working [default: not at all]. The caller's own work at
+    /// least for the timeout of the operation.
     pub overlap: Duration,
     /// The lifetime of the new tokens; `Some(None)` for no limit [default: 90 days if an old token
     /// had a limit, and otherwise none].
@@ -67,15 +68,14 @@ pub async fn rotate(
     let ttl = rotation.ttl.unwrap_or_else(|| expiries.any(|until| until.is_some()).then_some(TTL));
     let has_other = !account.tokens.is_empty() || !rotation.keys.is_empty();
     let joins = !old_tokens.is_empty() || !account.temporary_keys.is_empty() || !has_other;
-    let at = now.duration_since(UNIX_EPOCH).unwrap_or_default().saturating_add(rotation.overlap);
-    // Without an overlap, the cluster's clock must not matter.
-    let at = if rotation.overlap.is_zero() {
-        0
-    } else {
-        u64::try_from(at.as_millis()).unwrap_or(u64::MAX)
-    };
+    let is_own = access.node().keys().map(KeyPair::public).is_some_and(|key| {
+        account.keys.contains(&key) || old_tokens.iter().any(|token| token.guest == Some(key))
+    });
+    // The response must still reach a caller that replaces its own credentials.
+    let overlap = if is_own { rotation.overlap.max(access.timeout()) } else { rotation.overlap };
+    let overlap = u64::try_from(overlap.as_millis()).unwrap_or(u64::MAX);
     let (mut steps, mut changes) =
-        (vec![LedgerStep::Retire { name: name.clone(), at, joins }], Vec::new());
+        (vec![LedgerStep::Retire { name: name.clone(), overlap, joins }], Vec::new());
     let mut join_token = None;
     if joins {
         let (name, discoverable) = (Some(name.clone()), account.discoverable);

@@ -13,9 +13,11 @@ use serde::{Deserialize, Serialize};
 
 use super::change::{Change, Redemption, Rejected, SessionLimit};
 use super::definition::{Account, Definition};
-use super::ledger::{ClusterKey, CredentialLedger, Fingerprint, StoredPolicy, key_holders};
+use super::ledger::{
+    ClusterKey, CredentialId, CredentialLedger, StoredPolicy, key_holders, millis,
+};
 use crate::id::NodeId;
-use crate::keys::PublicKey;
+use crate::keys::{PublicKey, Role};
 
 /// Changes of a [`StoredPolicy`], which apply entirely or not at all.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
@@ -45,12 +47,12 @@ pub enum LedgerStep {
     Inherit(Box<CredentialLedger>),
     /// Records that these keys derive from a cluster secret.
     MarkDerived(BTreeSet<PublicKey>),
-    /// Revokes the present credentials of an identity at a time.
+    /// Revokes the present credentials of an identity after an overlap.
     Retire {
         /// The identity.
         name: NodeId,
-        /// Milliseconds since 1970.
-        at: u64,
+        /// In milliseconds, by the store's clock.
+        overlap: u64,
         /// Whether a join token replaces them.
         joins: bool,
     },
@@ -68,6 +70,7 @@ impl StoredPolicy {
         next.withdraw(now);
         steps.iter().try_for_each(|step| next.take(step, now))?;
         changes.iter().try_for_each(|change| next.apply(change, now))?;
+        keep_tokens_open(before, &mut next.definition, now);
         next.withdraw(now);
         next.record_revocations(before, now);
         next.prune();
@@ -102,7 +105,9 @@ impl StoredPolicy {
             }
             LedgerStep::Inherit(other) => self.ledger.inherit(other),
             LedgerStep::MarkDerived(keys) => self.ledger.derived.extend(keys),
-            LedgerStep::Retire { name, at, joins } => self.retire(name, *at, *joins, now)?,
+            LedgerStep::Retire { name, overlap, joins } => {
+                self.retire(name, millis(now).saturating_add(*overlap), *joins, now)?;
+            }
         }
         Ok(())
     }
@@ -162,7 +167,7 @@ impl StoredPolicy {
         let keys = BTreeSet::from_iter(accounts.flat_map(|it| &it.keys));
         ledger.sessions.retain(|key, _| keys.contains(key));
         ledger.derived.retain(|key| keys.contains(key));
-        let tokens = definition.join_tokens.iter().map(|it| Fingerprint::from(&it.key));
+        let tokens = definition.join_tokens.iter().map(|it| CredentialId::from(&it.key));
         let (tokens, holders) = (BTreeSet::from_iter(tokens), key_holders(definition));
         for key in &mut ledger.cluster_keys {
             key.is_retired |= key.sealed.keys().any(|holder| !holders.contains(holder));
@@ -185,6 +190,21 @@ impl Amendment {
         let is_start = |it: &Change| matches!(it, Change::Redeem(it) if it.temporary);
         let revokes = |it: &_| matches!(it, LedgerStep::Inherit(_) | LedgerStep::Retire { .. });
         !self.changes.iter().all(is_start) || self.steps.iter().any(revokes)
+    }
+}
+
+/// Keeps the join tokens working whose identity has got its first credential from elsewhere.
+fn keep_tokens_open(before: &Definition, next: &mut Definition, now: SystemTime) {
+    for token in before.join_tokens.iter().filter(|it| it.role != Role::Peer) {
+        let (name, role) = token.program();
+        if before.identities.get(&name).is_none_or(|it| it.is_open_to(role, now))
+            && let Some(account) = next.identities.get_mut(&name)
+            && account.role == role
+            && !account.is_open_to(role, now)
+            && next.join_tokens.iter().any(|it| it.key == token.key)
+        {
+            account.joined = true;
+        }
     }
 }
 

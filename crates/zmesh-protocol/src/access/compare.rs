@@ -5,6 +5,7 @@
 use super::definition::{Account, Definition};
 use super::quota::Quota;
 use super::revocation::tokens;
+use crate::id::NodeId;
 use crate::keys::Role;
 
 impl Definition {
@@ -59,7 +60,11 @@ impl Definition {
         next.quotas.extend(backup.quotas.iter().filter(is_new).cloned());
         let tokens = backup.join_tokens.iter().filter(|token| !self.knows(&token.key));
         next.join_tokens.extend(tokens.cloned());
-        for (name, account) in &backup.identities {
+        // An identity may exist here only as the name on its join token.
+        let is_taken = |name: &NodeId, account: &Account| {
+            self.join_tokens.iter().any(|it| it.is_for(name) && it.role != account.role)
+        };
+        for (name, account) in backup.identities.iter().filter(|it| !is_taken(it.0, it.1)) {
             next.identities.entry(name.clone()).or_insert_with(|| {
                 let mut account = account.clone();
                 account.keys.retain(|key| !self.knows(key));

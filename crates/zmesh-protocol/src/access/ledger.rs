@@ -33,13 +33,13 @@ pub struct CredentialLedger {
     /// The number of changes that have not raised the revision, such as the starts of programs.
     pub session_changes: u64,
     /// The join token that has admitted each temporary key.
-    pub(super) sessions: BTreeMap<PublicKey, Fingerprint>,
+    pub(super) sessions: BTreeMap<PublicKey, CredentialId>,
     /// The revoked tokens, each until it would have expired.
-    pub(super) revoked: BTreeMap<Fingerprint, u64>,
+    pub(super) revoked: BTreeMap<CredentialId, u64>,
     /// The entries of [`Definition::revoked_keys`] that the nodes need only until a time.
     pub(super) announced: BTreeMap<PublicKey, u64>,
     /// The keys and tokens that were replaced, and when their overlap ends.
-    pub(super) retiring: BTreeMap<Fingerprint, u64>,
+    pub(super) retiring: BTreeMap<CredentialId, u64>,
     /// The keys that members derive from a cluster secret and their name.
     pub(super) derived: BTreeSet<PublicKey>,
     /// Oldest first.
@@ -55,7 +55,7 @@ pub struct ClusterKey {
     /// The secret half, for each of the [holders](key_holders).
     pub sealed: BTreeMap<PublicKey, SealedKey>,
     /// The join tokens that contain it.
-    pub tokens: BTreeSet<Fingerprint>,
+    pub tokens: BTreeSet<CredentialId>,
     /// Whether a holder has lost its access, so that new tokens must not trust the key.
     pub is_retired: bool,
 }
@@ -63,7 +63,7 @@ pub struct ClusterKey {
 /// The first 64 bits of a key, or of the hash of a bearer token.
 #[derive(Clone, Copy, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
 #[serde(into = "String", try_from = "String")]
-pub struct Fingerprint(u64);
+pub struct CredentialId(u64);
 
 impl StoredPolicy {
     /// The part that a dump or a mirror copies: all but what belongs to running processes.
@@ -80,15 +80,14 @@ impl StoredPolicy {
         let Self { definition, ledger } = self;
         let is_crowded = definition.encode().len() > POLICY_BYTES_MAX / 2;
         let valid = || definition.join_tokens.iter().filter(|it| !it.has_expired(now));
-        let fingerprints = BTreeSet::from_iter(valid().map(|it| Fingerprint::from(&it.key)));
+        let ids = BTreeSet::from_iter(valid().map(|it| CredentialId::from(&it.key)));
         let names = BTreeSet::from_iter(valid().map(|it| it.program().0));
         let mut all = Vec::new();
         for (name, account) in &definition.identities {
             all.extend(account.temporary_keys.iter().map(|key| {
                 // Earlier releases have not recorded the token.
                 let token = ledger.sessions.get(key);
-                let can_return =
-                    token.map_or_else(|| names.contains(name), |it| fingerprints.contains(it));
+                let can_return = token.map_or_else(|| names.contains(name), |it| ids.contains(it));
                 (
                     *key,
                     if can_return || is_crowded { PROCESS_KEY_IDLE } else { PROCESS_KEY_IDLE_MAX },
@@ -154,19 +153,19 @@ pub fn key_holders(definition: &Definition) -> BTreeSet<PublicKey> {
     accounts.flat_map(|it| it.lasting_keys()).chain(tokens.filter_map(|it| it.guest)).collect()
 }
 
-impl From<&PublicKey> for Fingerprint {
+impl From<&PublicKey> for CredentialId {
     fn from(key: &PublicKey) -> Self {
         Self(u64::from_be_bytes(std::array::from_fn(|at| key.as_bytes()[at])))
     }
 }
 
-impl From<Fingerprint> for String {
-    fn from(fingerprint: Fingerprint) -> Self {
-        format!("{:016x}", fingerprint.0)
+impl From<CredentialId> for String {
+    fn from(id: CredentialId) -> Self {
+        format!("{:016x}", id.0)
     }
 }
 
-impl TryFrom<String> for Fingerprint {
+impl TryFrom<String> for CredentialId {
     type Error = std::num::ParseIntError;
 
     fn try_from(text: String) -> Result<Self, Self::Error> {

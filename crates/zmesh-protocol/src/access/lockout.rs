@@ -78,8 +78,14 @@ impl LeaderView {
         };
         let lost = self.running.iter().filter(|(_, key)| is_cut_off(key)).map(|(name, _)| name);
         let lost = BTreeSet::from_iter(lost);
+        // A member that an earlier change has cut off may still count as responding.
+        let is_accepted = |key: &PublicKey| {
+            self.listed.get(key).is_some() || standing(next, key) > Standing::Expiring
+        };
+        let stays = |name: &&NodeId| {
+            self.running.get(*name).is_some_and(is_accepted) && !lost.contains(name)
+        };
         for voters in &self.groups {
-            let stays = |name: &&NodeId| self.running.contains_key(*name) && !lost.contains(name);
             let (left, count) = (voters.iter().filter(stays).count(), voters.len());
             for name in voters.iter().filter(|name| lost.contains(name)).cloned() {
                 if left <= count / 2 {

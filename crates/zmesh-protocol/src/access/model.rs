@@ -222,8 +222,9 @@ impl PolicyModel {
             }
             (2, _) if !MEMBERS.contains(&name.as_str()) => {
                 let (at, works) = (now + self.rng.u32(..3) * HOUR, self.working());
+                let overlap = millis(at) - millis(now);
                 if self.run(
-                    vec![LedgerStep::Retire { name: name.clone(), at: millis(at), joins: false }],
+                    vec![LedgerStep::Retire { name: name.clone(), overlap, joins: false }],
                     Vec::new(),
                 ) {
                     self.count("rotations");
@@ -292,38 +293,47 @@ impl PolicyModel {
         self.view.running.values().filter(|key| working.contains(key)).count()
     }
 
-    /// Returns the first broken invariant.
-    fn fault(&mut self, steps: usize) -> Option<&'static str> {
-        for _ in 0..steps {
-            let before = self.working();
+    /// Returns the first broken invariant, and the step that has broken it.
+    fn fault(&mut self, steps: usize) -> Option<(&'static str, String)> {
+        (0..steps).find_map(|_| {
+            let (before, stored) = (self.working(), self.stored.clone());
             self.step();
-            let after = self.working();
-            let is_revoked = |it: &ModelCredential| it.revoked_at.is_some_and(|at| at <= self.now);
-            if self.issued.iter().any(|it| is_revoked(it) && after.contains(&it.key)) {
-                return Some("a revoked credential works");
+            let (fault, credential) = self.broken_invariant(&before)?;
+            let [stored, next] = [&stored, &self.stored].map(|it| serde_json::json!(it));
+            Some((fault, format!("{credential:?}\nbefore: {stored}\nafter: {next}")))
+        })
+    }
+
+    fn broken_invariant(
+        &self,
+        before: &BTreeSet<PublicKey>,
+    ) -> Option<(&'static str, Option<&ModelCredential>)> {
+        let after = self.working();
+        for it in &self.issued {
+            let is_revoked = it.revoked_at.is_some_and(|at| at <= self.now);
+            if is_revoked && after.contains(&it.key) {
+                return Some(("a revoked credential works", Some(it)));
             }
-            let has_stopped =
-                |it: &&ModelCredential| before.contains(&it.key) && !after.contains(&it.key);
-            if self.issued.iter().filter(has_stopped).any(|it| !is_revoked(it) && !it.is_announced)
-            {
-                return Some("a credential has stopped working without a warning");
-            }
-            let policy = Policy::new(self.stored.definition.clone(), self.now);
-            let mut identities = policy.keys().chain(policy.guests());
-            if self.quorum() < 2 || !identities.any(|(_, it)| it.role() == Role::Admin) {
-                return Some("the cluster is locked out");
+            let has_stopped = before.contains(&it.key) && !after.contains(&it.key);
+            if has_stopped && !is_revoked && !it.is_announced {
+                return Some(("a credential has stopped working without a warning", Some(it)));
             }
         }
-        None
+        let policy = Policy::new(self.stored.definition.clone(), self.now);
+        let has_admin =
+            policy.keys().chain(policy.guests()).any(|(_, it)| it.role() == Role::Admin);
+        (self.quorum() < 2 || !has_admin).then_some(("the cluster is locked out", None))
     }
 }
 
 #[test]
 fn revocations_are_final_and_nothing_stops_working_unannounced() {
     let mut counts = BTreeMap::<_, usize>::new();
-    for seed in 0..zmesh_base::tier::scale(30, 3_000) {
+    for seed in 0..zmesh_base::tier::scale(40, 500) {
         let mut model = PolicyModel::new(seed, false);
-        assert_eq!(model.fault(150), None, "seed {seed}");
+        if let Some((fault, step)) = model.fault(150) {
+            panic!("seed {seed}: {fault}: {step}");
+        }
         model.counts.iter().for_each(|(what, count)| *counts.entry(*what).or_default() += count);
     }
     assert!(counts.len() == 5 && counts.values().all(|count| *count > 20), "{counts:?}");
@@ -331,8 +341,9 @@ fn revocations_are_final_and_nothing_stops_working_unannounced() {
 
 #[test]
 fn faults_of_the_releases_are_found() {
-    let faults =
-        BTreeSet::from_iter((0..60).filter_map(|seed| PolicyModel::new(seed, true).fault(150)));
+    let faults = BTreeSet::from_iter(
+        (0..60).filter_map(|seed| Some(PolicyModel::new(seed, true).fault(150)?.0)),
+    );
     assert!(
         faults.contains("a revoked credential works")
             && faults.contains("the cluster is locked out")

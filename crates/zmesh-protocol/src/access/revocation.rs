@@ -6,11 +6,11 @@
 //!
 //! Pure and deterministic. Invariant: a credential that has been revoked is in no later definition.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
 use super::change::{Change, Rejected};
-use super::definition::{Definition, has_expired};
+use super::definition::{Account, Definition, has_expired};
 use super::ledger::{CredentialLedger, StoredPolicy, millis, time_of};
 use super::token::TokenHash;
 use crate::id::NodeId;
@@ -59,6 +59,13 @@ impl StoredPolicy {
                 definition.revoked_keys.insert(key);
             }
         }
+        // A key that leaves during its overlap would otherwise be missed when that ends.
+        let retiring = |it: &Definition| {
+            let keys = it.identities.values().flat_map(Account::lasting_keys);
+            BTreeSet::from_iter(keys.filter(|key| ledger.retiring.contains_key(&key.into())))
+        };
+        let gone = &retiring(before) - &retiring(definition);
+        definition.revoked_keys.extend(gone);
         let sessions = before.identities.values().flat_map(|it| &it.temporary_keys);
         let revoked = sessions.filter(|key| definition.revoked_keys.contains(*key));
         ledger.announced.extend(revoked.map(|key| (*key, millis(now + SESSION_ANNOUNCED))));

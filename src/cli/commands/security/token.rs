@@ -1,6 +1,6 @@
 //! `zmesh token`: creates, lists and revokes join tokens.
 
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use serde::Serialize;
 use zmesh::access::{Change, Error, JoinToken, Rejected};
@@ -9,14 +9,12 @@ use zmesh::keys::Role;
 use zmesh::{ErrorCode, NodeId};
 
 use super::access::{Force, failed, unread};
+use super::ttl::{Ttl, ttl};
 use crate::cli::connect::client::Client;
 use crate::cli::connect::secrets::Hidden;
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::output::{Output, TableRow};
-use crate::cli::{Connect, Context, period_above_zero};
-
-/// The longest lifetime of a token that expires.
-const TTL_MAX: Duration = Duration::from_secs(36_525 * 24 * 60 * 60);
+use crate::cli::{Connect, Context};
 
 /// Subcommands of `zmesh token`.
 #[derive(Debug, clap::Subcommand)]
@@ -57,10 +55,6 @@ pub(crate) struct Lifetime {
     pub(crate) ttl: Ttl,
 }
 
-/// A token's lifetime; `None` if it has no end.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Ttl(pub(crate) Option<Duration>);
-
 /// Arguments of `zmesh token list`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ListArgs {
@@ -83,17 +77,6 @@ pub(crate) struct RevokeArgs {
 fn role(text: &str) -> Result<Role, &'static str> {
     let role = <Role as clap::ValueEnum>::from_str(text, true).ok();
     role.filter(|role| *role != Role::Revoked).ok_or("expected client, admin or peer")
-}
-
-pub(super) fn ttl(text: &str) -> Result<Ttl, String> {
-    if text.eq_ignore_ascii_case("never") {
-        Ok(Ttl(None))
-    } else {
-        match period_above_zero(text)?.0 {
-            ttl if ttl <= TTL_MAX => Ok(Ttl(Some(ttl))),
-            _ => Err("must be at most 100 years, or `never`".to_owned()),
-        }
-    }
 }
 
 /// Runs `zmesh token`.

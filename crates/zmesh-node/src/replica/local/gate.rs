@@ -1,8 +1,6 @@
-//! A check that the leader makes before it proposes certain commands of clients.
+//! Shell: A check that the leader makes before it proposes certain commands of clients.
 //!
 //! It is for what a state machine cannot know, such as which members respond.
-//!
-//! Shell: the check may wait.
 
 use std::pin::Pin;
 use std::time::Duration;

@@ -114,6 +114,12 @@ fn every_rule_warns_about_its_fault_and_no_other() {
         ("GroupBehind", |it, _| it.lag = 10_001),
         ("DeadLetters", |it, step| it.dead += step.min(1)),
         ("RecordsSkipped", |it, step| it.skipped += step.min(1)),
+        ("LinkMissing", |it, _| it.status["unlinked_members"] = json!(["a"])),
+        ("OutboxBlocked", |it, _| it.status["store"]["outbox_blocked_topics"] = json!(1)),
+        ("CredentialExpires", |it, _| {
+            let token = json!({ "seconds": 9, "identity": "x", "kind": "join token", "id": "1" });
+            it.status["expiring_credentials"] = json!([token]);
+        }),
     ];
     for rule in RULES.iter().filter(|rule| rule.alert != "ZmeshNoTargets") {
         let fault = faults.iter().find(|(name, _)| rule.alert == format!("Zmesh{name}"));

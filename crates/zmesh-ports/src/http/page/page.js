@@ -38,6 +38,8 @@ const app = {
   mesh: null,
   log: null,
   caller: null,
+  /** The text in place of data that has not arrived. */
+  placeholder: () => (shown.error || logError ? "Not available." : "Loading…"),
   redraw,
   act,
 };
@@ -45,7 +47,7 @@ const app = {
 let shown;
 /** While a token is needed, the reason to show with the form. */
 let signIn = null;
-let updated, unreachable, noticeTimer;
+let updated, unreachable, logError, noticeTimer;
 
 /** Returns a function that runs `load` now, and then repeatedly while the tab is visible. */
 function poll(intervalMs, load) {
@@ -69,7 +71,13 @@ const pollMesh = poll(500, async () => {
     throw (unreachable = error);
   }
 });
-const pollLog = poll(2_000, async () => (app.log = await get("v1/monitor/topics")));
+const pollLog = poll(2_000, async () => {
+  try {
+    [app.log, logError] = [await get("v1/monitor/topics"), null];
+  } catch (error) {
+    throw (logError = error);
+  }
+});
 const pollView = poll(1_000, async () => {
   const loading = shown;
   try {

@@ -7,7 +7,7 @@ use zmesh::join::{self, Rotated, Rotation};
 use zmesh::keys::PublicKey;
 
 use super::{Force, PolicySession, failed};
-use crate::cli::commands::security::token::{Ttl, ttl};
+use crate::cli::commands::security::ttl::{Ttl, ttl};
 use crate::cli::output::failure::Failure;
 
 /// Arguments of `zmesh access rotate`.

@@ -107,7 +107,9 @@ impl Authority {
             }
         }
         for (key, identity) in policy.guests() {
-            if !own.iter().any(|(_, allowed)| allowed.node == *identity.name()) {
+            // A token gives no access to an identity that only this node's own list has.
+            let is_local = |key: &PublicKey| policy.identify_key(key).is_none();
+            if !own.iter().any(|(key, it)| it.node == *identity.name() && is_local(key)) {
                 list.imply(key, entry(identity));
             }
         }

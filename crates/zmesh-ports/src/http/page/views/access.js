@@ -20,7 +20,7 @@ export function access(app) {
   }
 
   function render() {
-    if (!policy) return [heading("Access"), empty(isDenied ? "Only an administrator can see the access policy." : "Loading…")];
+    if (!policy) return [heading("Access"), empty(isDenied ? "Only an administrator can see the access policy." : app.placeholder())];
     const named = (all, name) => all.filter((it) => search.matches(name(it) ?? ""));
     return [
       heading("Access", policy.enforced ? badge("enforced", "good") : badge("not enforced", "warning"),

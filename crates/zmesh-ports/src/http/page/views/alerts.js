@@ -62,7 +62,7 @@ export function alerts(app) {
           ["Severity", (it) => it.severity],
           ["Fires after", (it) => duration(it.for_seconds || null), "number"],
           ["Condition", (it) => code(it.expr), "wrap"],
-        ], "Loading…")),
+        ], app.placeholder())),
     ],
   };
 }

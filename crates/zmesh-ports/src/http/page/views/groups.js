@@ -25,7 +25,7 @@ export function groupTable(app, groups) {
     ["Dead letters", (it) => toned(count(it.dead), it.dead && "warning"), "number"],
     ["Consumers", (it) => toned(count(it.members), it.lag && !it.members && "warning"), "number"],
     ["Processed", (it) => rate(it.figures.acked), "number"],
-  ], app.log ? "No consumer groups found." : "Loading…");
+  ], app.log ? "No consumer groups found." : app.placeholder());
 }
 
 /** Says so if the list of topics and consumer groups is incomplete or old. */

@@ -99,7 +99,7 @@ export function keyPanel(app, { prefix, key, create }, changed) {
     if (create) return card("New key", null, creator());
     if (!key) return h("section.card", null, empty("Select a key."));
     if (edited) return card(textOf(key), null, editor());
-    if (!entry) return card(textOf(key), null, empty(entry === null ? "This key does not exist." : "Loading…"));
+    if (!entry) return card(textOf(key), null, empty(entry === null ? "This key does not exist." : app.placeholder()));
     const isString = entry.type === "string";
     const tools = !mayWrite ? quiet("read-only") : [
       isString && content.value.length <= EDITED_MAX && button("Edit", () => edit(content), { id: "edit" }),

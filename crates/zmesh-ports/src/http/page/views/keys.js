@@ -38,7 +38,7 @@ export function keys(app, { prefix = "", key, create }) {
   /** Lists a folder. Names are shown without their first `depth` bytes. */
   function branch(folder, depth) {
     const page = folders.get(folder);
-    if (!page) return empty("Loading…");
+    if (!page) return empty(app.placeholder());
     if (!page.rows.length && !page.next) return empty("No keys found.");
     return h("ul.tree", null,
       page.rows.map((it) => row(it, depth)),

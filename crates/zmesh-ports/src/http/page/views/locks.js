@@ -50,7 +50,7 @@ export function locks(app) {
         ["Lease", (it) => it.holder.lease, "number"],
         ["Waiting", (it) => count(it.waiters.length), "number"],
         ["Next in line", (it) => it.waiters.slice(0, WAITERS_SHOWN).map((it, at) => [at > 0 && ", ", owner(it)]), "wrap"],
-      ], all ? "No lock is held." : "Loading…")),
+      ], all ? "No lock is held." : app.placeholder())),
     isCut && empty("There are more locks than the console lists. The queue of the last one may be incomplete."),
   ];
   return { load, render };

@@ -18,7 +18,7 @@ export function topics(app) {
         ["Size", (it) => size(it.bytes), "number"],
         ["Appended", (it) => rate(it.figures.appended), "number"],
         ["Scheduled", (it) => count(it.scheduled), "number"],
-      ], app.log ? "No topics found." : "Loading…")),
+      ], app.log ? "No topics found." : app.placeholder())),
     caveats(app),
   ];
   return { render };
