@@ -235,3 +235,15 @@ tests:
             exp_annotations:
               summary: "The join token of orders expires in 1m 30s"
               next: "Replace it with zmesh access rotate --overlap, or revoke it if it is no longer used."
+  - interval: 1m
+    input_series:
+      - {series: 'zmesh_redis_limited_total{job="zmesh", instance="a"}', values: '0x20 1x20 1+1x5'}
+    alert_rule_test:
+      - {eval_time: 30m, alertname: ZmeshRedisLimit, exp_alerts: []}
+      - eval_time: 46m
+        alertname: ZmeshRedisLimit
+        exp_alerts:
+          - exp_labels: {severity: critical, job: zmesh}
+            exp_annotations:
+              summary: "Redis commands or scripts keep exceeding a limit, so a queue may be stuck"
+              next: "Raise the limit that the client's error names, for example with CONFIG SET work-limit."

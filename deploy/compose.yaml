@@ -8,7 +8,7 @@ x-member: &member
     ZMESH_CLUSTER_SECRET: ${ZMESH_CLUSTER_SECRET:?generate it into deploy/.env, see docs/operating/install.md}
     # Each member's name is its host name.
     ZMESH_PEERS: n1@tcp://n1:7700,n2@tcp://n2:7700,n3@tcp://n3:7700
-  command: [serve, --http, "*:7780", --http-without-tls, --require-tokens]
+  command: [serve, --http, "*:7780", --http-without-tls, --redis, "*:6379", --require-tokens]
   healthcheck:
     # The image has no HTTP client.
     test:
@@ -31,17 +31,17 @@ services:
   n1:
     <<: *member
     hostname: n1
-    ports: ["127.0.0.1:7780:7780"]
+    ports: ["127.0.0.1:7780:7780", "127.0.0.1:6379:6379"]
     volumes: ["n1:/data"]
   n2:
     <<: *member
     hostname: n2
-    ports: ["127.0.0.1:7781:7780"]
+    ports: ["127.0.0.1:7781:7780", "127.0.0.1:6380:6379"]
     volumes: ["n2:/data"]
   n3:
     <<: *member
     hostname: n3
-    ports: ["127.0.0.1:7782:7780"]
+    ports: ["127.0.0.1:7782:7780", "127.0.0.1:6381:6379"]
     volumes: ["n3:/data"]
 
 volumes:

@@ -25,6 +25,17 @@ spec:
   ports:
     - {name: http, port: 7780}
 ---
+# For Redis clients. Those with Sentinel support can name the pods instead: see docs/guide/redis.md.
+apiVersion: v1
+kind: Service
+metadata:
+  name: zmesh-redis
+  labels: {app: zmesh}
+spec:
+  selector: {app: zmesh}
+  ports:
+    - {name: redis, port: 6379}
+---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -81,7 +92,7 @@ spec:
               # One entry for each replica. The headless Service resolves these names.
               domain=zmesh.$NAMESPACE.svc:7700
               peers=zmesh-0@tcp://zmesh-0.$domain,zmesh-1@tcp://zmesh-1.$domain,zmesh-2@tcp://zmesh-2.$domain
-              set -- --cluster-secret-file /secret/cluster.secret --peer "$peers" --require-tokens
+              set -- --cluster-secret-file /secret/cluster.secret --peer "$peers" --require-tokens --redis '*:6379'
               # A cluster whose Secret has a key file for each pod keeps those keys.
               if [ -e "/secret/$POD.key" ]; then
                 # zmesh refuses a key file that others can read, and fsGroup makes every file group-readable.
@@ -101,6 +112,7 @@ spec:
           ports:
             - {name: mesh, containerPort: 7700}
             - {name: http, containerPort: 7780}
+            - {name: redis, containerPort: 6379}
           startupProbe:
             httpGet: {path: /livez, port: http}
             periodSeconds: 2

@@ -2,6 +2,9 @@
 
     python3 import_redis.py redis://:PASSWORD@old-host:6379 redis://127.0.0.1:6380
 
+`zmesh import` does that for feature level 5. This also works with earlier members, because it copies a
+large collection in parts.
+
 Needs redis-py. The source is only read. Each key is replaced atomically, so a second run is safe. A key
 that cannot be copied is reported and left unchanged, and the exit code is then 1.
 """
@@ -18,6 +21,7 @@ from itertools import islice
 from typing import Any
 
 from redis import Redis, RedisError, ResponseError
+from redis.connection import parse_url
 
 PAYLOAD_BYTES_MAX = 8 << 20
 # The first byte of the payload of a hash whose fields have TTLs.
@@ -105,6 +109,8 @@ def stream(source: Redis, key: bytes, name: str) -> Iterable[list[Any]]:
 
 def main(source_url: str, target_url: str) -> int:
     connect = partial(Redis.from_url, protocol=3, socket_timeout=120)
+    if any("db" in parse_url(url) for url in (source_url, target_url)):
+        sys.exit("a URL names a database, but this copies all of them: remove it, or use `zmesh import`")
     copied = failed = 0
     for database in connect(source_url).info("keyspace"):
         source, target = (connect(url, db=int(database[2:])) for url in (source_url, target_url))

@@ -14,7 +14,7 @@ use clap::{ArgMatches, CommandFactory, FromArgMatches};
 use zmesh::config::{LogFormat, LogSettings, Period};
 
 use arguments::normalize;
-use commands::copies::{backup, dump, mirror, restore};
+use commands::copies::{backup, dump, import, mirror, restore};
 use commands::data::{doc, kv, lock, log};
 use commands::development::{bench, cluster, demo};
 use commands::messaging::{call, publish, request, subscribe, tick};
@@ -145,6 +145,8 @@ enum Command {
     Dump(dump::Args),
     /// Import a dump or a scheduled backup into a cluster.
     Restore(restore::Args),
+    /// Copy the keys of a running Redis or Valkey, and compare the result.
+    Import(import::Args),
     /// List the scheduled backups, or take one now.
     #[command(subcommand)]
     Backup(backup::Command),
@@ -255,6 +257,7 @@ fn dispatch(command: &Command, context: &Context) -> Result<(), Failure> {
         | Command::Doc(_)
         | Command::Key(_)
         | Command::Dump(_)
+        | Command::Import(_)
         | Command::Kv(_)
         | Command::Lock(_)
         | Command::LockWatchdog(_)
@@ -284,6 +287,7 @@ fn dispatch(command: &Command, context: &Context) -> Result<(), Failure> {
         Command::Config(command) => config::run(command, context),
         Command::Demo(args) => wait(demo::run(args, context)),
         Command::Doc(command) => wait(doc::run(command, context)),
+        Command::Import(args) => import::run(args, context),
         Command::Init(args) => wait(init::run(args, context)),
         Command::Key(command) => key::run(command, context),
         Command::Kv(command) => wait(kv::run(command, context)),

@@ -180,7 +180,7 @@ impl Enrollment {
         let token = match &self.way {
             Way::Derived(secret) => Some(administrator(secret.derive(OPERATOR))),
             _ if config.replica.is_some() && file.exists() => {
-                Some(TokenSource::File(file.clone()).read()?).filter(|token| !token.is_redeemable())
+                Some(TokenSource::File(file.clone()).read()?)
             }
             Way::Founding => Some(administrator(Secret::generate().map_err(KeyFileError::New)?)),
             Way::Applying(_) | Way::Joined(_) => None,

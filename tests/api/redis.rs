@@ -10,6 +10,7 @@ use zmesh::testing::TestCluster;
 use zmesh::wal::Disk;
 use zmesh_testkit::waiting::{DEADLINE, until};
 
+mod operations;
 #[cfg(feature = "lua")]
 mod scripts;
 

@@ -30,7 +30,7 @@ const LAYERS: &[&[&str]] = &[
     &["replica"],
     &["kv", "log", "publish", "restriction"],
     &["access", "call", "document", "service"],
-    &["join", "status", "relay"],
+    &["join", "redis_clients", "status", "relay"],
     &["host", "start"],
     &["feed_repair", "policy_copy"],
     &["backup", "dump", "mirror", "port"],

@@ -62,6 +62,7 @@ pages! {
     guide_python: "guide/python.md",
     guide_python_state: "guide/python-state.md",
     guide_queues: "guide/queues.md",
+    guide_redis: "guide/redis.md",
     guide_store: "guide/store.md",
     guide_testing: "guide/testing.md",
     guide_topics: "guide/topics.md",

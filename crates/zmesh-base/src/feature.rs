@@ -98,6 +98,8 @@ features! {
     JobTransactions = 5,
     /// Revocations that nothing undoes, temporary keys as sessions, and the cluster's own keys.
     FinalRevocations = 5,
+    /// Packed collections, long members, strings in chunks, and Redis batches larger than a message.
+    LargeRedis = 5,
 }
 
 impl Feature {

@@ -168,6 +168,31 @@ limits! {
         "feeds": "{}", FEEDS: usize = Count(256)
             => "time per write", "The feed is refused. Use a shorter prefix for several.";
     }
+    "Redis" {
+        "string, element, member, or field with its value": "that of a value"
+            => "one message", "The command is refused.";
+        "work of a command, transaction or script":
+            "{} million steps, each about one element; a script also has {} of CPU time for each million",
+            REDIS_WORK_MILLIONS: u32 = Count(50),
+            SCRIPT_TIME_PER_MILLION: Duration = Time(Duration::from_millis(200))
+            => "other writes wait for it; `CONFIG SET work-limit MILLIONS`",
+            "It changes nothing, and `ZmeshRedisLimit` fires. Single commands that delete have no limit.";
+        "memory of a command, transaction or script":
+            "the store's limit, and at least {}; half of it for Lua's values",
+            REDIS_MEMORY_BYTES_MIN: usize = Bytes(64 * MIB)
+            => "memory; `--memory-max`", "As for work.";
+        "command, transaction or reply; a script's calls and reply together":
+            "a quarter of the store's limit, and at least a value"
+            => "memory; `--memory-max`",
+            "As for work. At its port, it must also fit into the [budget](protocol-limits.md#memory).";
+        "time for which members keep such a command or reply, if it is larger than a value": "{}",
+            SPOOL_TTL: Duration = Time(MINUTE)
+            => "memory", "The command fails with `TRYAGAIN`, or the reply with `UNCERTAIN`.";
+        "collection that is packed into one row": "{} elements and {}",
+            PACK_ELEMENTS: usize = Count(128),
+            PACK_BYTES: usize = Bytes(2 * KIB)
+            => "time per write", "It gets a row for each element, and keeps those if it shrinks.";
+    }
     "Log" {
         "Raft groups": "4, and at most {}", LOG_GROUPS: u16 = Count(16)
             => "`--log-groups`, when the cluster is created", "Dump and restore into a new cluster.";

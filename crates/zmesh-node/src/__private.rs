@@ -7,8 +7,16 @@ use crate::access::{self, Access, Change};
 pub use crate::join::replacements::{follow_replacements, replacement};
 pub use crate::mirror::MirrorRequest;
 use crate::publish::{PatternId, Subscribe, SubscribeError, Subscription};
+pub use crate::redis_clients::RedisClientsRequest;
 #[cfg(feature = "replica")]
 pub use crate::replica::leader_task::{Leader, LeaderTask, TaskError, spawn_leader_task};
+#[cfg(feature = "replica")]
+pub use crate::status::replicas::redis_limited;
+
+/// Whether a leader is in contact with the client's own replica, or else with the client.
+pub fn has_leader(client: &crate::replica::Client) -> bool {
+    client.has_leader()
+}
 
 /// The account of a node's replicated state.
 pub fn state_account(node: &crate::node::Node) -> &zmesh_base::account::StateAccount {

@@ -20,6 +20,7 @@ mod mirror;
 pub mod node;
 mod pending;
 pub mod publish;
+mod redis_clients;
 pub mod replica;
 pub mod service;
 pub mod site;

@@ -25,7 +25,7 @@ use crate::transport::{Address, Kind};
 mod answer;
 mod policy;
 #[cfg(feature = "replica")]
-mod replicas;
+pub(crate) mod replicas;
 mod resources;
 
 pub(crate) use answer::serve_default;
@@ -216,6 +216,9 @@ pub struct StoreStatus {
     pub outbox_records: u64,
     /// The number of topics that do not accept what waits for them in the outbox.
     pub outbox_blocked_topics: u64,
+    /// The number of Redis commands and scripts that have reached a limit of work or memory on this
+    /// replica since it started.
+    pub redis_limited: u64,
 }
 
 /// The count and total duration of an operation.

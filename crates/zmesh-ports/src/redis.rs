@@ -4,11 +4,13 @@
 //! and run on every replica; commands for [`topics`] and [`channels`] go to the log and the mesh;
 //! the rest are handled locally.
 
+mod all_clients;
 mod channels;
 mod clients;
 mod cursors;
 mod decoder;
 mod entries;
+mod health;
 mod info;
 mod introspection;
 mod key_arguments;
@@ -20,10 +22,13 @@ mod replicas;
 mod request;
 mod requeue;
 mod scripts;
+mod sentinel;
 mod session;
 mod shared;
+mod slow_log;
 mod socket;
 mod sources;
+mod spool;
 mod statistics;
 mod store;
 mod topics;

@@ -142,10 +142,16 @@ pub trait Machine {
     }
 
     /// Captures the current state for commands that run at the log time `now`. This must be cheap.
-    /// A prepared command has at most `bytes_max` bytes.
+    /// A prepared command has at most `bytes_max` bytes, unless it can be [split](Self::split).
     #[doc(hidden)]
     fn preparer(&self, _now: u64, _bytes_max: usize) -> Preparer {
         Box::new(|command, _| Some(Attempt::Prepared(command.clone())))
+    }
+
+    /// Replaces a prepared command that is too large for one entry with a short one. Returns the
+    /// commands that must precede that.
+    fn split(&self, _prepared: &mut Bytes) -> Vec<Bytes> {
+        Vec::new()
     }
 
     /// A no-op command that [marks](Effects::mark) its position in the log, if the state machine

@@ -582,6 +582,14 @@ impl<M: Machine> Machine for Sessions<M> {
         })
     }
 
+    fn split(&self, submission: &mut Bytes) -> Vec<Bytes> {
+        let mut command = submission::command_of(submission).unwrap_or_default();
+        let envelope = submission.slice(..submission.len() - command.len());
+        let parts = self.inner.split(&mut command);
+        *submission = [envelope, command].concat().into();
+        parts.into_iter().map(|command| Submission::Once { command }.encode()).collect()
+    }
+
     fn next_timer(&self, after: u64) -> Option<u64> {
         self.inner.next_timer(after)
     }

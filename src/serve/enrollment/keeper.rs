@@ -12,6 +12,7 @@ use std::time::Duration;
 use zmesh_node::__private::{amend_policy, cluster_key, has_ledger};
 use zmesh_protocol::access::amendment::LedgerStep;
 
+use super::TokenSource;
 use super::record::ClusterRecord;
 use crate::access::{self, Account, Change, Definition};
 use crate::join::{self, Contact, Token};
@@ -98,18 +99,14 @@ impl RecordKeeper {
             (self.record.members, self.is_saved) = (members, false);
         }
         self.set_cluster_key(cluster_key(node));
-        // The operator may put the token that has replaced this one into its file.
-        let revoked = self.administrator_key().map(|(_, key)| key);
-        if revoked
-            .is_some_and(|key| node.access().policy().definition().revoked_keys.contains(&key))
-        {
-            self.administrator = None;
-        }
         if self.is_saved {
             return Ok(());
         }
         if let Some((file, token)) = &self.administrator {
-            let text = token.clone().with_members(&self.record.members).reveal();
+            // The operator may have put the token that replaces this one into its file.
+            let rotated = TokenSource::File(file.clone()).read().ok().filter(Token::is_redeemable);
+            let token = rotated.unwrap_or_else(|| token.clone());
+            let text = token.with_members(&self.record.members).reveal();
             write_private(file, &(text + "\n"))?;
         }
         self.record_file.iter().try_for_each(|file| self.record.write(file))?;
@@ -121,6 +118,7 @@ impl RecordKeeper {
     pub(crate) fn set_cluster_key(&mut self, key: Option<PublicKey>) {
         if let Some((_, token)) = &mut self.administrator
             && key.is_some()
+            && !token.is_redeemable()
             && token.cluster_key() != key
         {
             (*token, self.is_saved) = (token.clone().with_cluster_key(key), false);
@@ -184,7 +182,7 @@ impl RecordKeeper {
     }
 
     fn administrator_key(&self) -> Option<(NodeId, PublicKey)> {
-        let (_, token) = self.administrator.as_ref()?;
+        let (_, token) = self.administrator.as_ref().filter(|it| !it.1.is_redeemable())?;
         Some((token.name()?.clone(), token.guest()?.public()))
     }
 }

@@ -158,6 +158,7 @@ async fn wrong_name_of_a_member_takes_no_quorum_away() {
     let mut machines = Machines::new();
     machines.start(&["b", "c"]).await;
     machines.refused("access remove b", "running member");
+    machines.refused("access revoke b", "running member");
     machines.kill("c");
     let key = machines.ok("key show b/node.key");
     for mistake in ["remove b", "revoke b", &format!("revoke {key}"), "add b --role client"] {

@@ -63,9 +63,14 @@ pub async fn rotate(
             Rejected::Invalid(format!("{name} has the key {key}; generate a new one")).into()
         );
     }
-    let mut expiries =
-        old_tokens.iter().map(|it| it.until).chain(account.tokens.values().map(|it| it.until));
-    let ttl = rotation.ttl.unwrap_or_else(|| expiries.any(|until| until.is_some()).then_some(TTL));
+    // The end of an earlier overlap is no lifetime.
+    let ledger = &stored.ledger;
+    let expires = old_tokens.iter().any(|it| it.until.is_some() && !ledger.is_retiring(&it.key))
+        || account
+            .tokens
+            .iter()
+            .any(|(hash, it)| it.until.is_some() && !ledger.is_retiring_bearer(hash));
+    let ttl = rotation.ttl.unwrap_or_else(|| expires.then_some(TTL));
     let has_other = !account.tokens.is_empty() || !rotation.keys.is_empty();
     let joins = !old_tokens.is_empty() || !account.temporary_keys.is_empty() || !has_other;
     let is_own = access.node().keys().map(KeyPair::public).is_some_and(|key| {

@@ -69,6 +69,16 @@ zmesh_protocol::table! {
     [21] Scripts => RunScripted { command: Bytes as Rest } -> Bytes as Rest;
     /// A [`RunBatch`] in which each script is replaced by the record of its calls.
     [22] Scripts => RunPrepared { command: Bytes as Rest } -> Bytes as Rest;
+    /// Adds bytes to a batch that is larger than a message. At the offset 0, it starts the batch.
+    [29, 0] LargeRedis => SpoolPart { id: u64, offset: u64, bytes: Bytes as Rest } -> KvDone;
+    /// A [`RunBatch`] from the spool, with another seed.
+    [29, 1] LargeRedis => RunSpooled { id: u64, seed: u64 } -> Bytes as Rest;
+    /// A [`RunScripted`] from the spool, with another seed.
+    [29, 2] LargeRedis => RunSpooledScripted { id: u64, seed: u64 } -> Bytes as Rest;
+    /// A [`RunPrepared`] from the spool.
+    [29, 3] LargeRedis => RunSpooledPrepared { id: u64 } -> Bytes as Rest;
+    /// Removes a batch or an outcome from the spool.
+    [29, 4] LargeRedis => DropSpooled { id: u64 } -> KvDone;
 
     /// Applies several steps atomically.
     #[wire(check = |it: &Self| it.edit.check())]
@@ -195,6 +205,10 @@ zmesh_protocol::table! {
     [10] RedisBatches => QueryBatch { batch: Bytes as Rest } -> Bytes as Rest;
     /// Ends the script that the replica runs, and returns whether there was one.
     [21] Scripts => KillScript {} -> bool;
+    /// Reads the next bytes of an outcome in the spool. There are none if it has expired.
+    [29, 0] LargeRedis => ReadSpooled { id: u64, offset: u64 } -> Bytes as Tagged<29, Rest>;
+    /// Counts the Redis commands that have reached a limit of work or memory on this replica.
+    [29, 1] LargeRedis => CountLimited {} -> u64 as Tagged<29>;
 
     /// Runs a query of the first release on logical keys instead of rows. Its response may follow
     /// [annotations](super::command::Annotations). Keys that expired before the log time `as_of`

@@ -19,7 +19,7 @@ use crate::protocol::handlers::InvalidPattern;
 #[non_exhaustive]
 pub enum PublishError {
     /// The payload cannot be encoded, is larger than the limit, or the subject is not allowed.
-    #[error("invalid message: {0}")]
+    #[error("{prefix}{0}", prefix = if matches!(.0, InvalidMessage::Denied(_)) { "" } else { "invalid message: " })]
     Invalid(#[from] InvalidMessage),
     /// Appending the message to its topic failed, or the outcome is unknown. The message was not
     /// sent to any subscriber.

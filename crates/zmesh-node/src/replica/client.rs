@@ -520,6 +520,14 @@ impl Client {
         }
     }
 
+    /// Whether the local replica knows a leader or, without one, a connected replica leads.
+    pub(crate) fn has_leader(&self) -> bool {
+        match &self.local {
+            Some(replica) => replica.has_leader(),
+            None => self.current_route().is_ok_and(|route| !route.leaders.is_empty()),
+        }
+    }
+
     /// Whether operations are sent to a local replica first.
     pub fn is_local(&self) -> bool {
         self.local.is_some()

@@ -12,7 +12,7 @@ use super::{
 use crate::codec::{Encoding, Row};
 use crate::id::NodeId;
 use crate::keys;
-use crate::kv::table::GetUsage;
+use crate::kv::table::{CountLimited, GetUsage};
 use crate::kv::{Backlog, SERVICE, Usage};
 use crate::log::table::{DiskReport, GetDiskReport};
 use crate::node::{Node, RegisterError};
@@ -115,8 +115,16 @@ async fn usage(store: &replica::Replica) -> Option<StoreStatus> {
     Some(StoreStatus {
         outbox_records: backlogs.iter().map(|it| it.records).sum(),
         outbox_blocked_topics: backlogs.iter().filter(|it| it.blocked.is_some()).count() as u64,
+        redis_limited: redis_limited(store).await.unwrap_or(0),
         ..usage
     })
+}
+
+/// Reads [`StoreStatus::redis_limited`] from a replica of the store.
+pub async fn redis_limited(store: &replica::Replica) -> Option<u64> {
+    let read = store.read_stale(CountLimited {}.request().ok()?);
+    let applied = tokio::time::timeout(USAGE_TIMEOUT, read).await.ok()?.ok()?;
+    CountLimited::response(&applied.response)
 }
 
 impl Status {

@@ -79,6 +79,10 @@ pub(super) async fn metrics(mesh: &Mesh, traffic: &RouteMetrics, format: Format)
     mirrors::mirrors(&numbers.mirrors, &mut text);
     if let Some(host) = &mesh.host {
         outbox::outbox(&Backlog::local(host.store()).await, mesh.node.wall().unix_ms(), &mut text);
+        let help = "Redis commands and scripts that have exceeded a limit of work or memory.";
+        if let Some(count) = zmesh_node::__private::redis_limited(host.store()).await {
+            text.counter("zmesh_redis_limited_total", help).value(count);
+        }
     }
     backups::backups(&mesh.node, &mut text);
     durations(mesh, &mut text);

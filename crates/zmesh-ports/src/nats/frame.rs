@@ -80,6 +80,17 @@ pub(super) fn refusal(of: &str, subject: &[u8], reason: impl Display) -> Vec<u8>
     error(format_args!("Permissions Violation for {of} to \"{subject}\": {reason}"))
 }
 
+/// Like [`refusal`], for a subscription. A client finds it by its pattern and its queue group.
+pub(super) fn denied_subscription(
+    pattern: &[u8],
+    group: Option<&[u8]>,
+    reason: impl Display,
+) -> Vec<u8> {
+    let pattern =
+        group.map_or_else(|| pattern.to_vec(), |it| [pattern, b"\" using queue \"", it].concat());
+    refusal("Subscription", &pattern, reason)
+}
+
 /// Appends the reply subject and the sizes.
 fn end_line(out: &mut Vec<u8>, &Message { reply, headers, payload, .. }: &Message<'_>) {
     if !reply.is_empty() {

@@ -411,7 +411,7 @@ impl<'a> Session<'a> {
         }
         match self.try_subscribe(sid, pattern, group) {
             Ok(()) => self.acknowledge(),
-            Err(problem) => self.send(&frame::refusal("Subscription", pattern, problem)),
+            Err(problem) => self.send(&frame::denied_subscription(pattern, group, problem)),
         }
     }
 

@@ -76,6 +76,15 @@ impl ClientStream {
         self.address
     }
 
+    /// Returns the address to which the client has connected.
+    pub(crate) fn local_address(&self) -> io::Result<SocketAddr> {
+        match &self.layer {
+            Layer::Closed => Err(io::ErrorKind::NotConnected.into()),
+            Layer::Plain(plain) => plain.get_ref().local_addr(),
+            Layer::Tls(tls) => tls.get_ref().0.get_ref().local_addr(),
+        }
+    }
+
     /// Returns the socket, if the client expects plaintext and no write is waiting for it.
     pub(super) fn into_plain(self) -> Option<TcpStream> {
         match self.layer {

@@ -5,13 +5,13 @@
 //! is named like a plain one in rules, and a notification needs only the right to read its key.
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 
-use super::notifications::{self, Notifications};
+use super::notifications::{self, LAG_BYTES_MAX, Notifications};
 use super::shared::Shared;
 use crate::access::{Rights, Verb};
 use crate::error::Effect;
@@ -28,9 +28,6 @@ use crate::port::problem::Problem;
 use crate::port::subject::{escape, unescape};
 use crate::publish::{Bridge, Loss, Message, OnSlow, PatternId, SubscribeError, Subscription};
 
-/// The size of the messages by which a connection may lag. It is Redis's 32 MB, plus a margin for
-/// the overhead that the queue counts for each message.
-const LAG_BYTES_MAX: usize = 40 << 20;
 /// The memory of a subscription, apart from its name and its messages.
 const SUBSCRIPTION_BYTES: usize = 1 << 10;
 
@@ -53,17 +50,13 @@ pub(super) struct Channels {
     names: BTreeMap<PatternId, Subscribed>,
     shards: usize,
     unconfirmed: Vec<PatternId>,
-    /// The subscriptions that can match a keyspace notification.
-    notified: BTreeSet<PatternId>,
     notifications: Option<Box<Notifications>>,
-    /// The copies of the last notification that have not been delivered yet.
-    ready: VecDeque<(PatternId, Bytes, Bytes)>,
     /// The memory of the subscriptions, and its reservation.
     memory: usize,
     charge: Charge,
 }
 
-struct Subscribed {
+pub(super) struct Subscribed {
     kind: Kind,
     name: Bytes,
     glob: Option<Glob>,
@@ -132,37 +125,28 @@ impl Channels {
         if self.ids.contains_key(&(kind, name.clone())) {
             return Ok(());
         }
-        let glob = (kind == Kind::Pattern).then(|| Glob::new(name)).transpose()?;
-        let prefix = glob.as_ref().map_or_else(|| name.clone(), Glob::prefix);
-        let is_notified = kind != Kind::Shard && notifications::may_match(&prefix, glob.is_some());
-        let is_required = is_notified && prefix.starts_with(b"__key");
-        let required = glob.as_ref().map_or_else(|| escape(name).into_owned(), subjects);
-        let credentials = caller.credentials();
-        let required = Some(required)
-            .filter(|it| !is_required || credentials.rights().allows(Verb::Subscribe, it));
-        required.iter().try_for_each(|it| credentials.require(Verb::Subscribe, it.as_bytes()))?;
-        if required.is_none() && !credentials.rights().overlaps_range(Verb::Read, b"", b"") {
-            credentials.require(Verb::Read, b"*")?;
-        }
-        let mut started = None;
-        if is_notified && self.notifications.is_none() {
-            started = Some(Box::new(Notifications::start(&port.store.kv, is_required).await?));
+        let subscribed = Subscribed::new(&caller.credentials(), kind, name)?;
+        let (notified, mut started) = (subscribed.notified(), None);
+        if let Some(is_required) = notified.filter(|_| self.notifications.is_none()) {
+            started = Some(Box::new(port.notifications.join(&port.store.kv, is_required).await?));
         }
         let memory = self.memory + memory_of(name);
         self.charge.set(caller, Priority::Subscription, memory)?;
-        let subjects = glob.as_ref().map_or_else(|| kind.subject(name).into_owned(), subjects);
+        let subjects =
+            subscribed.glob.as_ref().map_or_else(|| kind.subject(name).into_owned(), subjects);
         let added = self.add(&port.node, &subjects).await;
         if added.is_ok() {
             self.memory = memory;
         }
         self.settle(caller);
         let id = added.map_err(|it| Problem::new(it.code(), Effect::None, it.to_string()))?;
-        let name = Bytes::copy_from_slice(name);
-        self.ids.insert((kind, name.clone()), id);
-        self.names.insert(id, Subscribed { kind, name, glob, required });
-        self.shards += usize::from(kind == Kind::Shard);
-        self.notified.extend(is_notified.then_some(id));
         self.notifications = self.notifications.take().or(started);
+        if let Some(notifications) = self.notifications.as_mut().filter(|_| notified.is_some()) {
+            notifications.add(id, &subscribed.name, subscribed.glob.as_ref());
+        }
+        self.ids.insert((kind, subscribed.name.clone()), id);
+        self.names.insert(id, subscribed);
+        self.shards += usize::from(kind == Kind::Shard);
         Ok(())
     }
 
@@ -170,10 +154,7 @@ impl Channels {
         let Some(id) = self.ids.remove(&(kind, name.clone())) else { return };
         self.names.remove(&id);
         self.shards -= usize::from(kind == Kind::Shard);
-        if self.notified.remove(&id) {
-            self.ready.retain(|(receiver, ..)| *receiver != id);
-            self.notifications.take_if(|_| self.notified.is_empty());
-        }
+        self.notifications.take_if(|it| it.remove(id));
         match &mut self.messages {
             Some(messages) if !self.ids.is_empty() => messages.remove(id),
             Some(_) | None => self.messages = None,
@@ -199,20 +180,16 @@ impl Channels {
     /// Waits for the next message. After an error, messages are lost. Cancel safe.
     pub(super) async fn next(&mut self, caller: &Caller) -> Answer {
         loop {
-            if let Some((id, channel, payload)) = self.ready.pop_front() {
-                return Ok(self.names[&id].push(channel, payload));
-            }
             let Some(messages) = &mut self.messages else { return std::future::pending().await };
             let received = match &mut self.notifications {
                 None => messages.next().await,
                 Some(notifications) => tokio::select! {
-                                    received = messages.next() => received,
-                                    read = Box::pin(notifications.next()) => {
-                                        let (channel, payload) = read?;
-                self.enqueue(channel, payload);
-                                        continue;
-                                    }
-                                },
+                    received = messages.next() => received,
+                    read = Box::pin(notifications.next()) => {
+                        let (id, channel, payload) = read?;
+                        return Ok(self.names[&id].push(channel, payload));
+                    }
+                },
             };
             match received {
                 Ok(Some(message)) => {
@@ -259,15 +236,6 @@ impl Channels {
         let _shrinks = self.charge.set(caller, Priority::Subscription, self.memory);
     }
 
-    /// Queues a keyspace notification for the subscriptions that it matches.
-    fn enqueue(&mut self, channel: Bytes, payload: Bytes) {
-        let exact = self.ids.get(&(Kind::Channel, channel.clone()));
-        let patterns = self.ids.range((Kind::Pattern, Bytes::new())..(Kind::Shard, Bytes::new()));
-        let patterns = patterns.map(|(_, id)| id).filter(|id| self.names[*id].matches(&channel));
-        let receivers = exact.into_iter().chain(patterns);
-        self.ready.extend(receivers.map(|id| (*id, channel.clone(), payload.clone())));
-    }
-
     /// Returns the reply for a message, unless the client has unsubscribed or its glob differs.
     fn push(&self, caller: &Caller, message: Message) -> Option<Answer> {
         let subscribed = self.names.get(&message.pattern).filter(|it| it.required.is_some())?;
@@ -282,6 +250,27 @@ impl Channels {
 }
 
 impl Subscribed {
+    /// Checks a name, and the client's right to it.
+    pub(super) fn new(credentials: &Credentials, kind: Kind, name: &[u8]) -> Answer<Self> {
+        let glob = (kind == Kind::Pattern).then(|| Glob::new(name)).transpose()?;
+        let required = glob.as_ref().map_or_else(|| escape(name).into_owned(), subjects);
+        let mut it = Self { kind, name: Bytes::copy_from_slice(name), glob, required: None };
+        if it.notified() != Some(true) || credentials.rights().allows(Verb::Subscribe, &required) {
+            credentials.require(Verb::Subscribe, required.as_bytes())?;
+            it.required = Some(required);
+        } else if !credentials.rights().overlaps_range(Verb::Read, b"", b"") {
+            credentials.require(Verb::Read, b"*")?;
+        }
+        Ok(it)
+    }
+
+    /// If it can match a notification, whether it was made for those, unlike a pattern such as `*`.
+    fn notified(&self) -> Option<bool> {
+        let prefix = self.glob.as_ref().map_or_else(|| self.name.clone(), Glob::prefix);
+        (self.kind != Kind::Shard && notifications::may_match(&prefix, self.glob.is_some()))
+            .then(|| prefix.starts_with(b"__key"))
+    }
+
     fn matches(&self, channel: &[u8]) -> bool {
         self.glob.as_ref().is_some_and(|glob| glob.matches(channel, &mut 0))
     }

@@ -7,14 +7,12 @@
 
 use bytes::{Buf, Bytes, BytesMut};
 
-use crate::kv::VALUE_BYTES_MAX;
 use crate::kv::redis::args::{integer, parsed};
 use crate::kv::redis::reply::{Answer, Error, shown};
 
-/// The maximum size of a command or transaction, as
-/// [counted in a batch](crate::kv::redis::batch::size). It fits the largest value and its key.
-pub(super) const COMMAND_BYTES_MAX: usize = VALUE_BYTES_MAX + 6_000;
-const WORDS_MAX: i64 = 1 << 18;
+/// The maximum size of a command, as in Redis. The memory budget usually allows less.
+pub(super) const COMMAND_BYTES_MAX: usize = 512 << 20;
+const WORDS_MAX: i64 = COMMAND_BYTES_MAX as i64 / 4;
 /// The maximum size of an inline command, as in Redis.
 const INLINE_BYTES_MAX: usize = 64 << 10;
 /// The maximum size of a line with a count or a length.
@@ -143,7 +141,7 @@ fn header(input: &[u8], at: usize, invalid: impl Fn() -> Error) -> Answer<Option
 /// Returns the start and end of the word whose header is at `at`, if that is complete. The earlier
 /// words of its command have `bytes` bytes.
 fn bulk(input: &[u8], at: usize, bytes: usize) -> Answer<Option<(usize, usize)>> {
-    let invalid = || protocol_error("invalid bulk length: a command has at most 8 MiB");
+    let invalid = || protocol_error("invalid bulk length: a command has at most 512 MiB");
     let Some((length, start)) = header(input, at, invalid)? else { return Ok(None) };
     let length = parsed::<usize>(length).filter(|it| *it < COMMAND_BYTES_MAX.saturating_sub(bytes));
     Ok(Some((start, start + length.ok_or_else(invalid)?)))
@@ -202,9 +200,13 @@ mod tests {
         let found =
             decode(b"*0\r\n\r\n*2\r\n$1\r\na\r\n$2\r\n\r\n\r\n set  \"b \\x41\\n\" ''\n", 1);
         assert_eq!(found.unwrap(), [vec!["a", "\r\n"], vec!["set", "b A\n", ""]]);
-        for wrong in
-            ["*1\r\n$9999999\r\n", "*999999\r\n", "*1\r\n$1\r\nabc", "'a\n", "POST / HTTP/1.1\r\n"]
-        {
+        for wrong in [
+            "*1\r\n$999999999\r\n",
+            "*999999\r\n",
+            "*1\r\n$1\r\nabc",
+            "'a\n",
+            "POST / HTTP/1.1\r\n",
+        ] {
             assert!(decode(wrong.as_bytes(), 99).is_err(), "{wrong}");
         }
     }
@@ -220,7 +222,7 @@ mod tests {
     #[test]
     fn limits_are_checked_before_the_command_is_complete() {
         let padded = format!("*2\r\n$1{}", " ".repeat(HEADER_BYTES_MAX));
-        for wrong in [&padded, "*262145\r\n", "*2\r\n$8400000\r\n", "*1\r\n*"] {
+        for wrong in [&padded, "*134217729\r\n", "*2\r\n$540000000\r\n", "*1\r\n*"] {
             assert!(Decoder::default().scan(wrong.as_bytes()).is_err(), "{wrong}");
         }
         let scanned = Decoder::default().scan(b"*9\r\n$8000000\r\n");

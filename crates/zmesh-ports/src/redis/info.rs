@@ -12,11 +12,8 @@ use super::introspection::{self, REDIS_VERSION, policy};
 use super::replicas;
 use super::shared::{CONNECTIONS_MAX, Shared};
 use super::statistics::{CommandTotals, INVALID};
-use crate::access::Verb;
 use crate::kv::Usage;
 use crate::kv::redis::reply::{Answer, OK, Reply};
-use crate::port::credentials::rights_of;
-use crate::port::problem::Problem;
 use crate::port::traffic::Traffic;
 
 /// How long `INFO` waits for the store. Clients send `INFO` when they connect, and connecting must
@@ -62,6 +59,9 @@ pub(super) async fn info(port: &Shared, traffic: &Traffic, requested: &[Bytes]) 
             }
             "Persistence" => lines(&[("loading", &0), ("async_loading", &0)]),
             "Stats" => stats(port, traffic, usage.as_ref()),
+            "Replication" if port.health.is_down() => {
+                lines(&[("role", &"slave"), ("master_link_status", &"down")])
+            }
             // Every node accepts writes, so clients need not know the other nodes.
             "Replication" => lines(&[
                 ("role", &"master"),
@@ -164,8 +164,7 @@ fn counters(port: &Shared, traffic: &Traffic, usage: Option<&Usage>) -> Vec<(&'s
 
 /// Runs `CONFIG RESETSTAT`.
 pub(super) async fn reset(port: &Shared, traffic: &Traffic) -> Answer {
-    let allowed = rights_of(&port.node).check_unrestricted(Verb::Write, "CONFIG RESETSTAT");
-    allowed.inspect_err(|denied| port.node.access().denied(denied)).map_err(Problem::from)?;
+    port.require_administrator("CONFIG RESETSTAT")?;
     let usage = introspection::usage(port).await?;
     let counters = counters(port, traffic, Some(&usage));
     port.statistics.lock().reset(traffic, counters);

@@ -1,16 +1,18 @@
 //! Shell: The introspection commands: `HELLO`, `CONFIG` and `COMMAND`.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use zmesh_base::feature::Feature;
 
-use super::key_arguments;
+use super::decoder::COMMAND_BYTES_MAX;
 use super::request::PORT_COMMANDS;
 use super::shared::{CONNECTIONS_MAX, Shared};
-use crate::kv::VALUE_BYTES_MAX;
+use super::{key_arguments, slow_log};
 use crate::kv::layout::DATABASE_COUNT;
 use crate::kv::notifications::Flags;
-use crate::kv::redis::args::Args;
+use crate::kv::redis::args::{Args, parsed};
 use crate::kv::redis::commands;
 use crate::kv::redis::glob::Glob;
 use crate::kv::redis::reply::{Answer, OK, Reply, require, shown};
@@ -21,6 +23,7 @@ use crate::port::problem::Problem;
 /// send.
 pub(super) const REDIS_VERSION: &str = "7.2.0";
 const NOTIFY: &str = "notify-keyspace-events";
+const WORK_LIMIT: &str = "work-limit";
 const INVALID_FLAGS: &str = "ERR CONFIG SET failed (possibly related to argument \
     'notify-keyspace-events') - Invalid event class character. Use 'Ag$lshzxetdnKE'.";
 /// Name fragments of settings that only affect how Redis lays out or frees memory.
@@ -75,6 +78,11 @@ async fn settings(
     } else {
         Bytes::new()
     };
+    let has_work_limit = is_named(WORK_LIMIT) && port.store.has(Feature::LargeRedis);
+    let work_limit = match has_work_limit {
+        true => Some(shown(&port.store.ask(vec!["_work.get".into()]).await?).into_owned()),
+        false => None,
+    };
     let all = [
         ("appendonly", "yes".to_owned()),
         ("cluster-enabled", "no".to_owned()),
@@ -83,34 +91,56 @@ async fn settings(
         ("maxmemory", usage.state.limits.bytes_max.to_string()),
         ("maxmemory-policy", policy(&usage).to_owned()),
         (NOTIFY, shown(&notified).into_owned()),
-        ("proto-max-bulk-len", VALUE_BYTES_MAX.to_string()),
+        ("proto-max-bulk-len", COMMAND_BYTES_MAX.to_string()),
         ("save", String::new()),
+        (slow_log::THRESHOLD, port.slow_log.threshold.load(Ordering::Relaxed).to_string()),
+        (slow_log::LENGTH, port.slow_log.length.load(Ordering::Relaxed).to_string()),
         ("timeout", "0".to_owned()),
     ];
-    Ok(all.into_iter().filter(|(name, _)| is_named(name)).collect())
+    let all = all.into_iter().chain(work_limit.map(|limit| (WORK_LIMIT, limit)));
+    Ok(all.filter(|(name, _)| is_named(name)).collect())
 }
 
-/// Runs `CONFIG SET`, which can change only the keyspace notifications.
+/// Runs `CONFIG SET`. It checks all settings before it changes one.
 async fn configure(port: &Shared, pairs: &[[Bytes; 2]]) -> Answer<()> {
-    let mut notified = None;
+    let (mut of_store, mut of_port) = (Vec::new(), Vec::new());
     for [name, value] in pairs {
         let name = shown(name).to_ascii_lowercase();
         let current = settings(port, |other| other == name).await?;
-        let is_same = current.iter().any(|(_, current)| current == value);
-        if name == NOTIFY && !is_same {
-            require(Flags::parse(value).is_some(), INVALID_FLAGS)?;
-            notified = Some(value.clone());
-        } else {
-            let error = format!(
-                "ERR CONFIG SET failed (possibly related to argument '{name}') - it cannot be set \
-                 here: `zmesh config print` shows the settings"
-            );
-            require(is_same || LAYOUT.iter().any(|part| name.contains(part)), error)?;
+        let failed = |reason: &str| {
+            format!("ERR CONFIG SET failed (possibly related to argument '{name}') - {reason}")
+        };
+        let number = |least: i64, most: i64| {
+            let number = parsed(value).filter(|it| (least..=most).contains(it));
+            number.ok_or_else(|| failed(&format!("argument must be between {least} and {most}")))
+        };
+        match name.as_str() {
+            _ if current.iter().any(|(_, current)| current == value) => {}
+            NOTIFY => {
+                require(Flags::parse(value).is_some(), INVALID_FLAGS)?;
+                of_store.push(vec!["_notify.set".into(), value.clone()]);
+            }
+            WORK_LIMIT if !current.is_empty() => {
+                number(1, u32::MAX.into())?;
+                of_store.push(vec!["_work.set".into(), value.clone()]);
+            }
+            slow_log::THRESHOLD => of_port.push((&port.slow_log.threshold, number(-1, i64::MAX)?)),
+            slow_log::LENGTH => {
+                of_port.push((&port.slow_log.length, number(0, slow_log::LENGTH_MAX)?));
+            }
+            _ => require(
+                LAYOUT.iter().any(|part| name.contains(part)),
+                failed("it cannot be set here: `zmesh config print` shows the settings"),
+            )?,
         }
     }
-    if let Some(flags) = notified {
-        port.store.ask(vec!["_notify.set".into(), flags]).await?;
+    if !of_port.is_empty() {
+        port.require_administrator("CONFIG SET")?;
     }
+    for words in of_store {
+        port.store.ask(words).await?;
+    }
+    of_port.into_iter().for_each(|(setting, value)| setting.store(value, Ordering::Relaxed));
     Ok(())
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 
+use super::all_clients;
 use super::session::{self, NO_SLOT};
 use super::shared::{CONNECTIONS_MAX, Handles, Shared};
 use crate::kv::Kv;
@@ -38,10 +39,16 @@ impl Port for Redis {
         out.freeze()
     }
 
-    /// Deletes expired keys and wakes blocked clients.
+    /// Deletes expired keys, wakes blocked clients, follows the leader, and answers other ports.
     async fn background(self: Arc<Self>, address: SocketAddr) {
-        let Shared { node, store, waiters, tcp_port, .. } = &self.0.own;
+        let Shared { node, store, waiters, health, clients, tcp_port, .. } = &self.0.own;
         tcp_port.get_or_init(|| address.port());
-        tokio::join!(store.sweep(), waiters.watch(&store.kv), waiters.coordinate(node));
+        tokio::join!(
+            store.sweep(),
+            waiters.watch(&store.kv),
+            waiters.coordinate(node),
+            health.follow(store.kv.client(), clients),
+            all_clients::serve(node, clients),
+        );
     }
 }

@@ -145,8 +145,14 @@ async fn evaluate(port: &Shared, words: &[Bytes], is_resp3: bool) -> Answer<Opti
         let Some((watched, mut commands)) = read(store, keys).await? else { return Ok(None) };
         commands.push(words.clone());
         let (now, seed) = (node.wall().unix_ms(), store.seed());
-        let copy =
-            RedisBatch { now, seed, is_resp3, watched: Some(vec![]), commands, database: None };
+        let copy = RedisBatch {
+            now,
+            seed,
+            is_resp3,
+            watched: Some(vec![]),
+            commands,
+            ..RedisBatch::default()
+        };
         let rehearsal = tokio::task::spawn_blocking(|| rehearse(copy)).await;
         let Rehearsal { reply, mut calls } =
             rehearsal.map_err(|error| format!("ERR {error}"))??;

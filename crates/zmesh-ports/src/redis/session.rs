@@ -6,6 +6,7 @@
 mod blocking;
 mod users;
 
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,13 +16,14 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use uuid::Uuid;
 
-use super::channels::{self, Channels, Kind};
+use super::channels::{self, Channels, Kind, Subscribed};
 use super::clients::ClientEntry;
 use super::request::{self, Executor, Request};
 use super::shared::{Handles, Shared};
+use super::slow_log::SlowLogEntry;
 use super::socket::{MustClose, RedisSocket};
 use super::transaction::MultiState;
-use super::{decoder, info, introspection, replicas, scripts, statistics};
+use super::{all_clients, decoder, info, introspection, replicas, scripts, sentinel, statistics};
 use crate::kv::redis::args::Args;
 use crate::kv::redis::batch::{self, BatchEnd, Outcome, RedisBatch};
 use crate::kv::redis::commands;
@@ -39,6 +41,8 @@ use crate::time::Time;
 const BATCH_BYTES: usize = 64 << 10;
 /// The maximum size of a command from a client that has not authenticated, as in Redis.
 const UNAUTHENTICATED_BYTES_MAX: usize = 16 << 10;
+/// The commands that the slow log leaves out, because they have a password or wait on purpose.
+const UNLOGGED: [&str; 6] = ["auth", "hello", "wait", "waitaof", "xread", "xreadgroup"];
 const QUEUED: Reply = Reply::Status("QUEUED");
 const NO_AUTH: Error = Error::new("NOAUTH Authentication required.");
 const NO_MEMORY: Error = Error::new("UNCERTAIN the replies exceed the node's memory budget");
@@ -47,13 +51,16 @@ pub(super) const NO_SLOT: Error = Error::new("ERR max number of clients reached"
 
 /// Serves a connection until it closes.
 pub(super) async fn serve(handles: &Handles, Connection { stream, caller, stop }: Connection<'_>) {
-    let registered = ClientEntry::new(&handles.own.clients, stream.address().to_string());
+    let Ok(local_address) = stream.local_address() else { return };
+    let (registered, killed) =
+        ClientEntry::new(&handles.own.clients, stream.address(), local_address);
     let mut session = Session {
         handles,
         port: handles.of(Credentials::default().identity()),
         caller,
         id: registered.id,
-        socket: RedisSocket::new(stream, caller),
+        local_address,
+        socket: RedisSocket::new(stream, caller, killed),
         stop: stop.clone(),
         state: State::default(),
         batch: Vec::new(),
@@ -75,6 +82,7 @@ struct Session<'a> {
     port: Arc<Shared>,
     caller: &'a Caller,
     id: u64,
+    local_address: SocketAddr,
     socket: RedisSocket<'a>,
     stop: watch::Receiver<()>,
     state: State,
@@ -188,6 +196,16 @@ impl Session<'_> {
         self.caller.traffic().count(name, error.map_or("ok", outcome_of), took);
     }
 
+    fn log_if_slow(&self, words: &[Bytes], others: usize, took: Duration) {
+        if self.port.slow_log.is_slow(took) {
+            let (mut clients, unix_ms) =
+                (self.port.clients.lock(), self.port.node.wall().unix_ms());
+            let own = clients.get(self.id);
+            let client = [own.address.clone(), own.name.clone()];
+            self.port.slow_log.record(SlowLogEntry { words, others, unix_ms, took, client });
+        }
+    }
+
     async fn flush_if_full(&mut self) -> Result<(), MustClose> {
         if self.socket.is_full() { self.socket.flush().await } else { Ok(()) }
     }
@@ -237,7 +255,11 @@ impl Session<'_> {
                 let answer = Box::pin(self.run(&request)).await?;
                 let is_write =
                     request.is_write || matches!(request.name, "exec" | "publish" | "spublish");
-                self.reply(request.name, is_write, answer, self.now() - started);
+                let took = self.now() - started;
+                if !UNLOGGED.contains(&request.name) {
+                    self.log_if_slow(&request.words, 0, took);
+                }
+                self.reply(request.name, is_write, answer, took);
             }
             request => match request.and_then(|request| self.queue(request)) {
                 Ok(()) if self.state.wants(&QUEUED) => self.write(&QUEUED),
@@ -292,6 +314,8 @@ impl Session<'_> {
             let outcome = self.store(&mut batch, is_write, None).await;
             batch.commands.append(&mut later);
             let took = self.now() - started;
+            let others = outcome.as_ref().map_or(0, |it| it.replies.len().saturating_sub(1));
+            self.log_if_slow(&batch.commands[0], others, took);
             let Ok(Outcome { replies, numbered, end, .. }) = outcome else {
                 // The store runs a pipeline up to its first denied command, so this is the first.
                 if let Some(denial) =
@@ -355,12 +379,12 @@ impl Session<'_> {
                 self.write(&OK);
                 return Err(MustClose(None));
             }
-            _ => self.answer(name, args).await,
+            _ => self.answer(name, &request.words).await,
         })
     }
 
-    async fn answer(&mut self, name: &str, args: &mut Args<'_>) -> Answer {
-        let port = &Arc::clone(&self.port);
+    async fn answer(&mut self, name: &str, words: &[Bytes]) -> Answer {
+        let (port, args) = (&Arc::clone(&self.port), &mut Args::new(words));
         match name {
             "acl" => self.acl(args),
             "client" if args.flag("REPLY") => {
@@ -373,7 +397,10 @@ impl Session<'_> {
                 };
                 Ok(OK)
             }
-            "client" => port.clients.lock().answer(self.id, &self.caller.credentials(), args),
+            "client" if all_clients::is_for_all(words) => {
+                all_clients::answer(port, self.id, &self.caller.credentials(), words).await
+            }
+            "client" => port.clients.lock().answer(self.id, args),
             "command" => introspection::command(args),
             "config" if args.len() == 1 && args.flag("RESETSTAT") => {
                 info::reset(port, self.caller.traffic()).await
@@ -384,6 +411,9 @@ impl Session<'_> {
             "ping" if args.len() > 1 => Err(args.wrong_number()),
             "ping" if self.is_only_subscriber() => {
                 Ok(Reply::pair("pong", args.word().cloned().unwrap_or_default()))
+            }
+            "ping" if self.state.channels.len() == 0 && port.health.is_down() => {
+                port.health.check().map(|()| Reply::Status("PONG"))
             }
             "ping" | "echo" => Ok(args.word().map_or(Reply::Status("PONG"), Reply::from)),
             "publish" => channels::publish(&port.node, Kind::Channel, args).await,
@@ -396,7 +426,12 @@ impl Session<'_> {
                 port.clients.lock().get(self.id).reset();
                 Ok(Reply::Status("RESET"))
             }
+            "role" => Ok(sentinel::role(port)),
             "script" => scripts::kill(&port.store).await,
+            "sentinel" => sentinel::answer(port, self.local_address, args),
+            "slowlog" => {
+                port.require_administrator("SLOWLOG").and_then(|()| port.slow_log.answer(args))
+            }
             "time" => {
                 let usage = port.store.kv.usage().await;
                 let usage = usage.map_err(|error| Problem::from(error).of_read())?;
@@ -438,6 +473,13 @@ impl Session<'_> {
         let confirmation = |name: Option<&Bytes>, channels: &Channels| {
             Reply::Push(vec![command.into(), name.into(), channels.count(kind).into()])
         };
+        if !command.ends_with("unsubscribe") {
+            // A command that is refused for one name subscribes to none.
+            let credentials = self.caller.credentials();
+            names
+                .iter()
+                .try_for_each(|name| Subscribed::new(&credentials, kind, name).map(drop))?;
+        }
         let (mut confirmations, mut result) = (Vec::new(), Ok(()));
         for name in &names {
             let channels = &mut self.state.channels;
@@ -516,7 +558,7 @@ impl Session<'_> {
             replies.push(match request.executor {
                 Executor::Store => reply.map(Reply::Encoded).into(),
                 Executor::Log | Executor::Port => {
-                    let answer = self.answer(request.name, &mut Args::new(&request.words)).await;
+                    let answer = self.answer(request.name, &request.words).await;
                     let mut out = BytesMut::new();
                     answer.unwrap_or_else(Reply::from).write(self.state.is_resp3, &mut out);
                     match transaction.reserve(self.caller, out.capacity()) {

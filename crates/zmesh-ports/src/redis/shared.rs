@@ -5,16 +5,22 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 
 use super::clients::Clients;
+use super::health::PortHealth;
+use super::notifications::NotificationFeeds;
+use super::slow_log::SlowLog;
 use super::sources::Sources;
 use super::statistics::Statistics;
 use super::store::Store;
 use super::topics::Topics;
 use super::waiters::Waiters;
-use crate::access::Identity;
+use crate::access::{Identity, Verb};
 use crate::kv::Kv;
+use crate::kv::redis::reply::Answer;
 use crate::log::Log;
 use crate::node::Node;
+use crate::port::credentials::rights_of;
 use crate::port::per_identity::PerIdentity;
+use crate::port::problem::Problem;
 
 /// The maximum number of clients, as in Redis.
 pub(super) const CONNECTIONS_MAX: usize = 10_000;
@@ -25,7 +31,10 @@ pub(super) struct Shared {
     pub(super) store: Store,
     pub(super) sources: Arc<Sources>,
     pub(super) topics: Topics,
+    pub(super) notifications: NotificationFeeds,
     pub(super) waiters: Arc<Waiters>,
+    pub(super) health: Arc<PortHealth>,
+    pub(super) slow_log: Arc<SlowLog>,
     pub(super) clients: Arc<Mutex<Clients>>,
     pub(super) statistics: Arc<Mutex<Statistics>>,
     pub(super) tcp_port: Arc<OnceLock<u16>>,
@@ -34,9 +43,27 @@ pub(super) struct Shared {
 impl Shared {
     /// Creates the registries, with the node's own handles.
     fn new(node: &Node, kv: Kv, log: Log) -> Self {
-        let (node, store, topics) = (node.clone(), Store::new(kv), Topics::new(log));
-        let (sources, waiters, clients, statistics, tcp_port) = Default::default();
-        Self { node, store, sources, topics, waiters, clients, statistics, tcp_port }
+        Self {
+            node: node.clone(),
+            store: Store::new(kv),
+            sources: Arc::default(),
+            topics: Topics::new(log),
+            notifications: NotificationFeeds::default(),
+            waiters: Arc::default(),
+            health: Arc::default(),
+            slow_log: Arc::default(),
+            clients: Arc::new(Mutex::new(Clients::new(node))),
+            statistics: Arc::default(),
+            tcp_port: Arc::default(),
+        }
+    }
+
+    /// Fails if the policy restricts the identity, and records the denial.
+    pub(super) fn require_administrator(&self, command: &str) -> Answer<()> {
+        let allowed = rights_of(&self.node).check_unrestricted(Verb::Write, command);
+        Ok(allowed
+            .inspect_err(|denied| self.node.access().denied(denied))
+            .map_err(Problem::from)?)
     }
 
     fn on_behalf_of(&self, identity: &Identity) -> Self {
@@ -45,7 +72,10 @@ impl Shared {
             store: self.store.on_behalf_of(identity),
             sources: Arc::clone(&self.sources),
             topics: self.topics.on_behalf_of(identity),
+            notifications: NotificationFeeds::default(),
             waiters: Arc::clone(&self.waiters),
+            health: Arc::clone(&self.health),
+            slow_log: Arc::clone(&self.slow_log),
             clients: Arc::clone(&self.clients),
             statistics: Arc::clone(&self.statistics),
             tcp_port: Arc::clone(&self.tcp_port),

@@ -1,6 +1,7 @@
 //! Shell: Reads the commands and writes the replies of one Redis connection.
 
 use bytes::Bytes;
+use tokio::sync::oneshot;
 
 use super::decoder::{Decoder, Scanned};
 use crate::kv::redis::reply::{Answer, Error, Reply};
@@ -44,13 +45,19 @@ pub(super) struct RedisSocket<'a> {
     decoded: Charge,
     /// Why a reply was lost. No later reply is sent, since the client would misattribute it.
     lost: Option<Problem>,
+    /// Completes when the client is killed, which is like a disconnect.
+    killed: oneshot::Receiver<()>,
 }
 
 impl<'a> RedisSocket<'a> {
-    pub(super) fn new(stream: &'a mut ClientStream, caller: &'a Caller) -> Self {
+    pub(super) fn new(
+        stream: &'a mut ClientStream,
+        caller: &'a Caller,
+        killed: oneshot::Receiver<()>,
+    ) -> Self {
         let (socket, (decoder, decoded)) =
             (port::socket::Socket::new(stream, caller), Default::default());
-        Self { socket, caller, decoder, wants: 0, decoded, lost: None }
+        Self { socket, caller, decoder, wants: 0, decoded, lost: None, killed }
     }
 
     /// Returns the next command, if it has fully arrived. `pending` is the memory of the earlier
@@ -88,13 +95,19 @@ impl<'a> RedisSocket<'a> {
 
     /// Waits for more of the next command. Cancel safe.
     pub(super) async fn fill(&mut self) -> Result<(), MustClose> {
-        Ok(self.socket.fill(self.wants).await?)
+        tokio::select! {
+            biased;
+            closed = killed(&mut self.killed) => Err(closed),
+            filled = self.socket.fill(self.wants) => Ok(filled?),
+        }
     }
 
     /// Waits until the client disconnects. Further commands are buffered. Cancel safe.
     pub(super) async fn closed(&mut self) -> MustClose {
-        self.socket.closed().await;
-        MustClose(None)
+        tokio::select! {
+            closed = killed(&mut self.killed) => closed,
+            () = self.socket.closed() => MustClose(None),
+        }
     }
 
     /// Buffers a reply, unless the memory budget is exhausted.
@@ -122,18 +135,34 @@ impl<'a> RedisSocket<'a> {
 
     /// Sends the buffered replies.
     pub(super) async fn flush(&mut self) -> Result<(), MustClose> {
-        self.socket.flush().await?;
+        self.send().await?;
         self.lost.clone().map_or(Ok(()), |problem| Err(Error::from(problem.in_part()).into()))
     }
 
     /// Sends the remaining replies and the reason for closing.
     pub(super) async fn close(mut self, MustClose(error): MustClose) {
         let error = self.lost.take().map(|problem| problem.in_part().into()).or(error);
-        if self.socket.flush().await.is_ok()
+        if self.send().await.is_ok()
             && let Some(error) = error
         {
             self.write(&error.into(), false);
-            let _gone = self.socket.flush().await;
+            let _gone = self.send().await;
         }
     }
+
+    /// Sends the buffered replies, but does not wait for a client that is killed.
+    async fn send(&mut self) -> Result<(), MustClose> {
+        tokio::select! {
+            biased;
+            flushed = self.socket.flush() => Ok(flushed?),
+            closed = killed(&mut self.killed) => Err(closed),
+        }
+    }
+}
+
+async fn killed(signal: &mut oneshot::Receiver<()>) -> MustClose {
+    if !signal.is_terminated() {
+        let _dropped = signal.await;
+    }
+    MustClose(None)
 }

@@ -1,7 +1,8 @@
 //! Shell: Runs command batches on the store.
 
+use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,25 +10,29 @@ use parking_lot::Mutex;
 use tokio::time::sleep;
 use uuid::Uuid;
 use zmesh_base::feature::Feature;
+use zmesh_node::__private::has_leader;
 
 use super::cursors::Cursors;
-use super::plain_reads;
 use super::requeue::scalars;
+use super::{plain_reads, spool};
 use crate::access::Identity;
 use crate::kv;
 use crate::kv::Kv;
-use crate::kv::redis::batch::{BatchEnd, Outcome, RedisBatch};
-use crate::kv::redis::commands;
+use crate::kv::redis::batch::{BatchEnd, Outcome, RedisBatch, SpooledOutcome};
 use crate::kv::redis::reply::Answer;
 use crate::kv::redis::scripts::needs_lua;
+use crate::kv::redis::{commands, cost};
 use crate::port::problem::Problem;
+use crate::replica::{Applied, Client, until_caller_leaves};
 
 /// The interval between sweeps for expired keys, below the feature level of the replicated clock.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 /// Retry delays while the members of a new cluster agree on their feature level.
 const AGREEMENT_PAUSES: [Duration; 20] = [Duration::from_millis(100); 20];
-/// The timeout of a batch that flushes the store, which takes seconds for millions of keys.
-const FLUSH_TIMEOUT: Duration = Duration::from_secs(60);
+/// The timeout of a batch that may be slow. Without a leader, it has the usual one.
+const SLOW_TIMEOUT: Duration = Duration::from_secs(60);
+const USUAL_TIMEOUT: Duration = Duration::from_secs(5);
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The port's handle to the store. It is public for the cluster simulation, which has no sockets.
 #[doc(hidden)]
@@ -35,8 +40,8 @@ pub struct Store {
     pub(super) kv: Kv,
     rng: Mutex<fastrand::Rng>,
     pub(super) cursors: Arc<Cursors>,
-    /// Whether the members are known to have agreed on [`Feature::ExtendedRedis`].
-    is_extended: Arc<AtomicBool>,
+    /// The feature level that the members are known to have agreed on.
+    level: Arc<AtomicU32>,
     /// How many keys the reads of this port have found, and missed.
     pub(super) lookups: Arc<[AtomicU64; 2]>,
 }
@@ -49,9 +54,8 @@ impl Store {
 
     /// Creates a handle whose random choices derive from `seed`.
     pub fn with_seed(kv: Kv, seed: u64) -> Self {
-        let (rng, (cursors, is_extended, lookups)) =
-            (fastrand::Rng::with_seed(seed), Default::default());
-        Self { kv, rng: Mutex::new(rng), cursors, is_extended, lookups }
+        let (rng, (cursors, level, lookups)) = (fastrand::Rng::with_seed(seed), Default::default());
+        Self { kv, rng: Mutex::new(rng), cursors, level, lookups }
     }
 
     pub(super) fn on_behalf_of(&self, identity: &Identity) -> Self {
@@ -59,7 +63,7 @@ impl Store {
             kv: self.kv.on_behalf_of(identity.clone()),
             rng: Mutex::new(self.rng.lock().fork()),
             cursors: Arc::clone(&self.cursors),
-            is_extended: Arc::clone(&self.is_extended),
+            level: Arc::clone(&self.level),
             lookups: Arc::clone(&self.lookups),
         }
     }
@@ -69,11 +73,14 @@ impl Store {
     }
 
     pub(super) fn is_extended(&self) -> bool {
-        let was_known = self.is_extended.load(Ordering::Relaxed);
-        if !was_known && Feature::ExtendedRedis.is_enabled_at(self.kv.client().agreed_level()) {
-            self.is_extended.store(true, Ordering::Relaxed);
+        self.has(Feature::ExtendedRedis)
+    }
+
+    pub(super) fn has(&self, feature: Feature) -> bool {
+        feature.is_enabled_at(self.level.load(Ordering::Relaxed)) || {
+            let agreed = self.kv.client().agreed_level();
+            feature.is_enabled_at(self.level.fetch_max(agreed, Ordering::Relaxed).max(agreed))
         }
-        self.is_extended.load(Ordering::Relaxed)
     }
 
     /// Runs a batch. A transaction runs in full; otherwise at least the first command runs. If
@@ -106,9 +113,7 @@ impl Store {
     ) -> Answer<Outcome> {
         let pinned = cluster.map(|cluster| self.kv.of_cluster(cluster));
         let client = pinned.as_ref().unwrap_or(&self.kv).client();
-        let patient = flushes(batch).then(|| client.clone().with_timeout(FLUSH_TIMEOUT));
-        let (client, mut pauses) = (patient.as_ref().unwrap_or(client), AGREEMENT_PAUSES.iter());
-        let selected = batch.database;
+        let (selected, mut pauses) = (batch.database, AGREEMENT_PAUSES.iter());
         if self.is_extended() || needs_extension(batch) {
             batch.database.get_or_insert(0);
         }
@@ -118,25 +123,32 @@ impl Store {
             let is_plain = !is_write && plain_reads::are_all(batch) && self.is_extended();
             (batch.now, batch.seed) =
                 if is_plain { plain_reads::time_and_seed(now) } else { (now, self.seed()) };
-            let answer = if is_write {
-                client.command(encode(batch)).await
+            batch.allows_spooling = self.has(Feature::LargeRedis);
+            // The future is boxed, because it is large and rarely needed.
+            let applied = if may_be_slow(batch) {
+                Box::pin(exchange_slowly(client, batch, is_write)).await
             } else {
-                client.query(batch.encode()).await
+                exchange(client, batch, is_write).await
             };
-            let (_, applied) =
-                answer.map_err(|error| match Problem::from(kv::Error::from(error)) {
-                    problem if only_reads => problem.of_read(),
-                    problem if has_started => problem.in_part(),
-                    problem => problem,
-                })?;
+            let applied = applied.map_err(|problem| match problem {
+                problem if only_reads => problem.of_read(),
+                problem if has_started => problem.in_part(),
+                problem => problem,
+            })?;
             let Ok(mut outcome) = Outcome::decode(applied.response) else {
                 let older = "ERR a member is of an earlier release, or has never started: see `zmesh status` (nothing was done)";
                 // The cluster may have been replaced by one of an earlier release.
-                self.is_extended.store(false, Ordering::Relaxed);
+                self.level.store(0, Ordering::Relaxed);
                 batch.database = selected.or_else(|| needs_extension(batch).then_some(0));
                 sleep(*pauses.next().ok_or(older)?).await;
                 continue;
             };
+            if let BatchEnd::Failed(error) = &outcome.end
+                && batch.watched.is_none()
+                && spool::is_needed(batch)
+            {
+                return Err(error.clone());
+            }
             if let BatchEnd::Blocked(blocked) = &mut outcome.end {
                 blocked.index = applied.index;
             }
@@ -178,21 +190,53 @@ impl Store {
     }
 }
 
-/// Encodes a batch as a command. The leader prepares one that has scripts.
-fn encode(batch: &RedisBatch) -> Bytes {
-    if batch.commands.iter().any(|words| needs_lua(words)) {
-        batch.encode_scripted()
-    } else {
-        batch.encode()
+/// Sends a batch as a command or a query. The leader prepares a command that has scripts.
+async fn exchange(client: &Client, batch: &RedisBatch, is_write: bool) -> Result<Applied, Problem> {
+    let answer = match is_write {
+        true if has_script(batch) => client.command(batch.encode_scripted()).await,
+        true => client.command(batch.encode()).await,
+        false => client.query(batch.encode()).await,
+    };
+    let (_, applied) = answer.map_err(kv::Error::from)?;
+    match SpooledOutcome::decode(&applied.response) {
+        Some(spooled) => Box::pin(spool::fetch(client, spooled, applied)).await,
+        None => Ok(applied),
     }
+}
+
+/// Like [`exchange`], for a batch that may be slow or larger than a message.
+async fn exchange_slowly(
+    client: &Client,
+    batch: &RedisBatch,
+    is_write: bool,
+) -> Result<Applied, Problem> {
+    let (client, usual) = (&client.clone().with_timeout(SLOW_TIMEOUT), sleep(USUAL_TIMEOUT));
+    let leaderless = async {
+        usual.await;
+        while has_leader(client) {
+            sleep(LEADER_POLL_INTERVAL).await;
+        }
+    };
+    let work = pin!(async {
+        if batch.allows_spooling && spool::is_needed(batch) {
+            Box::pin(spool::run(client, batch, has_script(batch))).await
+        } else {
+            exchange(client, batch, is_write).await
+        }
+    });
+    until_caller_leaves(leaderless, work).await
+}
+
+fn has_script(batch: &RedisBatch) -> bool {
+    batch.commands.iter().any(|words| needs_lua(words))
 }
 
 fn needs_extension(batch: &RedisBatch) -> bool {
     batch.commands.iter().any(|words| commands::is_extended(words))
 }
 
-fn flushes(batch: &RedisBatch) -> bool {
-    let mut names = batch.commands.iter().filter_map(|words| words.first());
-    names
-        .any(|name| name.eq_ignore_ascii_case(b"flushall") || name.eq_ignore_ascii_case(b"flushdb"))
+fn may_be_slow(batch: &RedisBatch) -> bool {
+    batch.commands.iter().any(|words| needs_lua(words) || cost::may_be_slow(words))
+        || batch.watched.is_some()
+        || spool::is_needed(batch)
 }

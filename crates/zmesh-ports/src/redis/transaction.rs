@@ -5,10 +5,10 @@
 use bytes::Bytes;
 use uuid::Uuid;
 
-use super::decoder::{self, COMMAND_BYTES_MAX};
+use super::decoder;
 use super::request::Request;
 use crate::kv::redis::batch;
-use crate::kv::redis::reply::{Answer, require};
+use crate::kv::redis::reply::Answer;
 use crate::memory::Priority;
 use crate::port::caller::Caller;
 use crate::port::charge::Charge;
@@ -22,18 +22,15 @@ pub(super) struct MultiState {
     /// The commands queued since `MULTI`.
     pub(super) queued: Option<Vec<Request>>,
     pub(super) has_failed: bool,
-    bytes: usize,
     /// The memory of the queued commands and watched keys, and its reservation.
     memory: usize,
     charge: Charge,
 }
 
 impl MultiState {
-    /// Counts command arguments against the transaction's size limit and the memory budget, and
-    /// copies them so that they do not pin the input buffer until `EXEC`.
+    /// Counts command arguments against the memory budget, and copies them so that they do not pin
+    /// the input buffer until `EXEC`.
     pub(super) fn keep(&mut self, caller: &Caller, words: &[Bytes]) -> Answer<Vec<Bytes>> {
-        self.bytes += batch::size(words) + size_of_val(words);
-        require(self.bytes <= COMMAND_BYTES_MAX, "ERR a transaction has at most 8 MiB")?;
         self.reserve(caller, memory_of(words))?;
         Ok(words.iter().map(|word| Bytes::copy_from_slice(word)).collect())
     }

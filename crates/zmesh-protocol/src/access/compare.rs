@@ -59,7 +59,12 @@ impl Definition {
         let is_new = |quota: &&Quota| self.quotas.iter().all(|other| other.scope != quota.scope);
         next.quotas.extend(backup.quotas.iter().filter(is_new).cloned());
         let tokens = backup.join_tokens.iter().filter(|token| !self.knows(&token.key));
-        next.join_tokens.extend(tokens.cloned());
+        // A token that its own account did not accept must not get access to one of the same name.
+        let was_usable = |token: &&super::JoinToken| {
+            let account = backup.identities.get(&token.program().0);
+            account.is_none_or(|it| it.is_open_to(token.role, std::time::UNIX_EPOCH))
+        };
+        next.join_tokens.extend(tokens.filter(was_usable).cloned());
         // An identity may exist here only as the name on its join token.
         let is_taken = |name: &NodeId, account: &Account| {
             self.join_tokens.iter().any(|it| it.is_for(name) && it.role != account.role)

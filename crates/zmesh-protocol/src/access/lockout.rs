@@ -34,7 +34,7 @@ pub enum Lockout {
          the secret instead"
     )]
     Derived(NodeId),
-    /// The identity of a member that is in use would be deleted.
+    /// A member that is in use would be cut off, and a concurrent change could then end the quorum.
     #[error("{0} is a running member: check the name, or remove the member first")]
     Member(NodeId),
     /// Too few voters would be left.
@@ -90,9 +90,7 @@ impl LeaderView {
             for name in voters.iter().filter(|name| lost.contains(name)).cloned() {
                 if left <= count / 2 {
                     found.push(Lockout::Quorum { name, left, voters: count });
-                } else if !next.definition.identities.contains_key(&name)
-                    && before.definition.identities.contains_key(&name)
-                {
+                } else {
                     found.push(Lockout::Member(name));
                 }
             }
@@ -129,9 +127,7 @@ enum Standing {
 fn standing(StoredPolicy { definition, ledger }: &StoredPolicy, key: &PublicKey) -> Standing {
     match definition.identities.values().find(|account| account.keys.contains(key)) {
         Some(account) if account.role != Role::Peer => Standing::Refused,
-        Some(account) if account.until.is_some() || ledger.retiring.contains_key(&key.into()) => {
-            Standing::Expiring
-        }
+        Some(account) if account.until.is_some() || ledger.is_retiring(key) => Standing::Expiring,
         Some(_) => Standing::Peer,
         None if definition.revoked_keys.contains(key) => Standing::Refused,
         None => Standing::Unnamed,
@@ -145,7 +141,7 @@ fn administrators(policy: &StoredPolicy, now: SystemTime) -> BTreeMap<NodeId, bo
         definition.identities.iter().filter(|(_, it)| it.role_at(now) == Role::Admin)
     {
         for key in account.lasting_keys() {
-            let lasts = account.until.is_none() && !ledger.retiring.contains_key(&(&key).into());
+            let lasts = account.until.is_none() && !ledger.is_retiring(&key);
             *all.entry(name.clone()).or_default() |= lasts;
         }
     }

@@ -132,6 +132,16 @@ impl StoredPolicy {
 }
 
 impl CredentialLedger {
+    /// Whether a key or a join token was replaced, and works until its overlap ends.
+    pub fn is_retiring(&self, key: &PublicKey) -> bool {
+        self.retiring.contains_key(&key.into())
+    }
+
+    /// Like [`is_retiring`](Self::is_retiring), for a bearer token.
+    pub fn is_retiring_bearer(&self, hash: &TokenHash) -> bool {
+        as_key(hash).is_some_and(|key| self.is_retiring(&key))
+    }
+
     /// Whether a token is still valid. One that is being replaced expires with the overlap.
     fn keeps(&self, key: &PublicKey, until: &mut Option<SystemTime>, now: SystemTime) -> bool {
         match self.retiring.get(&key.into()).map(|at| time_of(*at)) {

@@ -63,7 +63,8 @@ impl CollectionBuilder {
         }
         let (part, value) = self.element(line)?;
         let index = score_part(&part, &value).filter(|_| kind == Kind::SortedSet);
-        if index.as_ref().unwrap_or(&part).len() > KEY_BYTES_MAX || value.len() > VALUE_BYTES_MAX {
+        let longest = index.as_ref().map_or(0, Vec::len).max(part.len() + value.len());
+        if longest > KEY_BYTES_MAX + VALUE_BYTES_MAX || value.len() > VALUE_BYTES_MAX {
             return Err("the element is too large".to_owned());
         }
         let part = Bytes::from(part);

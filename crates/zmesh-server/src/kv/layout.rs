@@ -4,9 +4,10 @@
 //! else is under the reserved prefix `\xffredis/`:
 //!
 //! ```text
-//! e | id | part       an element of a collection
+//! e | id              the elements of a small collection, see `layout/pack.rs`
+//! e | id | part       an element of a collection, or a chunk of a large string
 //! g | id              garbage: a deleted collection whose elements are still to be reclaimed
-//! h | key             the header of a collection, or of a string that expires:
+//! h | key             the header of a collection, or of a string that expires or has chunks:
 //!                     kind u8 | expiry u64, 0 none | id u64 | length u64 | head u64
 //! o | ...             the outbox and feeds, see `kv/outbox.rs`
 //! r | id | part       a trim: the elements from this part up to the part in the value, exclusive,
@@ -15,6 +16,7 @@
 //! t | expiry | key    an index of expiry times, which feature level 3 maintains
 //! v | number u32      a part of the keyspace notifications of the last revision that had any
 //! w                   the setting `notify-keyspace-events`
+//! x                   the setting `work-limit`
 //! ```
 //!
 //! The key `k` of the Redis database 1 is the key `\xffredis/~db1/k`, and so on. Those of database 0
@@ -28,10 +30,17 @@
 //! Every change to a collection rewrites its header, except for changes to the consumer groups of a
 //! stream. Trims are disjoint, and no element is written inside one.
 
+mod chunks;
+mod pack;
+
 use bytes::{BufMut, Bytes};
+pub(crate) use chunks::{CHUNK_BYTES, CHUNKED_BYTES_MIN, chunk_row, read_chunks};
+pub(crate) use pack::Pack;
 
 use super::command::edit::CollectionShape;
-use super::command::{DATABASES, KEY_BYTES_MAX, KeyRange, Kind, RESERVED, is_internal};
+use super::command::{
+    DATABASES, KEY_BYTES_MAX, KeyRange, Kind, RESERVED, VALUE_BYTES_MAX, is_internal,
+};
 use crate::codec::{Malformed, Reader};
 
 pub const ELEMENTS: &[u8] = b"\xffredis/e";
@@ -42,9 +51,12 @@ pub const SCRIPTS: &[u8] = b"\xffredis/s";
 pub const EXPIRIES: &[u8] = b"\xffredis/t";
 pub const NOTIFICATIONS: &[u8] = b"\xffredis/v";
 pub const NOTIFIED: &[u8] = b"\xffredis/w";
+pub(crate) const WORK_LIMIT: &[u8] = b"\xffredis/x";
 
 /// The longest row name: the longest key or part, behind a prefix and an id.
 pub const ROW_BYTES_MAX: usize = ELEMENTS.len() + size_of::<u64>() + KEY_BYTES_MAX;
+/// From feature level 5 on, the name of an element or a trim may use what its value leaves of this.
+pub(crate) const LONG_ROW_BYTES_MAX: usize = ROW_BYTES_MAX + VALUE_BYTES_MAX;
 /// The head of a new list, from which it can grow in both directions.
 pub const LIST_HEAD: u64 = 1 << 63;
 
@@ -78,8 +90,9 @@ pub struct Header {
     pub kind: Kind,
     /// In log time.
     pub expiry: Option<u64>,
-    /// Identifies the elements. It is 0 for a string.
+    /// Identifies the elements. It is 0 for a string without chunks.
     pub id: u64,
+    /// The number of elements, or the bytes of a string with chunks.
     pub length: usize,
     /// The number of the first element of a list.
     pub head: u64,
@@ -127,6 +140,11 @@ impl Header {
 
     pub fn is_collection(&self) -> bool {
         self.kind != Kind::String
+    }
+
+    /// Whether the value of the string is in chunks, provided that its own row is empty.
+    pub(crate) fn has_chunks(&self) -> bool {
+        self.kind == Kind::String && self.length > 0
     }
 
     pub fn shape(&self) -> CollectionShape {
@@ -207,7 +225,12 @@ pub fn score_part(part: &[u8], value: &[u8]) -> Option<Vec<u8>> {
 
 /// The part of a member of a hash, set or sorted set: `m | hash (4) | member`.
 pub fn member_part(member: &[u8]) -> Vec<u8> {
-    [b"m", &mixed(crc32c::crc32c(member).into()).to_be_bytes()[..4], member].concat()
+    [b"m", &member_hash(member).to_be_bytes()[..], member].concat()
+}
+
+/// The number by which members are ordered.
+pub(crate) fn member_hash(member: &[u8]) -> u32 {
+    (mixed(crc32c::crc32c(member).into()) >> 32) as u32
 }
 
 /// A bit mixer that maps 0 to 0.

@@ -14,6 +14,7 @@
 use std::io::Read;
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use zmesh_base::feature::Feature;
@@ -21,7 +22,7 @@ use zmesh_base::feature::Feature;
 use super::command::edit::{KvEdit, Step};
 use super::command::policy::PolicyTable;
 use super::command::replies::KvDone;
-use super::command::{Failure, Limits, LogTime, Operation, Response, Settled};
+use super::command::{Failure, InvalidCommand, Limits, LogTime, Operation, Response, Settled};
 use super::layout::{Row, header_row};
 use super::table::{
     ClearKey, GetEntry, GetValue, SetKey, StoreCommand, StoreQuery, TransactOutbox,
@@ -39,9 +40,11 @@ use crate::restriction::Restriction;
 mod backlogs;
 mod batches;
 mod capacity;
+mod chunked;
 mod commands;
 mod costs;
 mod draft;
+mod elements;
 mod events;
 mod features;
 mod feed_index;
@@ -73,6 +76,8 @@ mod restricted;
 mod scan_order;
 mod scripted;
 mod snapshot;
+mod spool;
+mod spooled;
 mod store;
 mod timers;
 mod transaction;
@@ -96,6 +101,7 @@ use moment::Moment;
 use outbox::Outputs;
 use pins::Pins;
 use queries::Unwrapped;
+use spool::Spool;
 use store::{KeyStore, NewValue};
 use transaction::Transactor;
 use version::cost;
@@ -111,6 +117,7 @@ pub struct KvMachine {
     time: LogTime,
     index: StoreIndex,
     policy: Arc<PolicyTable>,
+    spool: Spool,
     /// Converts log indexes to revisions for waiting queries. This and the following fields are not
     /// part of the replicated state.
     revision_offset: RevisionOffset,
@@ -120,6 +127,8 @@ pub struct KvMachine {
     /// The memory of the policy.
     policy_bytes: u64,
     gauge: Gauge,
+    /// How many Redis commands and scripts have reached a limit of work or memory.
+    limited: Arc<AtomicU64>,
     meter: QuotaMeter,
     /// That of the command that is being applied.
     restriction: Option<Restriction>,
@@ -188,7 +197,7 @@ impl KvMachine {
     }
 
     fn features(&self) -> StoreFeatures {
-        StoreFeatures::at(self.time)
+        StoreFeatures::at(self.time, self.level)
     }
 
     /// Sets or deletes one key.
@@ -243,6 +252,9 @@ impl KvMachine {
         least: SpacePriority,
         effects: &Effects,
     ) -> Result<Settled, Response> {
+        if !self.features().has(Feature::LargeRedis) && edit.steps().any(Step::has_long_part) {
+            return Err(Response::Refused(InvalidCommand::Key));
+        }
         self.check_attachments(edit)?;
         let moment = Moment::new(self.time, None);
         let features =
@@ -324,6 +336,12 @@ impl KvMachine {
         }
     }
 
+    fn count_limited(&self, was_limited: bool) {
+        if was_limited {
+            self.limited.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
     fn update_gauge(&mut self) {
         let can_evict = self.index.evictable.as_ref().is_some_and(|keys| !keys.is_empty());
         self.gauge.update(&self.store, can_evict);
@@ -334,8 +352,8 @@ impl Eq for KvMachine {}
 
 impl PartialEq for KvMachine {
     fn eq(&self, other: &Self) -> bool {
-        (&self.store, &self.leases, self.time, &self.index, &self.policy)
-            == (&other.store, &other.leases, other.time, &other.index, &other.policy)
+        (&self.store, &self.leases, self.time, &self.index, &self.policy, &self.spool)
+            == (&other.store, &other.leases, other.time, &other.index, &other.policy, &other.spool)
     }
 }
 
@@ -443,11 +461,11 @@ impl Machine for KvMachine {
     }
 
     fn may_start_ttl(&self, command: &Bytes) -> bool {
-        use Feature::{JobTransactions, LogicalKeys, RedisBatches, StoreCeiling};
+        use Feature::{JobTransactions, LargeRedis, LogicalKeys, RedisBatches, StoreCeiling};
         let command = Restriction::skip(command);
         matches!(
             StoreCommand::feature(command),
-            Some(JobTransactions | LogicalKeys | RedisBatches | StoreCeiling)
+            Some(JobTransactions | LargeRedis | LogicalKeys | RedisBatches | StoreCeiling)
         ) || TransactOutbox::matches(command)
     }
 
@@ -462,6 +480,10 @@ impl Machine for KvMachine {
     #[cfg(feature = "lua")]
     fn preparer(&self, now: u64, bytes_max: usize) -> Preparer {
         self.script_preparer(now, bytes_max)
+    }
+
+    fn split(&self, prepared: &mut Bytes) -> Vec<Bytes> {
+        spooled::split(prepared)
     }
 
     fn advance(&mut self, stamp: Stamp, effects: &mut Effects) {
@@ -515,7 +537,8 @@ impl Machine for KvMachine {
         #[cfg(feature = "lua")]
         let restored = Self { interpreter: Arc::clone(&self.interpreter), ..restored };
         let policy_observer = self.policy_observer.clone();
-        *self = Self { pins, policy_observer, gauge: self.gauge, ..restored };
+        let (gauge, limited) = (self.gauge, Arc::clone(&self.limited));
+        *self = Self { pins, policy_observer, gauge, limited, ..restored };
         self.report_policy();
         self.update_gauge();
         Ok(())

@@ -9,7 +9,7 @@ mod read;
 mod write;
 
 pub(crate) use key::{
-    Key, KeyContent, KeyRows, StoredElement, Trims, collection_cost, element_cost, string_cost,
+    ElementsCost, Key, KeyContent, KeyRows, StoredElement, Trims, collection_cost, string_cost,
 };
 pub(crate) use read::{Keys, Pin, PinnedView, concurrently};
 pub(crate) use write::{EditMark, STAGE_BYTES_MAX, Staged, Writer, expire_step, string_steps};

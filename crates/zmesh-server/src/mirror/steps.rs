@@ -197,11 +197,12 @@ impl ChangeWindow {
 impl Patch {
     /// Whether one edit can hold the patch.
     pub(super) fn fits(&self) -> bool {
-        let is_part = |end: &Bytes| (1..=KEY_BYTES_MAX).contains(&end.len());
         let rows = self.elements.iter().chain(&self.trims);
         let sizes =
             rows.map(|(part, it)| ROW_BYTES + part.len() + it.as_ref().map_or(0, Bytes::len));
-        sizes.sum::<usize>() <= PATCH_BYTES_MAX && self.trims.values().flatten().all(is_part)
+        // An earlier release accepts no end of a trim that is one byte longer than its last part.
+        let is_end = |end: &Bytes| !end.is_empty() && end.len() != KEY_BYTES_MAX + 1;
+        sizes.sum::<usize>() <= PATCH_BYTES_MAX && self.trims.values().flatten().all(is_end)
     }
 
     pub(super) fn step(&self, key: Bytes, shape: CollectionShape) -> Step {

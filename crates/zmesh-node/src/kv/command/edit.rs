@@ -1,6 +1,7 @@
 //! Edits: transactions whose steps may also set expiry times and copy whole collections.
 //!
-//! A part identifies an element within its collection, and is encoded like a key.
+//! A part identifies an element within its collection. From feature level 5 on, it may be
+//! longer than a key.
 //!
 //! Pure.
 
@@ -9,11 +10,11 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::attributes::is_internal;
-use super::encodings::CheckedOnRead;
+use super::encodings::{CheckedOnRead, RowName};
 use super::kind::Kind;
 use super::{
     Condition, InvalidCommand, KEY_BYTES_MAX, KeyRange, OPERATIONS_MAX, Operation, Transaction,
-    check_key, check_value,
+    VALUE_BYTES_MAX, check_key, check_value,
 };
 use crate::codec::{Encoding, Key, List, Optional, Reader, Value, Wire};
 
@@ -60,7 +61,7 @@ pub enum Step {
     Stage {
         id: u64,
         is_first: bool,
-        #[wire(with = List<(Key, Value)>)]
+        #[wire(with = List<(RowName, Value)>)]
         elements: Vec<(Bytes, Bytes)>,
     },
     /// Deletes a staged collection, if it exists.
@@ -81,9 +82,9 @@ pub enum Step {
         #[wire(with = Key)]
         key: Bytes,
         shape: CollectionShape,
-        #[wire(with = List<(Key, Optional<Value>)>)]
+        #[wire(with = List<(RowName, Optional<Value>)>)]
         elements: Vec<Element>,
-        #[wire(with = List<(Key, Key)>)]
+        #[wire(with = List<(RowName, RowName)>)]
         trims: Vec<(Bytes, Bytes)>,
     },
 }
@@ -176,6 +177,19 @@ impl Step {
         }
     }
 
+    /// Whether the step has a part that is longer than a key.
+    pub fn has_long_part(&self) -> bool {
+        let is_long = |part: &Bytes| part.len() > KEY_BYTES_MAX;
+        if let Self::Stage { elements, .. } = self {
+            elements.iter().any(|(part, _)| is_long(part))
+        } else if let Self::Patch { elements, trims, .. } = self {
+            elements.iter().any(|(part, _)| is_long(part))
+                || trims.iter().any(|(start, end)| is_long(start) || is_long(end))
+        } else {
+            false
+        }
+    }
+
     fn check_limits(&self) -> Result<(), InvalidCommand> {
         self.key().map_or(Ok(()), check_key)?;
         match self {
@@ -263,7 +277,7 @@ impl Encoding<Step> for AnyStep {
 }
 
 fn check_element(part: &Bytes, value: Option<&Bytes>) -> Result<(), InvalidCommand> {
-    if part.is_empty() || part.len() > KEY_BYTES_MAX {
+    if part.is_empty() || part.len() > KEY_BYTES_MAX + VALUE_BYTES_MAX {
         return Err(InvalidCommand::Key);
     }
     value.map_or(Ok(()), check_value)

@@ -10,7 +10,35 @@ use serde::de::DeserializeOwned;
 
 use super::InvalidCommand;
 use super::ceiling::Ceiling;
-use crate::codec::{Encoding, Length, List, Malformed, Reader, Wire};
+use crate::codec::{Encoding, Key, Length, List, Malformed, Reader, Value, Wire};
+
+/// The name of a row, or a part of one. It is encoded like a key, except that the highest length
+/// announces a value instead.
+#[derive(Debug)]
+pub struct RowName;
+
+impl Encoding<Bytes> for RowName {
+    type Error = Malformed;
+
+    fn size(name: &Bytes) -> usize {
+        if name.len() < usize::from(u16::MAX) { Key::size(name) } else { 2 + Value::size(name) }
+    }
+
+    fn write(name: &Bytes, out: &mut BytesMut) {
+        if name.len() < usize::from(u16::MAX) {
+            return Key::write(name, out);
+        }
+        u16::MAX.write(out);
+        Value::write(name, out);
+    }
+
+    fn read(input: &mut Bytes) -> Result<Bytes, Malformed> {
+        match u16::read(input)? {
+            u16::MAX => Value::read(input),
+            length => input.front(length.into()),
+        }
+    }
+}
 
 /// A value that is checked as soon as it is read, so that its fault is reported before later ones.
 pub(crate) struct CheckedOnRead;

@@ -4,15 +4,16 @@
 
 use bytes::Bytes;
 
+use super::encodings::RowName;
 use super::query::Position;
-use crate::codec::{Key, NonDefault, Value, Wire};
+use crate::codec::{NonDefault, Value, Wire};
 
 /// A key with its value and metadata.
 #[derive(Clone, Debug, Eq, PartialEq, Wire)]
 #[wire(order(key, revision, created, version, lease, value))]
 pub struct Entry {
     /// The key.
-    #[wire(with = Key)]
+    #[wire(with = RowName)]
     pub key: Bytes,
     /// The value; empty in a keys-only listing.
     #[wire(with = Value)]
@@ -37,7 +38,7 @@ pub struct Page {
     pub matched: u64,
     /// The first key of the next page, or `None` on the last page. A page may be shorter than its
     /// limit without being the last.
-    #[wire(with = NonDefault<Key>)]
+    #[wire(with = NonDefault<RowName>)]
     pub next: Option<Bytes>,
     /// The entries, in order.
     pub entries: Vec<Entry>,
@@ -61,7 +62,7 @@ pub struct Event {
     /// The revision of the change, shared by all changes of one transaction.
     pub revision: u64,
     /// The key.
-    #[wire(with = Key)]
+    #[wire(with = RowName)]
     pub key: Bytes,
     /// The new entry, or `None` if the key was deleted.
     pub entry: Option<Entry>,

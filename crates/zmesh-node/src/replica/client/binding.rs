@@ -103,7 +103,7 @@ pub(super) struct ClusterRoute {
     /// The highest applied index that any of the replicas announces.
     pub(super) applied: u64,
     pub(super) replicas: Vec<NodeId>,
-    leaders: Vec<NodeId>,
+    pub(super) leaders: Vec<NodeId>,
     /// The replicas that do not claim leadership, with their Raft ids.
     followers: Vec<(NodeId, u64)>,
 }

@@ -23,6 +23,9 @@ pub(crate) trait LocalReplica: Debug + Send + Sync {
     /// The agreed feature level; zero before the cluster has formed.
     fn agreed_level(&self) -> u32;
 
+    /// Whether the replica knows a leader.
+    fn has_leader(&self) -> bool;
+
     /// The applied index last announced to clients, who use it as the start index of named
     /// commands.
     fn announced_applied(&self) -> u64;

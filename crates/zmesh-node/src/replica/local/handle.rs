@@ -63,6 +63,10 @@ impl LocalReplica for ReplicaOwner {
         self.shared.driver.agreed.load(Ordering::Relaxed)
     }
 
+    fn has_leader(&self) -> bool {
+        self.shared.driver.leadership().leader.is_some()
+    }
+
     fn announced_applied(&self) -> u64 {
         self.shared.driver.applied.load(Ordering::Relaxed)
     }

@@ -155,6 +155,15 @@ pub(super) fn evictions(facts: &Facts<'_>) -> Vec<Finding> {
     Vec::from_iter(evicts.then(|| Finding::new(&[], "")))
 }
 
+pub(super) fn redis_limit(facts: &Facts<'_>) -> Vec<Finding> {
+    let is_hit = facts.roster.reports().any(|report| {
+        let node = SeriesSubject::Node(report.status.node.to_string());
+        let rates = facts.history.window(&node, "redis_limited", 15);
+        rates.mean() * rates.seconds() > 2.5
+    });
+    Vec::from_iter(is_hit.then(|| Finding::new(&[], "")))
+}
+
 pub(super) fn many_leases(facts: &Facts<'_>) -> Vec<Finding> {
     of_store(facts, |it| (it.leases > 50_000).then(|| format!("{} leases", it.leases)))
 }

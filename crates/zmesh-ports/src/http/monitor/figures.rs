@@ -51,6 +51,7 @@ pub(super) fn of(report: &Overview, before: &Overview) -> NamedFigures {
     }
     if let Some((store, earlier)) = report.store.zip(before.store) {
         put("evictions", rate(store.evicted, earlier.evicted));
+        put("redis_limited", rate(store.redis_limited, earlier.redis_limited));
     }
     figures
 }

@@ -155,6 +155,15 @@ pub(in crate::http) const RULES: &[AlertRule] = &[
         check: conditions::evictions,
     },
     AlertRule {
+        alert: "ZmeshRedisLimit",
+        expr: "max by (job) (increase(zmesh_redis_limited_total[15m])) > 2.5",
+        for_seconds: 0,
+        severity: "critical",
+        summary: "Redis commands or scripts keep exceeding a limit, so a queue may be stuck",
+        next: "Raise the limit that the client's error names, for example with CONFIG SET work-limit.",
+        check: conditions::redis_limit,
+    },
+    AlertRule {
         alert: "ZmeshManyLeases",
         expr: "max by (job) (zmesh_store_leases) > 50000",
         for_seconds: 300,

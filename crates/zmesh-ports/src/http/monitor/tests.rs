@@ -99,6 +99,7 @@ fn every_rule_warns_about_its_fault_and_no_other() {
         ("StoreFull", |it, _| it.status["store"]["is_full"] = json!(true)),
         ("StoreFillsUp", |it, _| it.status["store"]["bytes"] = json!(91)),
         ("Evictions", |it, step| it.status["store"]["evicted"] = json!(step.min(1))),
+        ("RedisLimit", |it, step| it.status["store"]["redis_limited"] = json!(step.min(3))),
         ("TopicsFillDisk", |it, _| {
             it.status["resources"] = json!({"topic_bytes": 900, "disk_spare_bytes": 100})
         }),

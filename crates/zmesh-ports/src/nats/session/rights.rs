@@ -67,7 +67,7 @@ impl Session<'_> {
         }
         self.rights = credentials.rights();
         let (router, client, rights) = (&self.port.router, self.client, &self.rights);
-        let interests: Vec<(InterestId, Box<[u8]>)> = router.with(|hub| {
+        let interests: Vec<(InterestId, Box<[u8]>, _)> = router.with(|hub| {
             if let Some(outbox) = hub.outboxes.get(client) {
                 // It exists before the policy is enforced, so that pending requests then succeed.
                 outbox.permit = rights.identity().map(|_| match outbox.permit.take() {
@@ -78,13 +78,14 @@ impl Session<'_> {
                     None => Box::new(Permit::new(rights.clone())),
                 });
             }
-            let pattern = |id| Some((id, hub.table.interest(id)?.pattern.clone()));
+            let pattern =
+                |id| hub.table.interest(id).map(|it| (id, it.pattern.clone(), it.group.clone()));
             hub.table.interests_of(client).filter_map(pattern).collect()
         });
-        for (id, pattern) in interests {
+        for (id, pattern, group) in interests {
             if let Err(problem) = self.check_subscription(&pattern) {
                 router.with(|hub| hub.table.unsubscribe_all(client, |it| it.pattern == pattern));
-                self.send(&frame::refusal("Subscription", &pattern, problem));
+                self.send(&frame::denied_subscription(&pattern, group.as_deref(), problem));
             } else if let Err(problem) = self.offer(id, &pattern) {
                 tracing::warn!(%problem, "NATS: a subscription gets no calls");
             }

@@ -218,7 +218,11 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
                 Attempt::Prepared(_) if operation.is_abandoned() => {
                     self.proposals.bytes -= operation.size;
                 }
-                Attempt::Prepared(command) => {
+                Attempt::Prepared(mut command) => {
+                    if command.len() > self.options.command_bytes_max && !self.space.is_full() {
+                        // Without its parts, the command turns out stale.
+                        let _may_be_lost = self.consensus.propose(self.machine.split(&mut command));
+                    }
                     // With the time of the round, no key expires between preparing and applying.
                     entries.push(Stamp { time, step: None }.attach(&command));
                     operations.push(operation);

@@ -15,7 +15,7 @@ use crate::dump::{DumpError, Reader};
 use crate::kv::command::LogTime;
 use crate::kv::mirror::{MARKS, is_of_system};
 use crate::kv::whole::{
-    KeyContent, KeyRows, PinnedView, STAGE_BYTES_MAX, collection_cost, element_cost, string_cost,
+    ElementsCost, KeyContent, KeyRows, PinnedView, STAGE_BYTES_MAX, collection_cost, string_cost,
 };
 use crate::kv::{self, KeyRange, Kv};
 use crate::log::Log;
@@ -29,8 +29,11 @@ const NAMES_MAX: usize = 256;
 struct Needs {
     keys: u64,
     bytes: u64,
-    /// The bytes of the elements since the last key.
-    element_bytes: u64,
+    /// The elements since the last key.
+    elements: ElementsCost,
+    /// Whether the store packs small collections, and whether the dump needs that feature level.
+    has_packs: bool,
+    has_long_members: bool,
     /// Whether the dump needs feature level 4.
     level: bool,
     ahead: DumpPreview,
@@ -63,6 +66,7 @@ pub(super) async fn check<R: BufRead>(
     let usage = kv.usage().await?;
     let (state, mirrored) = (usage.state, mirrored_prefixes(kv).await?);
     let (mut pieces, mut needs, mut topic) = (WholeKeys::new(open()?), Needs::default(), None);
+    needs.has_packs = Feature::LargeRedis.is_enabled_at(kv.client().agreed_level());
     while let Some(piece) = pieces.next()? {
         needs.add(&piece, usage.time);
         if needs.keys > 0 && state.keys > 0 && !is_merge {
@@ -86,6 +90,9 @@ pub(super) async fn check<R: BufRead>(
     if needs.level {
         kv.require_level().await?;
     }
+    if needs.has_long_members {
+        zmesh_node::__private::require(kv, Feature::LargeRedis).await?;
+    }
     let may_exceed = Feature::RestoreWrites.is_enabled_at(kv.client().agreed_level());
     let beyond = if may_exceed { kv::restore_allowance(state.limits) } else { 0 };
     let free = state.limits.bytes_max.saturating_add(beyond).saturating_sub(state.bytes);
@@ -108,11 +115,15 @@ pub(super) async fn check<R: BufRead>(
 impl Needs {
     fn add(&mut self, piece: &Piece, time: LogTime) {
         let (bytes, expires_at) = match piece {
-            Piece::Collection { key, expires_at, .. } => {
+            Piece::Collection { key, expires_at, shape } => {
                 self.level = true;
-                (collection_cost(key.len()) + std::mem::take(&mut self.element_bytes), *expires_at)
+                let elements = std::mem::take(&mut self.elements).total(shape.kind, self.has_packs);
+                (collection_cost(key.len()) + elements, *expires_at)
             }
-            Piece::Element(element) => return self.element_bytes += element_cost(element),
+            Piece::Element(element) => {
+                self.has_long_members |= element.0.len() > kv::KEY_BYTES_MAX;
+                return self.elements.add(element);
+            }
             Piece::Expiry { key, expires_at } => {
                 self.ahead.expiries.insert(key.clone(), *expires_at);
                 (collection_cost(key.len()), Some(*expires_at))

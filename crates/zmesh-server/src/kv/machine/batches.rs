@@ -13,12 +13,14 @@ use bytes::Bytes;
 use zmesh_base::feature::Feature;
 
 use super::draft::{Draft, DraftAccess, Drafted};
+use super::features::StoreFeatures;
 use super::keyspace::Keyspace;
 use super::moment::Moment;
-use super::redis::batch::{BatchEnd, Outcome, RedisBatch};
+use super::redis::batch::{BatchEnd, Outcome, RedisBatch, SpooledOutcome};
 use super::redis::restricted::exceed_quota;
 use super::redis::scripts::{ScriptMode, Scripting};
 use super::redis::{REPLIES_BYTES, REPLIES_BYTES_MAX, commands};
+use super::restricted::owner;
 use super::{KvMachine, redis};
 use crate::codec::{Malformed, Wire};
 use crate::kv::command::{InvalidCommand, LogTime, Response};
@@ -37,19 +39,24 @@ impl KvMachine {
     ) -> Result<Bytes, Response> {
         let moment = Moment::new(self.time, None);
         // An empty commit still drops old history, as it does in earlier releases.
-        let mut batch = admit(batch, &moment)
+        let mut batch = admit(batch, self.features())
             .inspect_err(|_| self.commit_draft(revision, Drafted::default()))?;
         let defers_reads = self.features().has(Feature::ExtendedRedis);
         let count = if defers_reads { replicated(&batch) } else { batch.commands.len() };
         let reads = batch.commands.split_off(count);
         let (drafted, outcome) =
             self.run_batch(&mut batch, self.restriction.as_ref(), &moment, true, &mut scripting);
-        let response = outcome.encode();
         if scripting.is_stale {
             effects.reject_as_stale();
-            return Ok(response);
+            return Ok(outcome.encode());
         }
+        let response = outcome.encode();
         self.commit_draft(revision, drafted);
+        if response.len() > REPLIES_BYTES_MAX && batch.allows_spooling {
+            let (id, bytes) = (mixed(batch.seed ^ revision), response.len() as u64);
+            self.spool.append(id, owner(self.restriction.as_ref()), 0, response, self.time.now);
+            return Ok(SpooledOutcome { id, bytes }.encode());
+        }
         let is_complete = outcome.end == BatchEnd::Done && outcome.replies.len() == count;
         let is_wanted = effects.is_awaited() && !reads.is_empty();
         if !(is_wanted && is_complete) || response.len() > REPLIES_BYTES {
@@ -72,7 +79,7 @@ impl KvMachine {
         restriction: Option<&Restriction>,
         moment: &Moment,
     ) -> Result<Bytes, Response> {
-        let mut batch = admit(RedisBatch::from_bytes(batch), moment)?;
+        let mut batch = admit(RedisBatch::from_bytes(batch), moment.features())?;
         Ok(self
             .run_batch(&mut batch, restriction, moment, false, &mut Scripting::default())
             .1
@@ -89,7 +96,8 @@ impl KvMachine {
         scripting: &mut Scripting,
     ) -> (Drafted, Outcome) {
         let of_port = Moment::new(LogTime { now: batch.now, ahead: 0 }, None);
-        let features = moment.features();
+        let features = if may_write { self.features() } else { moment.features() };
+        let bytes_max = if may_write { self.replies_bytes_max(batch) } else { REPLIES_BYTES_MAX };
         let moment = if features.has(Feature::LogTime) { moment } else { &of_port };
         loop {
             let mut draft = Draft::new(&self.store, &self.index, features, DraftAccess::Redis);
@@ -99,7 +107,9 @@ impl KvMachine {
                 // TTLs count from the time at which the scripts ran. Keys expire by the store's clock.
                 keyspace.now = keyspace.now.min(batch.now);
             }
-            let (drafted, outcome) = redis::run(keyspace, batch, may_write, scripting);
+            let (drafted, outcome) = redis::run(keyspace, batch, may_write, bytes_max, scripting);
+            // A later command of a pipeline runs again, with a budget of its own.
+            self.count_limited(drafted.was_limited && outcome.replies.len() <= 1);
             if scripting.is_stale || self.check_quotas(&drafted.changes).is_ok() {
                 return (drafted, outcome);
             }
@@ -107,6 +117,12 @@ impl KvMachine {
                 return (Drafted::default(), outcome);
             }
         }
+    }
+
+    /// The size that the replies to a batch from the log may have.
+    pub(super) fn replies_bytes_max(&self, batch: &RedisBatch) -> usize {
+        let spooled = if batch.allows_spooling { self.spool.free_bytes(&self.store, 0) } else { 0 };
+        spooled.max(REPLIES_BYTES_MAX)
     }
 
     /// Extends the outcome of a pipeline's writes by that of the reads that follow them.
@@ -124,10 +140,14 @@ impl KvMachine {
     }
 }
 
-/// Refuses a batch that is malformed, or that names a database while the store has only one.
-fn admit(batch: Result<RedisBatch, Malformed>, moment: &Moment) -> Result<RedisBatch, Response> {
-    let has_databases = moment.features().has(Feature::ExtendedRedis);
-    let batch = batch.ok().filter(|it| it.database.is_none() || has_databases);
+/// Refuses a batch that is malformed, or that needs a feature which the store lacks.
+fn admit(
+    batch: Result<RedisBatch, Malformed>,
+    features: StoreFeatures,
+) -> Result<RedisBatch, Response> {
+    let batch =
+        batch.ok().filter(|it| it.database.is_none() || features.has(Feature::ExtendedRedis));
+    let batch = batch.filter(|it| !it.allows_spooling || features.has(Feature::LargeRedis));
     batch.ok_or(Response::Refused(InvalidCommand::Truncated))
 }
 

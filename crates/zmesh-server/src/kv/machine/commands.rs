@@ -13,6 +13,7 @@ use super::moment::Moment;
 use super::notifications::GENERIC;
 use super::redis::batch::RedisBatch;
 use super::redis::scripts::{ScriptMode, Scripting};
+use super::restricted::owner;
 use super::{KvMachine, capacity, failed, scripted};
 use crate::codec::{Feature, Row, Wire};
 use crate::kv::command::ceiling::Ceiling;
@@ -74,6 +75,14 @@ impl KvMachine {
                 self.apply_batch(revision, RedisBatch::decode(it.command), scripting, effects)
             }
             C::RunScripted(_) => Ok(scripted::unprepared()),
+            C::SpoolPart(it) => it.answer(|it| self.spool_part(it)),
+            C::RunSpooled(it) => self.run_spooled(revision, &it, effects),
+            C::RunSpooledScripted(it) => Ok(self.unprepared_spooled(it.id)),
+            C::RunSpooledPrepared(it) => self.run_spooled_prepared(revision, it.id, effects),
+            C::DropSpooled(it) => it.answer(|it| {
+                self.spool.remove(it.id, owner(self.restriction.as_ref()));
+                Ok(self.done())
+            }),
 
             C::TransactOutbox(it) => it.answer(|base| {
                 let (revocations, delayed) = Default::default();
@@ -111,7 +120,7 @@ impl KvMachine {
         effects: &mut Effects,
     ) -> Result<Granted, Response> {
         let timing = Timing { now: self.time.now, timers: &mut self.index.timers, effects };
-        let owner = self.restriction.as_ref().map_or(0, |it| it.owner);
+        let owner = owner(self.restriction.as_ref());
         let lease = self.leases.grant(revision, owner, ttl, timing).map_err(failed)?;
         Ok(Granted { revision: self.revision(), lease })
     }

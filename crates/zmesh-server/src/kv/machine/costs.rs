@@ -14,8 +14,8 @@ use crate::kv::command::edit::{KvEdit, Step};
 use crate::kv::command::{KeyRange, Operation};
 use crate::kv::layout::SCRIPTS;
 use crate::kv::table::{
-    ApplyEdit, GrantLease, QueryBatch, RevokeLease, RunBatch, RunPrepared, SetEviction,
-    StoreCommand,
+    ApplyEdit, GrantLease, QueryBatch, RevokeLease, RunBatch, RunPrepared, RunSpooled,
+    RunSpooledPrepared, SetEviction, StoreCommand,
 };
 use crate::replica::{DiskUse, Footprint, Growth, StatePart};
 use crate::restriction::Restriction;
@@ -33,6 +33,7 @@ impl KvMachine {
         footprint.add(StatePart::Leases, self.leases.open.len() as u64 * LEASE_BYTES);
         let scripts = self.store.range(&KeyRange::prefix(SCRIPTS));
         footprint.add(StatePart::Scripts, scripts.map(|script| script.cost()).sum());
+        footprint.add(StatePart::Sessions, self.spool.bytes() as u64);
         footprint.add(StatePart::Policy, self.policy_bytes);
         footprint.store_limit =
             state.limits.bytes_max.saturating_add(state.limits.history_bytes_max);
@@ -48,6 +49,9 @@ impl KvMachine {
         let inner = Restriction::skip(command);
         let is_large = self.store.live.len() > SLOW_ROWS;
         if is_large && inner.len() < command.len() && self.needs_first_scan(command) {
+            return true;
+        }
+        if RunSpooled::matches(inner) || RunSpooledPrepared::matches(inner) {
             return true;
         }
         let batch = inner.strip_prefix(RunPrepared::OPCODE).unwrap_or(inner);
@@ -95,6 +99,7 @@ pub(super) fn disk_use(command: &Bytes) -> DiskUse {
             C::ClearKey(_)
             | C::CompactHistory(_)
             | C::DiscardDelayed(_)
+            | C::DropSpooled(_)
             | C::RevokeLease(_)
             | C::SetLimits(_),
         ) => true,

@@ -28,24 +28,20 @@ use super::notifications::Notification;
 use super::store::{KeyStore, NewValue};
 use super::version::{Version, charge};
 use crate::kv::command::{KEY_BYTES_MAX, KeyRange, RESERVED, VALUE_BYTES_MAX, is_internal};
-use crate::kv::layout::{HEADERS, ROW_BYTES_MAX, Row, header_row, stored_key};
+use crate::kv::layout::{
+    ELEMENTS, HEADERS, LONG_ROW_BYTES_MAX, ROW_BYTES_MAX, Row, TRIMS, header_row, stored_key,
+};
 use crate::restriction::Restriction;
 
+mod budget;
+mod folding;
 mod notices;
 mod positions;
 mod trims;
 
+use budget::WorkBudget;
+pub(super) use budget::{LOOKUP, STEP, memory_max};
 pub(super) use notices::KeyChange;
-
-/// The work budget of a batch. It is limited because a running batch blocks the replica. One byte
-/// counts as one unit.
-const WORK_MAX: usize = 64 << 20;
-/// The amount of work after which a batch starts no further commands.
-const WORK_ENOUGH: usize = WORK_MAX / 8;
-/// The work costs of advancing to the next row, looking up a row, and changing a row.
-pub(super) const STEP: usize = 64;
-pub(super) const LOOKUP: usize = 2 * STEP;
-const CHANGE: usize = 8 * STEP;
 
 /// New values by row; `None` deletes the row.
 pub(super) type RowChanges = BTreeMap<Bytes, Option<NewValue>>;
@@ -66,9 +62,11 @@ pub(super) struct Draft<'a> {
     written: u64,
     /// A mark, and the growth up to it.
     measured: (usize, i128),
-    work: Cell<usize>,
-    /// The work that does not count against the budget.
-    free_work: Cell<usize>,
+    budget: WorkBudget,
+    /// A copy of the store with the changes, once ranges pass over too many of those.
+    folded: Option<KeyStore>,
+    /// How many changes they have passed over.
+    passed: Cell<usize>,
     limit: OnceCell<DraftLimit>,
     has_trims: bool,
     /// The rows of keys that have expired or were evicted. A write to one starts a new key.
@@ -102,6 +100,7 @@ pub(super) enum DraftLimit {
     BlockedSize,
     Full,
     KeySize,
+    Memory,
     Mirrored,
     Reserved,
     ValueSize,
@@ -118,11 +117,10 @@ pub(super) enum Purge {
 
 /// A mark, and the work up to it.
 #[cfg(feature = "lua")]
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 pub(super) struct Savepoint {
     mark: usize,
-    work: usize,
-    free_work: usize,
+    budget: WorkBudget,
 }
 
 /// A changed row with the entry that it had in `changes` before.
@@ -150,8 +148,9 @@ impl<'a> Draft<'a> {
             undo: Vec::new(),
             written: 0,
             measured: (0, 0),
-            work: Cell::new(0),
-            free_work: Cell::new(0),
+            budget: WorkBudget::new(store, index, features),
+            folded: None,
+            passed: Cell::new(0),
             limit: OnceCell::new(),
             has_trims: features.has(Feature::LogicalKeys) && index.trims > 0,
             ended: BTreeSet::new(),
@@ -166,36 +165,16 @@ impl<'a> Draft<'a> {
         self.features.has(feature)
     }
 
-    /// Counts work, and returns whether the command may continue.
-    pub(super) fn spend(&self, work: usize) -> bool {
-        let total = if self.access == DraftAccess::Redis { &self.work } else { &self.free_work };
-        total.set(total.get().saturating_add(work));
-        if self.work.get() > WORK_MAX {
-            self.fail(DraftLimit::Work);
-        }
-        self.limit.get().is_none()
-    }
-
-    pub(super) fn has_done_enough(&self) -> bool {
-        self.work.get().saturating_add(self.free_work.get()) > WORK_ENOUGH
-    }
-
-    /// Whether all work, including that of deletions, exceeds the budget.
-    pub(super) fn is_exhausted(&self) -> bool {
-        self.work.get().saturating_add(self.free_work.get()) > WORK_MAX
-    }
-
     #[cfg(feature = "lua")]
     pub(super) fn savepoint(&self) -> Savepoint {
-        Savepoint { mark: self.mark(), work: self.work.get(), free_work: self.free_work.get() }
+        Savepoint { mark: self.mark(), budget: self.budget.clone() }
     }
 
     /// Rolls back, and also forgets the work and the limit that was reached since.
     #[cfg(feature = "lua")]
     pub(super) fn restore(&mut self, savepoint: Savepoint) {
-        let Savepoint { mark, work, free_work } = savepoint;
-        self.roll_back(mark);
-        (self.work, self.free_work, self.limit) = (work.into(), free_work.into(), OnceCell::new());
+        self.roll_back(savepoint.mark);
+        (self.budget, self.limit) = (savepoint.budget, OnceCell::new());
     }
 
     /// Ends a Redis command. Other commands are not affected.
@@ -261,7 +240,16 @@ impl<'a> Draft<'a> {
     /// The value of a row, even if it is trimmed.
     fn stored(&self, row: &[u8]) -> Option<&[u8]> {
         let row = &*self.scoped_slice(row);
-        match self.spend(LOOKUP + row.len()).then(|| self.changes.get(row))? {
+        self.visit(LOOKUP + row.len()).then(|| self.peek_stored(row))?
+    }
+
+    /// Like [`stored`](Self::stored), without counting work.
+    pub(super) fn peek(&self, row: &[u8]) -> Option<&[u8]> {
+        self.peek_stored(&self.scoped_slice(row))
+    }
+
+    fn peek_stored(&self, row: &[u8]) -> Option<&[u8]> {
+        match self.changes.get(row) {
             Some(changed) => changed.as_ref().map(|new| &new.value[..]),
             None => self.store.get(row).map(Version::value),
         }
@@ -303,14 +291,18 @@ impl<'a> Draft<'a> {
         } else {
             Bound::Excluded((&range.end[..]).max(&range.start[..]))
         };
-        let changed = self.changes.range::<[u8], _>((Bound::Included(&range.start[..]), end));
+        let (store, changes) = self.layers();
+        let changed = changes.range::<[u8], _>((Bound::Included(&range.start[..]), end));
         let changed = directed(changed, is_reverse)
             .map(|(row, new)| (&row[..], new.as_ref().map(|new| &new.value[..])));
         let stored =
-            directed(self.store.range(range), is_reverse).map(|it| (it.key(), Some(it.value())));
+            directed(store.range(range), is_reverse).map(|it| (it.key(), Some(it.value())));
         let all = merged(changed, stored, is_reverse)
-            .take_while(move |(row, _)| self.spend(STEP + row.len()));
-        all.filter_map(|(row, value)| Some((row, value?)))
+            .take_while(move |(row, _)| self.visit(STEP + row.len()));
+        all.filter_map(move |(row, value)| {
+            self.passed.set(self.passed.get() + usize::from(value.is_none()));
+            Some((row, value?))
+        })
     }
 
     /// Changes the value of a row. With a clock, the row keeps its lease.
@@ -324,8 +316,15 @@ impl<'a> Draft<'a> {
     pub(super) fn put_leased(&mut self, row: Bytes, value: Bytes, lease: u64) {
         let row = self.scoped(row);
         let is_logical = self.supports(Feature::LogicalKeys);
+        let may_be_long =
+            row.len().max(value.len()) > KEY_BYTES_MAX && self.supports(Feature::LargeRedis);
         let (name, bytes_max) = match row.strip_prefix(HEADERS) {
             Some(key) if is_logical => (key, KEY_BYTES_MAX),
+            None if may_be_long && row.starts_with(ELEMENTS) => {
+                (&row[..], LONG_ROW_BYTES_MAX - value.len().min(VALUE_BYTES_MAX))
+            }
+            // Its value is the name of an element too.
+            None if may_be_long && row.starts_with(TRIMS) => (&row[..], LONG_ROW_BYTES_MAX + 1),
             None if is_logical && is_internal(&row) => (&row[..], ROW_BYTES_MAX),
             Some(_) | None => (&row[..], KEY_BYTES_MAX),
         };
@@ -333,11 +332,11 @@ impl<'a> Draft<'a> {
         let is_unnamed = name.is_empty() && self.store.get(&row).is_none();
         if is_unnamed || name.len() > bytes_max {
             self.fail(DraftLimit::KeySize);
-        } else if value.len() > VALUE_BYTES_MAX {
+        } else if value.len() > VALUE_BYTES_MAX && !row.starts_with(TRIMS) {
             self.fail(DraftLimit::ValueSize);
         }
         self.written += charge(&row, value.len());
-        self.spend(value.len());
+        self.visit(value.len());
         self.split_trim(&row);
         let is_new = self.ended.contains(&row);
         self.change(row, Some(NewValue { value, lease, is_new }));
@@ -375,7 +374,8 @@ impl<'a> Draft<'a> {
         if self.index.has_mirrors && self.is_row_mirrored(&row) {
             self.fail(DraftLimit::Mirrored);
         }
-        if self.spend(CHANGE + row.len()) {
+        if self.spend_on_change(&row, new.as_ref()) {
+            self.fold(&row, new.as_ref().map(|new| &new.value[..]));
             let before = self.changes.insert(row.clone(), new);
             self.undo.push(Undo { row, before, is_upkeep: self.access == DraftAccess::Upkeep });
         }
@@ -393,6 +393,11 @@ impl<'a> Draft<'a> {
 
     pub(super) fn roll_back(&mut self, mark: usize) {
         for Undo { row, before, .. } in self.undo.drain(mark..).rev() {
+            if let Some(folded) = &mut self.folded {
+                let stored = || self.store.get(&row).map(Version::value);
+                let drafted = before.as_ref().map(|it| it.as_ref().map(|new| &new.value[..]));
+                folded.overwrite(&row, drafted.unwrap_or_else(stored));
+            }
             match before {
                 Some(before) => self.changes.insert(row, before),
                 None => self.changes.remove(&row),
@@ -421,7 +426,9 @@ impl<'a> Draft<'a> {
             matches!(Row::of(row), Row::Header { .. }) && self.changes.contains_key(*row)
         };
         let expired = (self.ended.iter().filter(is_ended).count() as u64).saturating_sub(evicted);
-        Drafted { changes: self.changes, purge: self.purge, evicted, expired, was_rejected }
+        let was_limited = matches!(self.limit(), Some(DraftLimit::Memory | DraftLimit::Work));
+        let (changes, purge) = (self.changes, self.purge);
+        Drafted { changes, purge, evicted, expired, was_rejected, was_limited }
     }
 }
 
@@ -434,6 +441,8 @@ pub(super) struct Drafted {
     pub(super) expired: u64,
     /// Whether a write was rejected for lack of space.
     pub(super) was_rejected: bool,
+    /// Whether a command has reached the limit of work or of memory.
+    pub(super) was_limited: bool,
 }
 
 pub(super) fn size(row: &[u8], new: Option<&NewValue>) -> u64 {

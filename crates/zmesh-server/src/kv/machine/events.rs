@@ -5,18 +5,19 @@
 //!
 //! Pure.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
 use super::super::command::{
-    Event, EventQuery, Events, Failure, KeyRange, PAGE_BYTES_MAX, Position,
+    Entry, Event, EventQuery, Events, Failure, KeyRange, PAGE_BYTES_MAX, Position,
 };
 use super::history;
 use super::pages::{ENTRY_BYTES, limits};
 use super::store::KeyStore;
+use super::version::Version;
 use super::view::FoundKey;
-use crate::kv::layout::{Header, Row, header_row, header_rows};
+use crate::kv::layout::{Header, Pack, ROW_BYTES_MAX, Row, header_row, header_rows};
 
 /// Maximum changes scanned for a page of events.
 const SCANNED_MAX: usize = 4_096;
@@ -59,15 +60,16 @@ impl KeyStore {
             if !(lens.may_match(&query.range, event.key()) && is_shown(event.key())) {
                 continue;
             }
-            let Some((expiry, event)) = self.event_of(event, query, lens, &mut owners) else {
+            let events = self.events_of(event, query, lens, &mut owners);
+            if events.is_empty() {
                 continue;
-            };
-            bytes += size(&event) + expiry.as_ref().map_or(0, size);
+            }
+            bytes += events.iter().map(size).sum::<usize>();
             if !found.events.is_empty() && bytes > bytes_max {
                 stopped = start + number;
                 break;
             }
-            found.events.extend(expiry.into_iter().chain([event]));
+            found.events.extend(events);
             if found.events.len() >= limit {
                 stopped = start + number + 1;
                 break;
@@ -77,25 +79,71 @@ impl KeyStore {
         Ok(found)
     }
 
-    /// What a query shows of a change that [may match](Lens::may_match) it: an event, and before
-    /// that the expiry of a key that the change has created again.
-    pub(super) fn event_of(
+    /// What a query shows of a change that [may match](Lens::may_match) it. That is usually one
+    /// event, which follows the expiry of a key that the change has created again.
+    pub(super) fn events_of(
         &self,
         event: &history::HistoryEvent,
         query: &EventQuery,
         lens: Lens,
         owners: &mut RowOwners,
-    ) -> Option<(Option<Event>, Event)> {
-        let (key, now, before) = match lens {
+    ) -> Vec<Event> {
+        let change = match lens {
             Lens::Keys => self.key_change(event),
             Lens::RowsOfKeys if !self.is_owned(event, &query.range, owners) => None,
             Lens::Rows | Lens::RowsOfKeys => row_change(event),
-        }?;
+        };
+        let (Some((key, now, before)), revision) = (change, event.revision()) else {
+            return Vec::new();
+        };
+        if let Some(id) = Pack::id_of(key) {
+            return self.events_of_pack(id, event, query.wants_previous);
+        }
         let is_recreated =
             lens == Lens::Keys && event.now.version == 1 && event.replaced().is_some();
         let mut before = before.filter(|_| query.wants_previous);
-        let expiry = is_recreated.then(|| to_event(event.revision(), key, None, before.take()));
-        Some((expiry, to_event(event.revision(), key, now, before)))
+        let expiry = is_recreated.then(|| self.to_event(revision, key, None, before.take()));
+        expiry.into_iter().chain([self.to_event(revision, key, now, before)]).collect()
+    }
+
+    /// The changes of the element rows that a pack stands for. The rows of a collection that is
+    /// unpacked are deleted here, and written again by the next changes of the revision.
+    fn events_of_pack(
+        &self,
+        id: u64,
+        event: &history::HistoryEvent,
+        wants_previous: bool,
+    ) -> Vec<Event> {
+        let (now, before) = (event.now.unpacked(id), event.replaced().map(|it| it.unpacked(id)));
+        let mut rows = BTreeMap::<_, [Option<&Version>; 2]>::new();
+        now.iter().for_each(|row| rows.entry(row.key()).or_default()[0] = Some(row));
+        before.iter().flatten().for_each(|row| rows.entry(row.key()).or_default()[1] = Some(row));
+        rows.retain(|_, [now, before]| now.map(Version::value) != before.map(Version::value));
+        let events = rows.into_iter().map(|(key, versions)| {
+            let [now, before] = versions.map(|it| it.map(FoundKey::plain));
+            self.to_event(event.revision(), key, now, before.filter(|_| wants_previous))
+        });
+        events.collect()
+    }
+
+    fn to_event(
+        &self,
+        revision: u64,
+        key: &[u8],
+        now: Option<FoundKey<'_>>,
+        before: Option<FoundKey<'_>>,
+    ) -> Event {
+        let [entry, previous] =
+            [(now, revision), (before, revision - 1)].map(|(found, revision)| {
+                let entry = found?.entry(self, revision.max(self.first));
+                // Three copies of a long member would not fit into a message.
+                Some(if key.len() > ROW_BYTES_MAX {
+                    Entry { key: Bytes::new(), ..entry }
+                } else {
+                    entry
+                })
+            });
+        Event { revision, key: Bytes::copy_from_slice(key), entry, previous }
     }
 
     /// Whether an events response is worth sending: something matched, or so many other changes
@@ -146,13 +194,13 @@ impl KeyStore {
                 None => FoundKey::collection(row).map(|found| (key, Some(found), None)),
             };
             let Some((key, now, _)) = change else { continue };
-            bytes += key.len() + row.value().len() + ENTRY_BYTES;
+            bytes += key.len() + self.length_at(row, row.revision.max(self.first)) + ENTRY_BYTES;
             let is_full = found.events.len() == limit || bytes > bytes_max;
             if is_full && !found.events.is_empty() {
                 found.next = Position { revision: row.revision, ordinal: 0 };
                 break;
             }
-            found.events.push(to_event(row.revision, key, now, None));
+            found.events.push(self.to_event(row.revision, key, now, None));
         }
         found
     }
@@ -260,14 +308,4 @@ fn row_change(event: &history::HistoryEvent) -> Option<KeyTransition<'_>> {
 pub(super) fn size(event: &Event) -> usize {
     let entries = [&event.entry, &event.previous].into_iter().flatten();
     event.key.len() + entries.map(|it| it.value.len() + it.key.len() + ENTRY_BYTES).sum::<usize>()
-}
-
-fn to_event(
-    revision: u64,
-    key: &[u8],
-    now: Option<FoundKey<'_>>,
-    before: Option<FoundKey<'_>>,
-) -> Event {
-    let [entry, previous] = [now, before].map(|found| Some(found?.entry()));
-    Event { revision, key: Bytes::copy_from_slice(key), entry, previous }
 }

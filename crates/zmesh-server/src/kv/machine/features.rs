@@ -1,7 +1,8 @@
 //! Which features the store has when it evaluates a command or query.
 //!
 //! The features that came with the replicated clock apply from the first stamp in the log. So they
-//! are part of the state, and queries, which know no agreed level, see the same as commands.
+//! are part of the state, and queries, which know no agreed level, see the same as commands. Later
+//! ones only change how the store writes, and depend on the level of the entry.
 //!
 //! Pure.
 
@@ -14,18 +15,19 @@ use crate::replica::Effects;
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct StoreFeatures {
     has_clock: bool,
+    level: u32,
 }
 
 impl StoreFeatures {
-    /// The features of a store whose clock reads `time`.
-    pub(super) fn at(time: LogTime) -> Self {
-        Self { has_clock: time.now > 0 }
+    /// The features of a store whose clock reads `time`, at an agreed level.
+    pub(super) fn at(time: LogTime, level: u32) -> Self {
+        Self { has_clock: time.now > 0, level }
     }
 
-    /// Whether the store has one of the features that came with its clock.
+    /// Whether the store has one of the features that came with its clock, or later.
     pub(super) fn has(self, feature: Feature) -> bool {
-        debug_assert!(came_with_clock(feature), "{feature:?} depends on the agreed level");
-        self.has_clock
+        debug_assert!(feature.level() >= Feature::LogTime.level(), "{feature:?} needs no clock");
+        self.has_clock && (came_with_clock(feature) || feature.is_enabled_at(self.level))
     }
 
     /// Whether a command may use a feature of any level.

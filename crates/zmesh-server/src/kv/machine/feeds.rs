@@ -6,6 +6,7 @@
 //!
 //! Pure. Invariant: a change and its record are in the same revision.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{Bytes, BytesMut};
@@ -19,7 +20,7 @@ use super::view::KeyView;
 use super::{KvMachine, mirrors};
 use crate::kv::command::outbox::{FEEDS_MAX, Feed, Lane, LaneItem, OUTPUTS_MAX};
 use crate::kv::command::{Failure, KeyRange, Kind};
-use crate::kv::layout::{Header, Row, header_row};
+use crate::kv::layout::{Header, Row, header_row, read_chunks};
 use crate::kv::mirror::{TOPIC_MARKS, is_of_system};
 use crate::kv::outbox::{FEEDS, entry_of, entry_rows};
 use crate::log::relayed::{Parcel, sequence};
@@ -33,7 +34,7 @@ const COPIED_KEYS: usize = 1_024;
 const COPIED_BYTES: usize = 1 << 20;
 
 /// What happened to a key.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 struct FedChange<'a> {
     key: &'a [u8],
     revision: u64,
@@ -42,9 +43,9 @@ struct FedChange<'a> {
     content: Option<FedContent<'a>>,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 enum FedContent<'a> {
-    String(&'a [u8]),
+    String(Cow<'a, [u8]>),
     Collection(Header),
 }
 
@@ -96,10 +97,10 @@ impl Draft<'_> {
                 continue;
             };
             let content =
-                found.value().map_or(FedContent::Collection(found.header), FedContent::String);
+                view.value(found).map_or(FedContent::Collection(found.header), FedContent::String);
             let revision = found.row.revision;
             let change = FedChange { key, revision, kind: "initial", content: Some(content) };
-            bytes += key.len() + found.row.value().len();
+            bytes += view.size(found);
             if let Some(item) = change.item(&feed) {
                 self.enqueue(stamp, FIRST_ORDINAL + number as u64, item);
             }
@@ -167,7 +168,9 @@ impl KvMachine {
         let (kind, content) = match (header.filter(Header::is_collection), after(key)) {
             (Some(header), _) => ("set", Some(FedContent::Collection(header))),
             (None, Some(value)) if changes.contains_key(key) || was_collection => {
-                ("set", Some(FedContent::String(value)))
+                let chunks = header.filter(|it| it.has_chunks() && value.is_empty());
+                let chunks = chunks.map(|it| read_chunks(&it, 0..usize::MAX, after));
+                ("set", Some(FedContent::String(chunks.map_or(value.into(), Cow::Owned))))
             }
             (None, None) if was_collection || stored(key).is_some() => {
                 let expiry = former.and_then(|former| former.expiry);
@@ -189,7 +192,7 @@ impl FedChange<'_> {
         let mut record =
             Record::with_key(Bytes::copy_from_slice(self.key), "").with_headers(headers);
         let limit = (feed.record_bytes_max as usize).min(RECORD_BYTES_MAX);
-        match self.content {
+        match &self.content {
             None => {}
             // An empty value would be a tombstone.
             Some(FedContent::String(value))

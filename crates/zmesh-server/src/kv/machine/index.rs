@@ -15,7 +15,8 @@ use super::version::Version;
 use crate::cow::SortedSet;
 use crate::kv::command::{Eviction, KeyRange, RESERVED, is_internal};
 use crate::kv::layout::{
-    DATABASE_COUNT, EXPIRIES, GARBAGE, HEADERS, Header, NOTIFIED, Row, TRIMS, is_inner, split_key,
+    DATABASE_COUNT, EXPIRIES, GARBAGE, HEADERS, Header, NOTIFIED, Row, TRIMS, WORK_LIMIT, is_inner,
+    split_key,
 };
 use crate::kv::outbox::OUTBOX;
 
@@ -35,6 +36,7 @@ pub(super) struct StoreIndex {
     pub(super) databases: [DatabaseTally; DATABASE_COUNT as usize],
     /// Which keyspace notifications are on.
     pub(super) notified: Flags,
+    work_limit: Option<u32>,
     pub(super) scan_order: ScanOrder,
     pub(super) timers: ExpiryTimers,
     pub(super) backlogs: Backlogs,
@@ -79,6 +81,9 @@ impl StoreIndex {
         if name == NOTIFIED {
             self.notified = Flags::parse(after.value()).unwrap_or_default();
         }
+        if name == WORK_LIMIT {
+            self.work_limit = after.value().try_into().ok().map(u32::from_le_bytes);
+        }
         let after = Some(after).filter(|after| !after.is_clear());
         if name.starts_with(OUTBOX) {
             self.backlogs.replaced(name, before, after);
@@ -118,6 +123,11 @@ impl StoreIndex {
 
     fn tally(&mut self, key: &[u8]) -> Option<&mut DatabaseTally> {
         self.databases.get_mut(usize::from(split_key(key)?.0))
+    }
+
+    /// The work that a batch of Redis commands may do, in millions of steps.
+    pub(super) fn work_limit(&self) -> u32 {
+        self.work_limit.unwrap_or(zmesh_base::limit::REDIS_WORK_MILLIONS)
     }
 
     pub(super) fn eviction(&self) -> Eviction {

@@ -20,8 +20,8 @@ use crate::kv::command::outbox::Output;
 use crate::kv::command::{Failure, KeyRange, Operation, Response, is_internal};
 use crate::kv::mirror::MARKS;
 use crate::kv::table::{
-    AddFeed, AmendPolicy, ChangePolicy, CheckFeed, ClearKey, RestoreDelayed, SetKey, StoreCommand,
-    TransactJobs,
+    AddFeed, AmendPolicy, ChangePolicy, CheckFeed, ClearKey, RestoreDelayed, RunSpooled,
+    RunSpooledScripted, SetKey, StoreCommand, TransactJobs,
 };
 use crate::replica::{Checked, Inspection, Inspector};
 use crate::restriction::{self, ByteAllowance, Restriction};
@@ -127,6 +127,15 @@ impl RightsCheck<'_, '_> {
                     RedisBatch::encode_scripted,
                 );
             }
+            C::SpoolPart(_) | C::DropSpooled(_) => self.spool(),
+            C::RunSpooled(it) => {
+                let seed = self.spooled(it.seed)?;
+                return Ok(RunSpooled { seed, ..it }.request().ok());
+            }
+            C::RunSpooledScripted(it) => {
+                let seed = self.spooled(it.seed)?;
+                return Ok(RunSpooledScripted { seed, ..it }.request().ok());
+            }
 
             C::TransactOutbox(it) => self.edit(&it.edit).and_then(|()| self.outputs(&it.outputs)),
             C::TransactJobs(it) => self.jobs(&it),
@@ -153,7 +162,8 @@ impl RightsCheck<'_, '_> {
             C::AmendPolicy(_)
             | C::ChangePolicy(_)
             | C::RestrictedCommand(_)
-            | C::RunPrepared(_) => self.unknown(Write),
+            | C::RunPrepared(_)
+            | C::RunSpooledPrepared(_) => self.unknown(Write),
         };
         checked.map(|()| None)
     }

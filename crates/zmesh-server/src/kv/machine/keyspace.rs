@@ -14,7 +14,7 @@ use super::draft::{Draft, DraftAccess, DraftLimit};
 use super::moment::Moment;
 use super::notifications::{EXPIRED, Flags};
 use crate::kv::command::{KeyRange, Kind, RESERVED};
-use crate::kv::layout::{ELEMENTS, EXPIRIES, GARBAGE, Header, element_row_of, header_row};
+use crate::kv::layout::{ELEMENTS, EXPIRIES, GARBAGE, Header, Pack, element_row_of, header_row};
 use crate::kv::mirror;
 
 /// Maximum elements deleted in the command itself. Ticks reclaim larger numbers.
@@ -25,6 +25,8 @@ pub(super) const REMOVED_MAX: usize = 256;
 pub(super) struct Object {
     pub(super) key: Bytes,
     pub(super) header: Header,
+    /// Whether its elements are in a [`Pack`], or will be.
+    pub(super) is_packed: bool,
 }
 
 /// The keys as one command sees them.
@@ -37,7 +39,11 @@ pub(crate) struct Keyspace<'a> {
 
 impl Object {
     pub(super) fn string(key: &Bytes) -> Self {
-        Self { key: key.clone(), header: Header::default() }
+        Self::new(key.clone(), Header::default())
+    }
+
+    pub(super) fn new(key: Bytes, header: Header) -> Self {
+        Self { key, header, is_packed: false }
     }
 
     /// The row of an element.
@@ -50,7 +56,7 @@ impl Object {
         if self.is_collection() {
             self.length > 0 || self.kind == Kind::Stream
         } else {
-            self.expiry.is_some()
+            self.expiry.is_some() || self.has_chunks()
         }
     }
 
@@ -98,7 +104,10 @@ impl<'a> Keyspace<'a> {
     /// Reads a key's header, even if the key has expired.
     pub(super) fn stored_header(&self, key: &Bytes) -> Option<Object> {
         let header = Header::decode(self.draft.get(&header_row(key))?).ok()?;
-        Some(Object { key: key.clone(), header })
+        let is_packed = Pack::may_hold(header.kind, header.length)
+            && self.draft.supports(Feature::LargeRedis)
+            && self.draft.peek(&Pack::row(header.id)).is_some();
+        Some(Object { key: key.clone(), header, is_packed })
     }
 
     pub(super) fn find(&mut self, key: &Bytes) -> Option<Object> {
@@ -171,6 +180,10 @@ impl<'a> Keyspace<'a> {
 
     pub(super) fn remove(&mut self, object: &Object) {
         self.remove_header(object);
+        if object.is_packed {
+            self.draft.remove(Pack::row(object.id));
+            return;
+        }
         if !object.is_collection() {
             self.draft.remove(object.key.clone());
         }

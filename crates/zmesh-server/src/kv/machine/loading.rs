@@ -29,7 +29,7 @@ impl Keyspace<'_> {
             self.draft.put(element_row(id, part), value.clone());
         }
         let header = Header { id, expiry: Some(self.now + STAGED_TTL), ..Header::default() };
-        self.save(&Object { key, header });
+        self.save(&Object::new(key, header));
         true
     }
 
@@ -42,10 +42,7 @@ impl Keyspace<'_> {
         let Some(staged) = self.header(&staged_name(id)) else { return false };
         self.remove_header(&staged);
         self.delete(key);
-        self.save_as(
-            Object { key: key.clone(), header: Header { id, ..Header::default() } },
-            shape,
-        );
+        self.save_as(Object::new(key.clone(), Header { id, ..Header::default() }), shape, true);
         true
     }
 
@@ -56,9 +53,11 @@ impl Keyspace<'_> {
         elements: &[Element],
         trims: &[(Bytes, Bytes)],
     ) -> bool {
-        let Some(object) = self.header(key).filter(|it| it.kind == shape.kind) else {
+        let Some(mut object) = self.header(key).filter(|it| it.kind == shape.kind) else {
             return false;
         };
+        let was_packed = object.is_packed;
+        self.unpack(&mut object);
         for (part, value) in elements {
             match value {
                 Some(value) => self.draft.put(object.element(&[part]), value.clone()),
@@ -66,7 +65,7 @@ impl Keyspace<'_> {
             }
         }
         trims.iter().for_each(|(start, end)| self.draft.trim(object.id, start, end));
-        self.save_as(object, shape);
+        self.save_as(object, shape, was_packed && trims.is_empty());
         true
     }
 
@@ -74,9 +73,13 @@ impl Keyspace<'_> {
         &mut self,
         mut object: Object,
         CollectionShape { kind, length, head }: CollectionShape,
+        may_pack: bool,
     ) {
         let length = usize::try_from(length).unwrap_or(usize::MAX);
         object.header = Header { kind, length, head, ..object.header };
+        if may_pack {
+            self.try_pack(&mut object);
+        }
         if object.is_needed() { self.save(&object) } else { self.remove(&object) }
     }
 }

@@ -196,9 +196,12 @@ impl QuotaMeter {
     }
 }
 
-/// The id of the collection that a header describes, if it is one.
+/// The id of the elements or chunks that a header has, if any.
 pub(super) fn collection(header: &[u8]) -> Option<u64> {
-    Header::decode(header).ok().filter(Header::is_collection).map(|header| header.id)
+    Header::decode(header)
+        .ok()
+        .filter(|it| it.is_collection() || it.has_chunks())
+        .map(|header| header.id)
 }
 
 /// The name of a key in its Redis database.

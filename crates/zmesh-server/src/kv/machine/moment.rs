@@ -23,8 +23,9 @@ impl Moment {
         Self { time, logged: logged.now, is_ahead_of_log: Cell::new(false) }
     }
 
+    /// The features for a query, which changes nothing and so may use all.
     pub(super) fn features(&self) -> StoreFeatures {
-        StoreFeatures::at(self.time)
+        StoreFeatures::at(self.time, zmesh_base::feature::LEVEL_MAX)
     }
 
     pub(super) fn is_past(&self, expiry: Option<u64>) -> bool {

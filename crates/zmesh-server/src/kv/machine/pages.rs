@@ -2,13 +2,17 @@
 //!
 //! Pure.
 
+use std::ops::ControlFlow;
+
 use bytes::Bytes;
 
 use super::super::command::{
     Annotation, KeyRange, PAGE_BYTES_MAX, PAGE_LIMIT_MAX, Page, Selection,
 };
 use super::merge::directed;
+use super::version::Version;
 use super::view::{FoundKey, KeyView};
+use crate::kv::layout::{Pack, ROW_BYTES_MAX, Row};
 
 /// Maximum keys scanned for a page at a past revision.
 const SCANNED_MAX: usize = 4_096;
@@ -31,25 +35,20 @@ impl KeyView<'_> {
     ) -> (Page, Vec<Annotation>) {
         let (limit, bytes_max) = limits(selection.limit, selection.bytes_max);
         let page = Page { revision: self.revision, ..Page::default() };
+        let (bytes, annotations) = Default::default();
         let mut builder =
-            PageBuilder { selection, limit, bytes_max, bytes: 0, page, annotations: Vec::new() };
-        let (is_past, mut skipped) = (self.revision < self.store.revision, 0);
-        let parts = directed(parts.iter(), selection.is_reverse);
-        let keys = parts.flat_map(|part| self.range(part, selection.is_reverse));
-        for (scanned, (key, found)) in keys.enumerate() {
-            let is_enough = (is_past && scanned == SCANNED_MAX) || skipped == COUNTED_MAX;
-            if is_enough || found.is_some_and(|found| !builder.take(found)) {
-                builder.page.next = Some(Bytes::copy_from_slice(key));
-                break;
-            }
-            skipped += usize::from(found.is_none());
-        }
+            PageBuilder { view: self, selection, limit, bytes_max, bytes, page, annotations };
+        let next = builder.fill(parts).break_value();
+        // A bound has the size of a key. The reader skips the rows that it has.
+        let bytes_max = if selection.is_reverse { usize::MAX } else { ROW_BYTES_MAX };
+        builder.page.next = next.map(|next| next.slice(..next.len().min(bytes_max)));
         (builder.page, builder.annotations)
     }
 }
 
 /// A page that is being filled.
 struct PageBuilder<'a> {
+    view: KeyView<'a>,
     selection: &'a Selection,
     limit: usize,
     bytes_max: usize,
@@ -59,14 +58,45 @@ struct PageBuilder<'a> {
 }
 
 impl PageBuilder<'_> {
+    /// Adds the keys of these ranges. Breaks with the first one that the page lacks.
+    fn fill(&mut self, parts: &[KeyRange]) -> ControlFlow<Bytes> {
+        let (view, is_reverse) = (self.view, self.selection.is_reverse);
+        let (is_past, mut scanned, mut skipped) = (view.revision < view.store.revision, 0, 0);
+        for part in directed(parts.iter(), is_reverse) {
+            // A range may start among the elements that a pack stands for.
+            let pack = if let Row::Element { id, part: [_, ..] } = Row::of(&part.start) {
+                view.get(&Pack::row(id)).map(|pack| (pack.key, Some(pack)))
+            } else {
+                None
+            };
+            let (first, last) = if is_reverse { (None, pack) } else { (pack, None) };
+            for (key, found) in first.into_iter().chain(view.range(part, is_reverse)).chain(last) {
+                let is_enough = (is_past && scanned >= SCANNED_MAX) || skipped == COUNTED_MAX;
+                if let Some((id, pack)) = Pack::id_of(key).zip(found) {
+                    self.take_pack(id, pack.row, part)?;
+                } else if is_enough || found.is_some_and(|found| !self.take(found)) {
+                    return ControlFlow::Break(Bytes::copy_from_slice(key));
+                }
+                (scanned, skipped) = (scanned + 1, skipped + usize::from(found.is_none()));
+            }
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn take_pack(&mut self, id: u64, pack: &Version, range: &KeyRange) -> ControlFlow<Bytes> {
+        let rows = pack.unpacked(id).into_iter().filter(|row| range.contains(row.key()));
+        match directed(rows, self.selection.is_reverse).find(|row| !self.take(FoundKey::plain(row)))
+        {
+            Some(next) => ControlFlow::Break(Bytes::copy_from_slice(next.key())),
+            None => ControlFlow::Continue(()),
+        }
+    }
+
     /// Adds the next key, or returns false if the page is full.
     fn take(&mut self, found: FoundKey<'_>) -> bool {
         let page = &mut self.page;
-        let size = if self.selection.keys_only {
-            found.key.len() + ENTRY_BYTES
-        } else {
-            found.key.len() + found.row.value().len() + ENTRY_BYTES
-        };
+        let size = ENTRY_BYTES
+            + if self.selection.keys_only { found.key.len() } else { self.view.size(found) };
         let is_full = if self.selection.count_only {
             page.matched >= COUNTED_MAX as u64
         } else {
@@ -83,7 +113,7 @@ impl PageBuilder<'_> {
             page.entries.push(if self.selection.keys_only {
                 found.entry_without_value()
             } else {
-                found.entry()
+                self.view.entry(found)
             });
         }
         true

@@ -2,13 +2,15 @@
 //!
 //! Pure.
 
+use std::sync::atomic::Ordering;
+
 use bytes::Bytes;
 
 use super::events::Lens;
 use super::moment::Moment;
 use super::outbox::processed;
 use super::pages::ENTRY_BYTES;
-use super::restricted::{listed, notified, shows_feed};
+use super::restricted::{listed, notified, owner, shows_feed};
 use super::view::KeyView;
 use super::{KvMachine, capacity, failed};
 use crate::codec::{Encoding, Feature, Row};
@@ -92,6 +94,10 @@ impl KvMachine {
             Q::GetPolicy(it) => it.answer(|_| Ok(self.policy.definition.clone())),
 
             Q::QueryBatch(it) => return self.answer_batch(it.batch, restriction, moment),
+            Q::ReadSpooled(it) => {
+                it.answer(|it| Ok(self.spool.read(it.id, owner(restriction), it.offset)))
+            }
+            Q::CountLimited(it) => it.answer(|_| Ok(self.limited.load(Ordering::Relaxed))),
             Q::KillScript(it) if restriction.is_none() => it.answer(|_| Ok(self.kill_script())),
 
             Q::ListBacklogs(it) => it.answer(|it| Ok(reader.backlogs(it.after))),
@@ -166,21 +172,23 @@ struct KeyReader<'a> {
 impl KeyReader<'_> {
     fn value(&self, key: &[u8]) -> Result<Bytes, Failure> {
         let then = self.then();
-        let Some(found) = self.view(0, &then)?.get(key).filter(|_| !self.hides(key, 0)) else {
+        let view = self.view(0, &then)?;
+        let Some(found) = view.get(key).filter(|_| !self.hides(key, 0)) else {
             return Ok(Response::Absent { revision: self.machine.revision() }.encode());
         };
-        let value = found.value().ok_or(Failure::WrongType { kind: found.header.kind })?;
-        let (revision, value) = (found.row.revision, self.shown(Bytes::copy_from_slice(value)));
+        let value = view.value(found).ok_or(Failure::WrongType { kind: found.header.kind })?;
+        let (revision, value) = (found.row.revision, self.shown(value.into_owned().into()));
         let response = Response::Value { revision, value };
         Ok(self.encode::<GetValue>(&response, Vec::from_iter(found.annotation(0)), false))
     }
 
     fn entry(&self, key: &[u8], at: u64) -> Result<Bytes, Failure> {
         let (revision, then) = (self.machine.revision(), self.then());
-        let Some(found) = self.view(at, &then)?.get(key).filter(|_| !self.hides(key, at)) else {
+        let view = self.view(at, &then)?;
+        let Some(found) = view.get(key).filter(|_| !self.hides(key, at)) else {
             return Ok(self.encode::<GetEntry>(&Lookup::Absent { revision }, Vec::new(), false));
         };
-        let mut entry = found.entry();
+        let mut entry = view.entry(found);
         entry.value = self.shown(entry.value);
         let response = Lookup::Found { revision, entry };
         Ok(self.encode::<GetEntry>(&response, Vec::from_iter(found.annotation(0)), false))
@@ -193,13 +201,13 @@ impl KeyReader<'_> {
         let (mut page, mut bytes) = (Page { revision: view.revision, ..Page::default() }, 0);
         for key in &query.keys {
             let Some(found) = view.get(key) else { continue };
-            bytes += key.len() + found.row.value().len() + ENTRY_BYTES;
+            bytes += view.size(found) + ENTRY_BYTES;
             if bytes > PAGE_BYTES_MAX as usize && !page.entries.is_empty() {
                 page.next = Some(key.clone());
                 break;
             }
             annotations.extend(found.annotation(page.entries.len()));
-            page.entries.push(found.entry());
+            page.entries.push(view.entry(found));
             page.matched += 1;
         }
         Ok(self.encode::<GetEntries>(&page, annotations, page.next.is_some()))

@@ -9,7 +9,7 @@
 pub mod args;
 pub mod batch;
 pub mod commands;
-pub(super) mod cost;
+pub mod cost;
 mod db;
 pub mod glob;
 mod lookups;
@@ -39,6 +39,10 @@ pub(super) const REPLIES_BYTES: usize = 128 << 10;
 /// Maximum reply bytes per batch: one maximum-size value plus overhead.
 pub(super) const REPLIES_BYTES_MAX: usize = VALUE_BYTES_MAX + (32 << 10);
 const TOO_LARGE: Error = Error::new("ERR the reply would exceed 8 MiB: ask for less at a time");
+const TOO_LARGE_TO_SPOOL: Error = Error::new(
+    "ERR the reply would exceed a quarter of the store's limit: ask for less at a time, or raise \
+     --memory-max",
+);
 const FLUSH_TOO_LARGE: Error =
     Error::new("ERR too many keys to flush in a transaction: send the command outside MULTI");
 
@@ -47,12 +51,19 @@ pub(super) fn run(
     keyspace: Keyspace<'_>,
     batch: &RedisBatch,
     may_write: bool,
+    replies_bytes_max: usize,
     scripting: &mut Scripting,
 ) -> (Drafted, Outcome) {
     let mut db = Db::new(keyspace, batch.seed);
     db.is_query = !may_write;
     db.draft.database = batch.database.unwrap_or(0);
-    let mut replies = BatchReplies { is_resp3: batch.is_resp3, ..BatchReplies::default() };
+    let (is_resp3, allows_spooling) = (batch.is_resp3, batch.allows_spooling);
+    let mut replies = BatchReplies {
+        is_resp3,
+        allows_spooling,
+        bytes_max: replies_bytes_max,
+        ..BatchReplies::default()
+    };
     let end = match &batch.watched {
         None => pipeline(&mut db, &batch.commands, may_write, &mut replies, scripting),
         Some(watched) => {
@@ -67,12 +78,18 @@ pub(super) fn run(
             end
         }
     };
+    // Only a command can spool its replies.
+    let end = if replies.has_overflowed && allows_spooling && !may_write {
+        replies.all.clear();
+        BatchEnd::Writes
+    } else {
+        end
+    };
     let (numbered, published) = (db.numbered, std::mem::take(&mut scripting.published));
     let lookups = if batch.database.is_some() { db.lookups.counts } else { [0; 2] };
-    (
-        db.keyspace.draft.finish(),
-        Outcome { replies: replies.all, numbered, end, published, lookups },
-    )
+    let mut drafted = db.keyspace.draft.finish();
+    drafted.was_limited |= replies.has_overflowed && end != BatchEnd::Writes;
+    (drafted, Outcome { replies: replies.all, numbered, end, published, lookups })
 }
 
 /// Runs a pipeline, in which each command is atomic on its own.
@@ -106,6 +123,7 @@ fn pipeline(
             };
         }
         if let Err(limit) = reply.and_then(|reply| replies.push(&reply)) {
+            replies.has_overflowed &= replies.all.is_empty();
             db.draft.roll_back(mark);
             scripting.published.truncate(published);
             // The command reached a batch limit. If it was the first in the batch, reply with the
@@ -138,7 +156,7 @@ fn transaction(
             replies.push(&call(db, words, Some(scripting))?)?;
             match (db.end == BatchEnd::Again, db.draft.supports(Feature::ExtendedRedis)) {
                 (false, _) => Ok(()),
-                (true, false) => Err(DraftLimit::Work.error()),
+                (true, false) => Err(db.error(DraftLimit::Work)),
                 (true, true) => Err(FLUSH_TOO_LARGE),
             }
         })
@@ -157,6 +175,7 @@ fn call(
     words: &[Bytes],
     scripting: Option<&mut Scripting>,
 ) -> Result<Reply, Error> {
+    db.draft.begin_command();
     let mark = db.draft.mark();
     (db.end, db.priority) = (BatchEnd::Done, SpacePriority::Ordinary);
     let reply = commands::find(words).and_then(|command| {
@@ -186,21 +205,33 @@ fn call(
 #[derive(Default)]
 struct BatchReplies {
     is_resp3: bool,
+    allows_spooling: bool,
     all: Vec<Bytes>,
     bytes: usize,
+    bytes_max: usize,
+    /// Whether the first command or the transaction has failed for the size of its replies.
+    has_overflowed: bool,
     buffer: BytesMut,
 }
 
 impl BatchReplies {
     fn push(&mut self, reply: &Reply) -> Result<(), Error> {
+        if let Reply::Encoded(encoded) = reply {
+            return self.push_encoded(encoded.clone());
+        }
         if self.buffer.capacity() < 256 {
             self.buffer = BytesMut::with_capacity(4_096);
         }
         reply.write(self.is_resp3, &mut self.buffer);
         let encoded = self.buffer.split().freeze();
+        self.push_encoded(encoded)
+    }
+
+    fn push_encoded(&mut self, encoded: Bytes) -> Result<(), Error> {
         let bytes = self.bytes + size_of::<u32>() + encoded.len();
-        if bytes > REPLIES_BYTES_MAX {
-            return Err(TOO_LARGE);
+        if bytes > self.bytes_max {
+            self.has_overflowed = true;
+            return Err(if self.allows_spooling { TOO_LARGE_TO_SPOOL } else { TOO_LARGE });
         }
         self.bytes = bytes;
         self.all.push(encoded);

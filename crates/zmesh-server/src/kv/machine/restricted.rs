@@ -179,6 +179,11 @@ fn collections<'a>(view: KeyView<'a>, keys: &'a Ranges) -> impl Iterator<Item = 
     rows.filter_map(|(_, header)| collection(header?.value()))
 }
 
+/// The owner of what the caller creates; 0 if it is unrestricted.
+pub(super) fn owner(restriction: Option<&Restriction>) -> u64 {
+    restriction.map_or(0, |it| it.owner)
+}
+
 pub(super) fn denied(failure: Failure) -> Response {
     Response::Failed { operation: DENIED, failure }
 }

@@ -8,7 +8,7 @@ use super::KvMachine;
 use super::redis::batch::{BatchEnd, Outcome};
 use super::redis::commands::NO_LUA;
 use crate::codec::Row;
-use crate::kv::table::{RunPrepared, RunScripted};
+use crate::kv::table::{RunPrepared, RunScripted, RunSpooledPrepared, RunSpooledScripted};
 use crate::replica::Stage;
 
 #[cfg(feature = "lua")]
@@ -16,9 +16,9 @@ mod preparer;
 pub(super) mod rehearsal;
 
 pub(super) fn stage(command: &[u8]) -> Stage {
-    if RunPrepared::matches(command) {
+    if RunPrepared::matches(command) || RunSpooledPrepared::matches(command) {
         Stage::Prepared
-    } else if RunScripted::matches(command) {
+    } else if RunScripted::matches(command) || RunSpooledScripted::matches(command) {
         Stage::Unprepared
     } else {
         Stage::Plain

@@ -7,6 +7,7 @@
 //!           | in version 4: ceiling u64, twice
 //!           | leases u64 | lease... | versions u64 | version...
 //!           | if bit 7 of the version is set: bytes u64 | the access policy as JSON
+//!           | if bit 5 of the version is set: the spool
 //! lease     id u64 | time to live in ms u64 | kept u64 | from version 3: deadline u64
 //!           | if bit 6 of the version is set: owner u64
 //! version   key bytes u32 | value bytes u32 | revision u64 | created u64 | version u64 | lease u64
@@ -30,12 +31,13 @@ use super::super::command::{Eviction, KEY_BYTES_MAX, Limits, LogTime, VALUE_BYTE
 use super::index::StoreIndex;
 use super::key::Key;
 use super::leases::{LEASE_TTL_MAX, LEASE_TTL_MIN, LeaseTable, LeaseTerms};
+use super::spool::Spool;
 use super::store::KeyStore;
 use super::timers::ExpiryTimer;
 use super::version::{Version, VersionMetadata, VersionNumbers};
 use super::{KvMachine, policy};
 use crate::cow::Map;
-use crate::kv::layout::ROW_BYTES_MAX;
+use crate::kv::layout::LONG_ROW_BYTES_MAX;
 use crate::replica::{Image, InvalidSnapshot};
 
 /// The versions of the format.
@@ -46,16 +48,21 @@ const CAPPED: u8 = 4;
 const WITH_POLICY: u8 = 0x80;
 /// Added to the version if a lease has an owner.
 const WITH_OWNERS: u8 = 0x40;
+/// Added to the version if the [spool](super::spool) has anything.
+const WITH_SPOOL: u8 = 0x20;
 
 /// Takes a snapshot that shares its data with the live store.
 pub(super) fn image(machine: &KvMachine) -> Image {
     let (store, leases) = (machine.store.clone(), machine.leases.open.clone());
     let (time, eviction) = (machine.time, machine.index.eviction());
     let table = Some(Arc::clone(&machine.policy)).filter(|table| table.definition.revision > 0);
-    let flags = if table.is_some() { WITH_POLICY } else { 0 };
+    let spool = Some(machine.spool.clone()).filter(|spool| !spool.is_empty());
+    let flags =
+        table.as_ref().map_or(0, |_| WITH_POLICY) | spool.as_ref().map_or(0, |_| WITH_SPOOL);
     Box::new(move |out| {
         write(&store, &leases, time, eviction, flags, out)?;
-        table.as_ref().map_or(Ok(()), |table| policy::write(table, out))
+        table.iter().try_for_each(|table| policy::write(table, out))?;
+        spool.iter().try_for_each(|spool| spool.write(out))
     })
 }
 
@@ -114,7 +121,8 @@ pub(super) fn read(input: &mut dyn Read) -> Result<KvMachine, InvalidSnapshot> {
     input.read_exact(&mut format)?;
     let has_policy = format[0] & WITH_POLICY != 0;
     let has_owners = format[0] & WITH_OWNERS != 0;
-    format[0] &= !(WITH_POLICY | WITH_OWNERS);
+    let has_spool = format[0] & WITH_SPOOL != 0;
+    format[0] &= !(WITH_POLICY | WITH_OWNERS | WITH_SPOOL);
     let is_timed = matches!(format, [TIMED | CAPPED]);
     if !is_timed && format != [UNTIMED] {
         return Err(InvalidSnapshot::new("unknown version"));
@@ -138,6 +146,9 @@ pub(super) fn read(input: &mut dyn Read) -> Result<KvMachine, InvalidSnapshot> {
     read_versions(input, &mut machine)?;
     if has_policy {
         machine.policy = Arc::new(policy::read(input)?);
+    }
+    if has_spool {
+        machine.spool = Spool::restore(input)?;
     }
     ensure(input.read(&mut [0])? == 0, "trailing bytes")?;
     machine.index = StoreIndex::of(&machine.store, eviction);
@@ -178,7 +189,8 @@ fn read_versions(input: &mut dyn Read, machine: &mut KvMachine) -> Result<(), In
     let (mut last, mut changes) = (None::<Version>, Vec::new());
     let is_timed = machine.time.now > 0;
     for _ in 0..number(input)? {
-        let version = read_version(input, if is_timed { ROW_BYTES_MAX } else { KEY_BYTES_MAX })?;
+        let version =
+            read_version(input, if is_timed { LONG_ROW_BYTES_MAX + 1 } else { KEY_BYTES_MAX })?;
         let store = &mut machine.store;
         ensure(version.revision <= store.revision, "a change is after the latest revision")?;
         let is_change = version.revision > store.first;
@@ -214,7 +226,8 @@ fn attach(leases: &mut LeaseTable, last: &Version) -> Result<(), InvalidSnapshot
 
 fn read_version(input: &mut dyn Read, key_bytes_max: usize) -> Result<Version, InvalidSnapshot> {
     let (key_bytes, value_bytes) = (length(input)?, length(input)?);
-    let is_valid = (1..=key_bytes_max).contains(&key_bytes) && value_bytes <= VALUE_BYTES_MAX;
+    let is_valid = (1..=key_bytes_max).contains(&key_bytes)
+        && value_bytes <= key_bytes_max.max(VALUE_BYTES_MAX);
     ensure(is_valid, "invalid key or value length")?;
     let (revision, created) = (number(input)?, number(input)?);
     let (version, lease) = (number(input)?, number(input)?);

@@ -215,6 +215,14 @@ impl KeyStore {
         }
     }
 
+    /// Sets or removes a current key without any history or accounting, in a scratch copy.
+    pub(super) fn overwrite(&mut self, key: &[u8], value: Option<&[u8]>) {
+        let Some(value) = value else { return drop(self.live.remove(key)) };
+        let numbers = VersionNumbers { revision: 1, created: 1, version: 1, lease: 0 };
+        let version = Version::new(Key::new(key), value, numbers);
+        self.live.insert(version.key.clone(), LatestChange::given(version));
+    }
+
     /// Stores a new version of a key, built by `make` from the current one.
     fn put(&mut self, key: &[u8], make: impl FnOnce(Option<&Version>) -> Version) -> HistoryEvent {
         let number = self.events.next();

@@ -23,6 +23,7 @@ mod costs;
 mod databases;
 mod expiry;
 mod keys;
+mod large;
 mod model;
 mod notifications;
 mod outbox;

@@ -288,6 +288,8 @@ impl<'a> Transactor<'a> {
             Bytes::new()
         } else if object.is_collection() {
             object.kind.describe(object.length as u64)
+        } else if object.has_chunks() {
+            self.keys.value_of(key).into_owned().into()
         } else {
             Bytes::copy_from_slice(draft.get(&row)?)
         };
@@ -346,7 +348,7 @@ fn check(view: KeyView<'_>, conditions: &[Condition]) -> Result<Option<Unmet>, R
     let mut unmet = None;
     for (number, condition) in conditions.iter().enumerate() {
         let present = view.get(condition.key());
-        if holds(present, condition) {
+        if holds(view, present, condition) {
             continue;
         }
         if let Condition::Held { .. } = condition {
@@ -359,7 +361,7 @@ fn check(view: KeyView<'_>, conditions: &[Condition]) -> Result<Option<Unmet>, R
     Ok(unmet)
 }
 
-fn holds(present: Option<FoundKey<'_>>, condition: &Condition) -> bool {
+fn holds<'a>(view: KeyView<'a>, present: Option<FoundKey<'a>>, condition: &Condition) -> bool {
     let row = present.map(|found| found.row);
     match condition {
         Condition::Absent { .. } => row.is_none(),
@@ -375,7 +377,8 @@ fn holds(present: Option<FoundKey<'_>>, condition: &Condition) -> bool {
             comparison.holds(found, *number)
         }
         Condition::Value { is_equal, value, .. } => {
-            (present.and_then(|found| found.value()) == Some(&value[..])) == *is_equal
+            (present.and_then(|found| view.value(found)).as_deref() == Some(&value[..]))
+                == *is_equal
         }
     }
 }

@@ -34,6 +34,7 @@ impl KvMachine {
         let is_step = stamp.step.is_some() || self.is_first_stamp;
         self.time.now = self.time.now.max(stamp.time);
         self.pins.expire(self.time.now, &self.store);
+        self.spool.expire(self.time.now);
         if is_step {
             self.time.ahead = stamp.step.unwrap_or(0).min(self.time.now);
             self.leases.restart(Timing {
@@ -85,7 +86,8 @@ impl KvMachine {
         if after == 0 && (self.index.garbage > 0 || needs_first_tick) {
             Some(1)
         } else {
-            self.index.timers.next(after).into_iter().chain(self.next_delayed(after)).min()
+            let others = self.next_delayed(after).into_iter().chain(self.spool.next_expiry(after));
+            others.chain(self.index.timers.next(after)).min()
         }
     }
 }

@@ -8,7 +8,7 @@ use std::ops::Deref;
 use triomphe::ThinArc;
 
 use super::key::Key;
-use crate::kv::layout::SCRIPTS;
+use crate::kv::layout::{Pack, SCRIPTS};
 
 /// The bytes charged per version in addition to its key and value; roughly its memory overhead.
 const OVERHEAD: u64 = 100;
@@ -58,6 +58,14 @@ impl Version {
         const LINE: usize = 64;
         let lines = self.value().iter().step_by(LINE).take(3).chain(self.value().last());
         black_box(lines.fold(self.revision, |sum, byte| sum ^ u64::from(*byte)));
+    }
+
+    /// The element rows of the collection `id` that this version of its pack stands for.
+    pub(super) fn unpacked(&self, id: u64) -> Vec<Self> {
+        let VersionMetadata { revision, created, version, lease, .. } = **self;
+        let numbers = VersionNumbers { revision, created, version, lease };
+        let rows = Pack::decode(self.value()).into_iter().flat_map(|pack| pack.elements(id));
+        rows.map(|(row, value)| Self::new(Key::new(&row), value, numbers)).collect()
     }
 
     pub(super) fn is_clear(&self) -> bool {

@@ -2,6 +2,8 @@
 //!
 //! Pure.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 
 use super::merge::merged;
@@ -79,6 +81,20 @@ impl<'a> KeyView<'a> {
         self.range(range, false).filter_map(|(_, found)| Some(found?.key))
     }
 
+    /// The value of a string.
+    pub(super) fn value(&self, found: FoundKey<'a>) -> Option<Cow<'a, [u8]>> {
+        (!found.header.is_collection()).then(|| self.store.value_at(found.row, self.revision))
+    }
+
+    pub(super) fn entry(&self, found: FoundKey<'_>) -> Entry {
+        found.entry(self.store, self.revision)
+    }
+
+    /// About the size of a key with its value.
+    pub(super) fn size(&self, found: FoundKey<'_>) -> usize {
+        found.key.len() + self.store.length_at(found.row, self.revision)
+    }
+
     fn row(&self, name: &[u8]) -> Option<&'a Version> {
         if self.revision == self.store.revision {
             self.store.get(name)
@@ -110,14 +126,13 @@ impl<'a> FoundKey<'a> {
         Some(Self { key, row, header })
     }
 
-    /// The value of a string.
-    pub(super) fn value(&self) -> Option<&'a [u8]> {
-        (!self.header.is_collection()).then(|| self.row.value())
-    }
-
-    pub(super) fn entry(&self) -> Entry {
-        let describe = || self.header.kind.describe(self.header.length as u64);
-        let value = self.value().map_or_else(describe, Bytes::copy_from_slice);
+    /// The entry of a key that was found at this revision.
+    pub(super) fn entry(&self, store: &KeyStore, revision: u64) -> Entry {
+        let value = if self.header.is_collection() {
+            self.header.kind.describe(self.header.length as u64)
+        } else {
+            store.value_at(self.row, revision).into_owned().into()
+        };
         Entry { value, ..self.entry_without_value() }
     }
 
@@ -135,7 +150,8 @@ impl<'a> FoundKey<'a> {
     /// The key's attributes as the entry at `position` of a response, unless it has none.
     pub(super) fn annotation(&self, position: usize) -> Option<Annotation> {
         let Header { kind, expiry, length, .. } = self.header;
-        let (position, length) = (u32::try_from(position).ok()?, length as u64);
+        let length = if kind == Kind::String { 0 } else { length as u64 };
+        let position = u32::try_from(position).ok()?;
         (kind != Kind::String || expiry.is_some()).then_some(Annotation {
             position,
             kind,

@@ -246,10 +246,9 @@ impl CarriedChanges {
                 self.reset(change.revision());
                 break;
             }
-            if let Some((expiry, event)) = store.event_of(change, &query, *lens, &mut owners) {
-                bytes += size(&event) + expiry.as_ref().map_or(0, size);
-                newest.extend([event].into_iter().chain(expiry));
-            }
+            let events = store.events_of(change, &query, *lens, &mut owners);
+            bytes += events.iter().map(size).sum::<usize>();
+            newest.extend(events.into_iter().rev());
         }
         self.bytes += bytes;
         self.events.extend(newest.into_iter().rev());

@@ -5,9 +5,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use zmesh_base::limit::{PACK_BYTES, PACK_ELEMENTS};
 
 use crate::kv::command::LogTime;
-use crate::kv::layout::{ELEMENTS, HEADERS, Header, element_row, score_part};
+use crate::kv::layout::{ELEMENTS, HEADERS, Header, Pack, element_row, score_part};
 use crate::kv::{Entry, Kind, Page};
 
 /// What the store counts for a row in addition to its name and value.
@@ -120,10 +121,34 @@ pub(crate) fn collection_cost(name_bytes: usize) -> u64 {
     (HEADERS.len() + name_bytes + HEADER_BYTES + ROW_OVERHEAD) as u64
 }
 
-/// The bytes that an element counts against the store's limit.
-pub(crate) fn element_cost(element: &StoredElement) -> u64 {
-    let (part, value) = element;
-    (ELEMENTS.len() + size_of::<u64>() + part.len() + value.len() + ROW_OVERHEAD) as u64
+/// The bytes that the elements of one collection count against the store's limit.
+#[derive(Debug, Default)]
+pub(crate) struct ElementsCost {
+    of_rows: u64,
+    /// The first ones, as long as they may fit into a pack.
+    first: Vec<StoredElement>,
+    count: usize,
+}
+
+impl ElementsCost {
+    pub(crate) fn add(&mut self, element: &StoredElement) {
+        self.of_rows += row_cost(element.0.len() + element.1.len());
+        self.count += 1;
+        if self.count <= 2 * PACK_ELEMENTS && element.0.len() + element.1.len() <= PACK_BYTES {
+            self.first.push(element.clone());
+        }
+    }
+
+    pub(crate) fn total(&self, kind: Kind, has_packs: bool) -> u64 {
+        let first = self.first.iter().map(|(part, value)| (&part[..], &value[..]));
+        let pack =
+            (has_packs && self.first.len() == self.count).then(|| Pack::of_elements(kind, first));
+        pack.flatten().map_or(self.of_rows, |pack| row_cost(pack.len()))
+    }
+}
+
+fn row_cost(bytes: usize) -> u64 {
+    (ELEMENTS.len() + size_of::<u64>() + bytes + ROW_OVERHEAD) as u64
 }
 
 #[cfg(test)]

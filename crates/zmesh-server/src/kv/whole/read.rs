@@ -10,13 +10,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::{OnceCell, oneshot};
 use tokio::task::{JoinHandle, JoinSet};
+use zmesh_base::feature::Feature;
 
 use super::key::{
-    Key, KeyContent, KeyRows, StoredElement, Trims, collection_cost, element_cost, string_cost,
+    ElementsCost, Key, KeyContent, KeyRows, StoredElement, Trims, collection_cost, string_cost,
 };
 use crate::kv::command::LogTime;
 use crate::kv::layout::{
-    ELEMENTS, HEADERS, Header, Row, TRIMS, element_row, header_row, header_rows, string_rows,
+    ELEMENTS, HEADERS, Header, Row, TRIMS, element_row, header_row, header_rows, score_part,
+    string_rows,
 };
 use crate::kv::{
     Entry, Error, InvalidCommand, KEY_BYTES_MAX, KeyRange, Kind, Kv, List, PAGE_BYTES_MAX, Page,
@@ -64,11 +66,14 @@ pub(crate) struct Keys {
     has_shadowed: bool,
 }
 
-/// The elements of a collection, in the order of their parts.
+/// The elements of a collection, in the order of their parts. A sorted set's index is not read: each
+/// member is followed by its entry, because long ones may differ only beyond the length of a bound.
 #[derive(Debug)]
 pub(crate) struct Elements {
     header: Header,
     rows: Rows,
+    /// The entry in the score index for the member that was returned last.
+    index: Option<StoredElement>,
 }
 
 /// The rows of some ranges, in order.
@@ -113,13 +118,13 @@ impl PinnedView {
     /// The elements of a collection. A string has none.
     pub(crate) fn elements(&self, key: &Key) -> Elements {
         let KeyContent::Collection { header, first } = &key.value else {
-            return Elements { header: Header::default(), rows: self.rows([]) };
+            return Elements { header: Header::default(), rows: self.rows([]), index: None };
         };
         let mut rows = self.rows([element_rows(header)]);
         if let Some(first) = first {
             rows.accept(first.clone());
         }
-        Elements { header: *header, rows }
+        Elements { header: *header, rows, index: None }
     }
 
     /// Whether the range has a collection or a key that expires. `is_wanted` selects the keys.
@@ -200,11 +205,13 @@ impl PinnedView {
         if let KeyContent::String(value) = &key.value {
             return Ok(string_cost(key.name.len(), value.len(), key.expires_at.is_some()));
         }
-        let (mut elements, mut cost) = (self.elements(key), collection_cost(key.name.len()));
+        let (mut elements, mut cost) = (self.elements(key), ElementsCost::default());
         while let Some(element) = elements.next().await? {
-            cost += element_cost(&element);
+            cost.add(&element);
         }
-        Ok(cost)
+        let KeyContent::Collection { header, .. } = &key.value else { return Ok(0) };
+        let has_packs = Feature::LargeRedis.is_enabled_at(self.rows.client().agreed_level());
+        Ok(collection_cost(key.name.len()) + cost.total(header.kind, has_packs))
     }
 
     /// Lists the rows in a range. A row's name may be longer than a bound, so the list may also have
@@ -325,10 +332,16 @@ impl Keys {
 
 impl Elements {
     pub(crate) async fn next(&mut self) -> Result<Option<StoredElement>, Error> {
+        if let Some(index) = self.index.take() {
+            return Ok(Some(index));
+        }
         while let Some(row) = self.rows.next().await? {
             let element = (row.key.slice(ELEMENTS.len() + size_of::<u64>()..), row.value);
             if !element.0.is_empty() && !self.rows.view.trims().await?.hide(&self.header, &element)
             {
+                let is_scored = self.header.kind == Kind::SortedSet;
+                let index = is_scored.then(|| score_part(&element.0, &element.1)).flatten();
+                self.index = index.map(|part| (part.into(), Bytes::new()));
                 return Ok(Some(element));
             }
         }
@@ -347,7 +360,8 @@ impl Rows {
             let Some(range) = self.ranges.front().cloned() else { break };
             let page = self.view.list(range.clone()).await?;
             // More than a page of rows differ only beyond the length of a bound.
-            if page.next.as_ref().is_some_and(|next| *next <= range.start) {
+            let has_new = page.entries.iter().any(|row| range.contains(&row.key));
+            if !has_new && page.next.as_ref().is_some_and(|next| *next <= range.start) {
                 return Err(InvalidCommand::Key.into());
             }
             self.accept(page);
@@ -358,15 +372,22 @@ impl Rows {
     /// Accepts the next page of the first range.
     fn accept(&mut self, page: Page) {
         let Some(range) = self.ranges.pop_front() else { return };
-        if let Some(next) = page.next.filter(|next| range.contains(next)) {
+        self.page = page.entries.into_iter().filter(|row| range.contains(&row.key)).collect();
+        // The name of a long row is cut off in `next`, which may then precede the rows of this page.
+        let read = self.page.back().map(|last| KeyRange::key(last.key.clone()).end);
+        if let Some(next) = page.next.map(|next| next.max(read.unwrap_or_default()))
+            && range.contains(&next)
+        {
             self.ranges.push_front(range.starting_at(&next, false));
         }
-        self.page = page.entries.into_iter().filter(|row| range.contains(&row.key)).collect();
     }
 }
 
 fn element_rows(header: &Header) -> KeyRange {
-    KeyRange::prefix(element_row(header.id, &[]))
+    KeyRange::prefix(element_row(
+        header.id,
+        if header.kind == Kind::SortedSet { b"m" } else { b"" },
+    ))
 }
 
 /// Runs operations with limited concurrency, and returns their results in order.

@@ -11,6 +11,7 @@ use std::mem::take;
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_base::feature::Feature;
 
 use super::key::{Key, KeyContent, StoredElement};
 use super::read::PinnedView;
@@ -107,6 +108,7 @@ impl Writer {
         let id = |step: &Step| if let Step::Publish { id, .. } = step { Some(*id) } else { None };
         let published: Vec<_> = self.steps.iter().filter_map(id).collect();
         edit.then.append(&mut self.steps);
+        self.require_level(&edit.then).await?;
         let settled = Txn::of_edit(&self.kv, edit).await?;
         if let Some(unmet) = settled.unmet {
             return Err(Error::Conflict { current: unmet.current });
@@ -152,7 +154,9 @@ impl Writer {
         let bytes = element_size(&element.0, Some(&element.1));
         if staged.bytes > 0 && staged.bytes + bytes > STAGE_BYTES_MAX {
             self.staged.insert(staged.id);
-            self.kv.txn().then_step(staged.take()).await?;
+            let step = staged.take();
+            self.require_level(std::slice::from_ref(&step)).await?;
+            self.kv.txn().then_step(step).await?;
         }
         staged.elements.push(element);
         staged.bytes += bytes;
@@ -173,6 +177,13 @@ impl Writer {
                 return;
             }
         }
+    }
+
+    async fn require_level(&self, steps: &[Step]) -> Result<(), Error> {
+        if steps.iter().any(Step::has_long_part) {
+            zmesh_node::__private::require(&self.kv, Feature::LargeRedis).await?;
+        }
+        Ok(())
     }
 
     /// The number of pushes that are known to be applied.

@@ -1,10 +1,10 @@
 //! `zmesh log queue`: makes a topic a job queue, and shows what keeps its records.
 
 use serde_json::json;
-use zmesh::log::{QueueOptions, QueueStatus};
+use zmesh::log::{HolderKind, QueueOptions, QueueStatus};
 
 use super::LogSession;
-use crate::cli::output::failure::Failure;
+use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::{Connect, Context};
 
 /// Subcommands of `zmesh log queue`.
@@ -64,10 +64,18 @@ pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Fail
         Command::Disable(_) => session.change(topic.existing().configure_queue(plain)).await?,
         Command::Release(ReleaseArgs { copy, .. }) => {
             let release = async {
+                let holder = topic.queue_status().await?.held_by;
+                if !holder.is_some_and(|it| it.kind == HolderKind::Copy && it.name == *copy) {
+                    return Ok(None);
+                }
                 topic.release_hold(copy).await?;
-                topic.queue_status().await
+                topic.queue_status().await.map(Some)
             };
-            session.change(release).await?
+            session.change(release).await?.ok_or_else(|| {
+                let message = format!("no dump or mirror named {copy} holds {} back", args.topic);
+                let next = format!("see `zmesh log queue status {}`", args.topic);
+                Failure::new(Exit::Refused, message).next(next)
+            })?
         }
         Command::Status(_) => session.read(topic.queue_status()).await.map_err(Failure::unread)?,
     };

@@ -59,8 +59,10 @@ impl<'a> Draft<'a> {
             match run {
                 _ if skip >= run.len() => skip -= run.len(),
                 RowRun::Drafted(row) => return Some(row),
-                RowRun::Stored(at) if is_reverse => return self.store.key_at(at.end - 1 - skip),
-                RowRun::Stored(at) => return self.store.key_at(at.start + skip),
+                RowRun::Stored(at) if is_reverse => {
+                    return self.layers().0.key_at(at.end - 1 - skip);
+                }
+                RowRun::Stored(at) => return self.layers().0.key_at(at.start + skip),
             }
         }
         None
@@ -100,19 +102,21 @@ impl<'a> Draft<'a> {
         is_reverse: bool,
     ) -> impl Iterator<Item = RowRun<'_>> + use<'_, 'a> {
         let (start, end) = (&rows.start[..], &rows.end[..]);
-        let position = |row: &[u8]| self.store.key_position(row).unwrap_or_else(identity);
-        let mut rest = self.spend(STEP).then(|| position(start)..position(end));
-        let changes = self.changes.range::<[u8], _>((Bound::Included(start), Bound::Excluded(end)));
+        let (store, changes) = self.layers();
+        let position = |row: &[u8]| store.key_position(row).unwrap_or_else(identity);
+        let mut rest = self.visit(STEP).then(|| position(start)..position(end));
+        let changes = changes.range::<[u8], _>((Bound::Included(start), Bound::Excluded(end)));
         let (mut changes, mut drafted) = (directed(changes, is_reverse), None);
         from_fn(move || {
             if let Some(row) = drafted.take() {
                 return Some(RowRun::Drafted(row));
             }
             let Range { start, end } = rest.take()?;
-            let Some((row, new)) = changes.next().filter(|_| self.spend(STEP)) else {
+            let Some((row, new)) = changes.next().filter(|_| self.visit(STEP)) else {
                 return Some(RowRun::Stored(start..end));
             };
-            let (before, after) = match self.store.key_position(row) {
+            self.passed.set(self.passed.get() + 1);
+            let (before, after) = match store.key_position(row) {
                 Ok(at) => (start..at, at + 1..end),
                 Err(at) => (start..at, at..end),
             };

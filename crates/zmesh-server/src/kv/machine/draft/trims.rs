@@ -157,9 +157,9 @@ impl<'a> Draft<'a> {
     fn trim_at(&self, id: u64, part: &[u8]) -> Option<TrimmedParts> {
         let before = KeyRange::between(trim_row(id, &[]), trim_row(id, &[part, &[0]].concat()));
         // Trims are transient, so they must not push a command over its work budget.
-        let work = self.work.get();
+        let work = self.budget.work.get();
         let last = self.stored_range(&before, true).next();
-        self.work.set(work);
+        self.budget.work.set(work);
         let (row, end) = last.filter(|(_, end)| part < *end)?;
         TrimmedParts::of(row, end)
     }

@@ -44,6 +44,18 @@ impl RightsCheck<'_, '_> {
         Ok(Some(encode(&batch)))
     }
 
+    /// Checks a use of the spool, in which each caller sees only its own contents.
+    pub(super) fn spool(&mut self) -> Result<(), Denied> {
+        self.restrict();
+        let verb = if self.rights().overlaps_range(Write, b"", b"") { Write } else { Read };
+        self.inspection.require_some(verb, b"", b"")
+    }
+
+    /// Lets the state machine check a spooled batch, and returns the seed for it.
+    pub(super) fn spooled(&mut self, seed: u64) -> Result<u64, Denied> {
+        self.script(&[]).map(|()| self.inspection.scramble(seed))
+    }
+
     /// Returns how many of the commands may run.
     fn pipeline(&mut self, commands: &[Vec<Bytes>], may_write: bool) -> Result<usize, Denied> {
         for (number, words) in commands.iter().enumerate() {

@@ -45,6 +45,8 @@ impl RightsCheck<'_, '_> {
             }
             // Every node follows the policy.
             Q::GetPolicy(_) | Q::GetState(_) | Q::GetStoredPolicy(_) | Q::GetUsage(_) => Ok(()),
+            Q::CountLimited(_) => Ok(()),
+            Q::ReadSpooled(_) => self.spool(),
             Q::QueryBatch(it) => {
                 return self.batch(RedisBatch::from_bytes(it.batch), false, RedisBatch::encode);
             }

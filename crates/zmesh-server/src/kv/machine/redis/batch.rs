@@ -2,8 +2,9 @@
 //!
 //! ```text
 //! batch     10 | now u64 | seed u64 | mode u8 | transaction u8 | if so: numbered | list of words
-//! mode      RESP3 + 2 * (0, or 1 + database)
+//! mode      RESP3 + 2 * (0, or 1 + database) + 128 if it allows spooling
 //! outcome   11 | replies: words | numbered | end | published: list of words | lookups
+//!           or, if that is in the spool: 29 | id u64 | bytes u64
 //! lookups   hits u32 | misses u32
 //! end       0 done | 1 writes | 2 again | 3 conflict | 4 error: value | 5 ms u64 | keys: words | words
 //! words     list of values
@@ -27,6 +28,10 @@ pub(super) type Words = List<Value>;
 type Numbered = List<(Plain, Value)>;
 
 const OUTCOME: u8 = 11;
+const SPOOLED: u8 = 29;
+const ALLOWS_SPOOLING: u8 = 128;
+/// The size of the parts in which a batch or an outcome travels if it is larger than a message.
+pub const PART_BYTES: usize = 1 << 20;
 
 /// Commands from one connection, in order.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -42,6 +47,25 @@ pub struct RedisBatch {
     /// For a transaction, the versions that the watched keys must still have.
     pub watched: Option<Vec<(u64, Bytes)>>,
     pub commands: Vec<Vec<Bytes>>,
+    /// Whether the port can read a [`SpooledOutcome`]. It is refused below feature level 5.
+    pub allows_spooling: bool,
+}
+
+/// The response instead of an [`Outcome`] that is larger than a message.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Wire)]
+pub struct SpooledOutcome {
+    pub id: u64,
+    pub bytes: u64,
+}
+
+impl SpooledOutcome {
+    pub(crate) fn encode(&self) -> Bytes {
+        Tagged::<SPOOLED>::encode(self)
+    }
+
+    pub fn decode(input: &Bytes) -> Option<Self> {
+        input.starts_with(&[SPOOLED]).then(|| Tagged::<SPOOLED>::decode(input.clone()).ok())?
+    }
 }
 
 /// The result of running a batch.
@@ -117,8 +141,8 @@ impl RedisBatch {
         Tagged::<{ RunBatch::OPCODE[0] }>::decode(input)
     }
 
-    fn encode_after(&self, opcode: &[u8]) -> Bytes {
-        let mut out = BytesMut::with_capacity(2 + self.size());
+    pub(crate) fn encode_after(&self, opcode: &[u8]) -> Bytes {
+        let mut out = BytesMut::with_capacity(opcode.len() + 2 + self.size());
         out.extend_from_slice(opcode);
         out.extend_from_slice(RunBatch::OPCODE);
         self.write(&mut out);
@@ -135,19 +159,21 @@ impl Wire for RedisBatch {
 
     fn write(&self, out: &mut BytesMut) {
         [self.now, self.seed].write(out);
-        out.put_u8(u8::from(self.is_resp3) + 2 * self.database.map_or(0, |it| 1 + it));
+        let mode = u8::from(self.is_resp3) + 2 * self.database.map_or(0, |it| 1 + it);
+        out.put_u8(mode + if self.allows_spooling { ALLOWS_SPOOLING } else { 0 });
         Optional::<Numbered>::write(&self.watched, out);
         List::<Words>::write(&self.commands, out);
     }
 
     fn read(input: &mut Bytes) -> Result<Self, Malformed> {
         let (now, seed, mode) = (input.u64()?, input.u64()?, input.u8()?);
+        let (allows_spooling, mode) = (mode >= ALLOWS_SPOOLING, mode % ALLOWS_SPOOLING);
         let (is_resp3, database) = (mode % 2 == 1, (mode / 2).checked_sub(1));
         if now >= 1 << 47 || database >= Some(DATABASE_COUNT) {
             return Err(Malformed);
         }
         let (watched, commands) = (Optional::<Numbered>::read(input)?, List::<Words>::read(input)?);
-        Ok(Self { now, seed, is_resp3, database, watched, commands })
+        Ok(Self { now, seed, is_resp3, database, watched, commands, allows_spooling })
     }
 }
 

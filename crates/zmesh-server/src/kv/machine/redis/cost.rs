@@ -50,6 +50,13 @@ pub(in crate::kv::machine) fn is_slow(store: &KeyStore, batch: &Bytes) -> bool {
     })
 }
 
+/// Whether a command may be slow in some state of the store.
+pub fn may_be_slow(words: &[Bytes]) -> bool {
+    let is_flush = |name: &[u8]| name.get(..5).is_some_and(|it| it.eq_ignore_ascii_case(b"flush"));
+    words.len() > SLOW_ROWS
+        || words.first().is_some_and(|name| measure_of(name).is_some() || is_flush(name))
+}
+
 /// The calls of a script's record, or else the command itself.
 fn calls_of(words: Vec<Bytes>) -> Vec<Vec<Bytes>> {
     let [name, record] = &words[..] else { return vec![words] };

@@ -18,9 +18,10 @@ use super::glob::Glob;
 use super::lookups::LookupCounter;
 use super::reply::{Answer, Error, require};
 pub(super) use crate::kv::command::Kind;
-use crate::kv::command::{KeyRange, RESERVED};
+use crate::kv::command::{KeyRange, RESERVED, VALUE_BYTES_MAX};
 use crate::kv::layout::{
-    HEADERS, Header, LIST_HEAD, Row, around, header_row, is_inner, mixed, split_key, stored_key,
+    CHUNKED_BYTES_MIN, HEADERS, Header, LIST_HEAD, Pack, Row, around, header_row, is_inner, mixed,
+    split_key, stored_key,
 };
 use crate::kv::mirror::is_of_system;
 use crate::restriction::within;
@@ -46,6 +47,8 @@ pub(crate) struct Db<'a> {
     /// databases.
     pub(super) flushed: Option<u8>,
     pub(super) lookups: LookupCounter,
+    /// The last string that was read from its chunks.
+    assembled: Vec<u8>,
 }
 
 impl<'a> Db<'a> {
@@ -59,6 +62,7 @@ impl<'a> Db<'a> {
             is_query: false,
             flushed: None,
             lookups: LookupCounter::default(),
+            assembled: Vec::new(),
         }
     }
 
@@ -82,7 +86,7 @@ impl<'a> Db<'a> {
         if !fits {
             self.draft.fail(DraftLimit::Full);
         }
-        self.draft.limit().map_or(Ok(()), |limit| Err(limit.error()))
+        self.draft.limit().map_or(Ok(()), |limit| Err(self.error(limit)))
     }
 
     /// Returns the next pseudo-random number from SplitMix64. The generator is implemented here
@@ -98,7 +102,7 @@ impl<'a> Db<'a> {
 
     pub(super) fn matches(&self, glob: &Glob, text: &[u8]) -> bool {
         let mut steps = 0;
-        glob.matches(text, &mut steps) & self.draft.spend(steps)
+        glob.matches(text, &mut steps) & self.draft.visit(steps)
     }
 
     /// Blocks the client until one of the keys changes, and then retries `words`.
@@ -131,14 +135,38 @@ impl<'a> Db<'a> {
     /// Creates an empty collection, which exists once it is [saved](Keyspace::save).
     pub(super) fn empty(&mut self, key: &Bytes, kind: Kind) -> Object {
         let header = Header { kind, expiry: None, id: self.random(), length: 0, head: LIST_HEAD };
-        Object { key: key.clone(), header }
+        let is_packed = Pack::may_hold(kind, 0) && self.draft.supports(Feature::LargeRedis);
+        Object { key: key.clone(), header, is_packed }
     }
 
     pub(super) fn string(&mut self, key: &Bytes) -> Answer<Option<&[u8]>> {
-        require(self.header(key).is_none_or(|it| it.kind == Kind::String), WRONG_TYPE)?;
+        let header = self.header(key);
+        require(header.as_ref().is_none_or(|it| it.kind == Kind::String), WRONG_TYPE)?;
+        if let Some(string) = header.filter(|it| it.has_chunks()).and_then(|_| self.chunked(key)) {
+            self.assembled = self.read_chunks(&string, 0..usize::MAX);
+            return Ok(Some(&self.assembled));
+        }
         let value = self.keyspace.draft.get(key);
         self.lookups.count(key, value.is_some());
         Ok(value)
+    }
+
+    /// Like [`Keyspace::chunked`], and counts a hit.
+    pub(super) fn chunked(&mut self, key: &Bytes) -> Option<Object> {
+        self.keyspace.chunked(key).inspect(|_| self.lookups.count(key, true))
+    }
+
+    /// Writes the edited value of a string that is missing or was read. A large one gets chunks.
+    pub(super) fn put_edited(&mut self, key: &Bytes, value: Vec<u8>) {
+        let is_large = (CHUNKED_BYTES_MIN..=VALUE_BYTES_MAX).contains(&value.len());
+        if !is_large || !self.draft.supports(Feature::LargeRedis) {
+            return self.draft.put(key.clone(), value.into());
+        }
+        let string = self.chunked(key).unwrap_or_else(|| {
+            let expiry = self.header(key).and_then(|string| string.expiry);
+            Object::new(key.clone(), Header { expiry, id: self.random(), ..Header::default() })
+        });
+        self.write_chunks(string, 0, &value);
     }
 
     /// Whether so many consecutive elements are deleted by a trim, rather than one by one.
@@ -220,7 +248,7 @@ impl<'a> Db<'a> {
         }
         let draft = &self.draft;
         let (store, index, changes) = (draft.store, draft.index, &draft.changes);
-        draft.spend(changes.len() * STEP);
+        draft.visit(changes.len() * STEP);
         let is_selected = |key: &[u8]| split_key(key).is_some_and(|it| it.0 == draft.database);
         let counts = |row: &[u8], value: &[u8]| {
             !is_inner(row, value) && Row::of(row).key().is_none_or(is_selected)
@@ -281,20 +309,37 @@ impl DerefMut for Db<'_> {
     }
 }
 
-impl DraftLimit {
-    pub(super) const fn error(self) -> Error {
-        Error::new(match self {
-            Self::BlockedSize => "ERR a command that blocks has at most 1 MiB: name fewer keys",
-            Self::Full => {
+impl Db<'_> {
+    /// The error of a command that has reached a limit.
+    pub(super) fn error(&self, limit: DraftLimit) -> Error {
+        let is_large = self.draft.supports(Feature::LargeRedis);
+        Error::new(match limit {
+            DraftLimit::BlockedSize => {
+                "ERR a command that blocks has at most 1 MiB: name fewer keys"
+            }
+            DraftLimit::Full => {
                 "OOM the store has reached its limit: delete keys, or see `zmesh kv limits`"
             }
-            Self::KeySize => "ERR a key has 1 to 4000 bytes, a field or a member at most 4000",
-            Self::Mirrored => {
+            DraftLimit::KeySize if is_large => {
+                "ERR a key has 1 to 4000 bytes, and a field with its value at most 8 MiB"
+            }
+            DraftLimit::KeySize => {
+                "ERR a key has 1 to 4000 bytes, a field or a member at most 4000"
+            }
+            DraftLimit::Memory => {
+                "ERR too much work for the members' memory: use SCAN, COUNT or smaller parts, or raise \
+                 --memory-max"
+            }
+            DraftLimit::Mirrored => {
                 "READONLY the key is a mirror of one in another cluster: write it there"
             }
-            Self::Reserved => "ERR keys with this prefix belong to zmesh",
-            Self::ValueSize => "ERR string exceeds maximum allowed size (8 MiB)",
-            Self::Work => {
+            DraftLimit::Reserved => "ERR keys with this prefix belong to zmesh",
+            DraftLimit::ValueSize => "ERR string exceeds maximum allowed size (8 MiB)",
+            DraftLimit::Work if is_large => {
+                "ERR too much work for one command or transaction: use SCAN, COUNT or smaller parts, or \
+                 raise the limit with CONFIG SET work-limit"
+            }
+            DraftLimit::Work => {
                 "ERR too much work for one command or transaction: use SCAN, COUNT or smaller parts"
             }
         })

@@ -27,7 +27,7 @@ use zmesh_base::memory::{Budget, Priority};
 
 use super::reply::{Answer, Error, require};
 use super::script_cache::{NO_SCRIPT, name_of};
-pub(super) use limits::{INTERRUPTED, Stopwatch};
+pub(super) use limits::{INTERRUPTED, ScriptLimits, Stopwatch, is_limit};
 use limits::{ScriptRun, Switch, run_of};
 use random::Rand48;
 
@@ -80,6 +80,7 @@ pub(super) struct Invocation<'a> {
     pub(super) is_resp3: bool,
     pub(super) seed: u64,
     pub(super) stopwatch: Stopwatch,
+    pub(super) limits: ScriptLimits,
     /// When the script is [interrupted](INTERRUPTED), if it is on trial.
     pub(super) trial_end: Option<tokio::time::Instant>,
 }

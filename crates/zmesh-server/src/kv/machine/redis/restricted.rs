@@ -6,14 +6,11 @@ use bytes::{Bytes, BytesMut};
 use zmesh_protocol::access::Verb;
 
 use super::batch::{BatchEnd, Outcome, RedisBatch};
-use super::reply::{Error, Reply};
-#[cfg(feature = "lua")]
-use {
-    super::commands::needs::{Need, needs},
-    super::reply::{Answer, shown},
-    crate::kv::command::KeyRange,
-    crate::restriction::Restriction,
-};
+use super::commands::needs::{Need, needs};
+use super::reply::{Answer, Error, Reply, shown};
+use crate::kv::command::KeyRange;
+use crate::kv::layout::split_key;
+use crate::restriction::Restriction;
 
 pub(in crate::kv::machine) const QUOTA: Error = Error::new(
     "OOM a quota of bytes is used up: delete keys, or ask for a larger quota (nothing was changed)",
@@ -25,9 +22,33 @@ const DENIAL_END: &str = " (nothing was changed)";
 /// Checks a call of a script. An error ends the script, and undoes its changes.
 #[cfg(feature = "lua")]
 pub(super) fn check_call(restriction: &Restriction, words: &[Bytes]) -> Answer<()> {
+    denied(restriction, words).map_or(Ok(()), |(verb, what)| {
+        Err(format!("{DENIAL_START}{verb} \"{}\"{DENIAL_END}", shown(what)).into())
+    })
+}
+
+/// Checks a batch from the spool. The calls of its scripts are checked when they are made.
+pub(in crate::kv::machine) fn check_batch(
+    restriction: &Restriction,
+    batch: &RedisBatch,
+) -> Answer<()> {
+    let watched =
+        batch.watched.iter().flatten().map(|(_, key)| split_key(key).map_or(&key[..], |it| it.1));
+    let watched =
+        watched.filter(|key| !restriction.readable.contains(key)).map(|key| (Verb::Read, key));
+    let commands =
+        batch.commands.iter().filter(|words| !matches!(needs(words)[..], [Need::Script(_)]));
+    let first = watched.chain(commands.filter_map(|words| denied(restriction, words))).next();
+    first.map_or(Ok(()), |(verb, what)| {
+        Err(format!("NOPERM this user may not {verb} \"{}\"{DENIAL_END}", shown(what)).into())
+    })
+}
+
+/// The first right that a command needs and the caller lacks.
+fn denied<'a>(restriction: &Restriction, words: &'a [Bytes]) -> Option<(Verb, &'a [u8])> {
     let keys =
         |verb| if verb == Verb::Read { &restriction.readable } else { &restriction.writable };
-    let denied = needs(words).into_iter().find_map(|need| match need {
+    needs(words).into_iter().find_map(|need| match need {
         Need::Administrator | Need::Script(_) => Some((Verb::Write, &words[0][..])),
         Need::Key(verb, key) => (!keys(verb).contains(key)).then_some((verb, key)),
         Need::Listing => None,
@@ -35,9 +56,6 @@ pub(super) fn check_call(restriction: &Restriction, words: &[Bytes]) -> Answer<(
             let range = KeyRange::prefix(prefix.to_vec());
             (!keys(verb).covers(&range.start, &range.end)).then_some((verb, prefix))
         }
-    });
-    denied.map_or(Ok(()), |(verb, what)| {
-        Err(format!("{DENIAL_START}{verb} \"{}\"{DENIAL_END}", shown(what)).into())
     })
 }
 

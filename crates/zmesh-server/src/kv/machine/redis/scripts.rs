@@ -17,7 +17,7 @@ pub(in crate::kv::machine) mod recorder;
 use bytes::{Bytes, BytesMut};
 
 use super::super::capacity::SpacePriority;
-use super::super::draft::{DraftAccess, DraftLimit};
+use super::super::draft::DraftAccess;
 use super::args::Args;
 use super::batch::{BatchEnd, Words};
 use super::commands::{Command, RECORD};
@@ -166,7 +166,9 @@ impl ScriptCalls {
 
     /// Runs a command. Returns its reply, or `Err` if it reached a limit of the store.
     fn call(&mut self, db: &mut Db<'_>, words: &[Bytes]) -> Answer {
-        require(!db.draft.is_exhausted(), DraftLimit::Work.error())?;
+        if let Some(limit) = db.draft.exhausted() {
+            return Err(db.error(limit));
+        }
         let (name, mark) = (Args::new(words).name(), db.draft.mark());
         if CONNECTION_COMMANDS.contains(&name.as_str()) {
             return Ok(connection_command(db, &name, words).unwrap_or_else(Reply::from));

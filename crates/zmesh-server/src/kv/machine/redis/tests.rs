@@ -188,7 +188,7 @@ fn any_command(rng: &mut fastrand::Rng) -> String {
     const WORDS: &str = "k h l s z x a a a 0 0 1 1 1 2 -1 -1 9223372036854775807 -9223372036854775808 \
         18446744073709551615 inf -inf 1e308 - + * $ > (1 [a left min count limit rank px bit i64 incrby streams";
     let (all, words): (Vec<_>, Vec<_>) = (
-        commands::all().filter(|it| it.name != "_notify.set").collect(),
+        commands::all().filter(|it| !it.name.ends_with(".set")).collect(),
         WORDS.split_whitespace().collect(),
     );
     let command = rng.choice(all).unwrap();
@@ -201,6 +201,35 @@ fn any_command(rng: &mut fastrand::Rng) -> String {
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(zmesh_base::tier::scale(32, 256)))]
+
+    /// Feature level 4 gives each element a row.
+    #[test]
+    fn packed_collections_reply_as_rows_do(seed: u64) {
+        const UNDEFINED: [&str; 6] = ["_", "dump", "memory", "rand", "scan", "spop"];
+        let (mut worlds, mut rng) = ([World::new(), World::new()], fastrand::Rng::with_seed(seed));
+        worlds[0].level = Feature::LargeRedis.level() - 1;
+        for step in 0..300 {
+            let (many, long) = (numbers(rng.usize(60..70) * 2), "v".repeat(rng.usize(250..2_100)));
+            let text = match rng.u8(..40) {
+                _ if step % 30 == 0 => format!("del h l s z; {EVERY_TYPE}"),
+                0 => format!("sadd s {many}; rpush l {many}; hset h {many} {many}; zadd z {many}"),
+                1 => format!("sadd s {long}; rpush l {long}; hset h a {long}; zadd z 1 {long}"),
+                _ => any_command(&mut rng),
+            };
+            if !UNDEFINED.iter().any(|name| text.split(' ').next().unwrap().contains(name)) {
+                let [rows, packs] = worlds.each_mut().map(|world| world.run(&text));
+                let is_unordered = text.starts_with('s') && !text.starts_with("sort");
+                let [rows, packs] = [&rows, &packs].map(|reply| {
+                    let mut words = Vec::from_iter(reply.split(' '));
+                    words.sort_by_key(|word| is_unordered.then_some(*word));
+                    words
+                });
+                let is_limited = rows.iter().any(|word| ["much", "4000"].contains(word));
+                prop_assert!(rows == packs || is_limited, "{text}: {rows:?} {packs:?}");
+                prop_assume!(rows == packs);
+            }
+        }
+    }
 
     /// A panic would crash every replica, and again on every restart.
     #[test]

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::super::draft::{DraftAccess, Drafted};
@@ -11,10 +10,10 @@ use super::super::redis::batch::RedisBatch;
 use super::super::redis::scripts::recorder::{ROUND_TIME, ScriptRecorder};
 use super::super::redis::scripts::{ScriptMode, Scripting};
 use super::super::{KvMachine, redis};
-use crate::codec::Row as _;
+use crate::codec::{Feature, Row as _};
 use crate::kv::command::LogTime;
 use crate::kv::layout::Row;
-use crate::kv::table::RunPrepared;
+use crate::kv::table::{RunPrepared, StoreCommand};
 use crate::replica::{Attempt, Preparer};
 use crate::restriction::Restriction;
 
@@ -29,6 +28,9 @@ impl KvMachine {
             time: LogTime { now: self.time.now.max(now), ..self.time },
             index: self.index.clone(),
             interpreter: Arc::clone(&self.interpreter),
+            spool: self.spool.clone(),
+            level: self.level,
+            limited: Arc::clone(&self.limited),
             ..Self::default()
         };
         let (mut started, mut bytes, mut last) = (None::<Instant>, 0, None::<Drafted>);
@@ -47,15 +49,22 @@ impl KvMachine {
             // A restriction that cannot be read allows nothing.
             copy.restriction =
                 (!envelope.is_empty()).then(|| Restriction::detach(command).unwrap_or_default().0);
-            let bytes_max = bytes_max.saturating_sub(envelope.len());
-            let Ok(batch) = RedisBatch::decode(inner.slice(1..)) else {
-                return Some(Attempt::Prepared(command.clone()));
+            let batch = match StoreCommand::read(&inner, |_| true) {
+                Ok(StoreCommand::RunSpooledScripted(it)) => copy.spooled_batch(it.id, it.seed).ok(),
+                _ => RedisBatch::decode(inner.slice(1..)).ok(),
             };
+            let Some(batch) = batch else { return Some(Attempt::Prepared(command.clone())) };
+            let bytes_max = if batch.allows_spooling && copy.features().has(Feature::LargeRedis) {
+                copy.spool.free_bytes(&copy.store, 0).max(bytes_max)
+            } else {
+                bytes_max
+            };
+            let bytes_max = bytes_max.saturating_sub(envelope.len());
             let started = *started.get_or_insert_with(Instant::now);
             let Some((drafted, batch)) = copy.prepare(batch, started, bytes_max, is_trial) else {
                 return Some(Attempt::Interrupted);
             };
-            let prepared = Bytes::from([envelope, RunPrepared::OPCODE, &batch.encode()].concat());
+            let prepared = batch.encode_after(&[envelope, RunPrepared::OPCODE].concat());
             (last, bytes) = (Some(drafted), bytes + prepared.len());
             Some(Attempt::Prepared(prepared))
         })
@@ -82,7 +91,8 @@ impl KvMachine {
         let moment = Moment::new(self.time, None);
         let mut keyspace = self.keyspace(&moment, DraftAccess::Redis);
         keyspace.draft.restriction = self.restriction.as_ref();
-        let (drafted, outcome) = redis::run(keyspace, &batch, true, &mut scripting);
+        let (drafted, outcome) =
+            redis::run(keyspace, &batch, true, self.replies_bytes_max(&batch), &mut scripting);
         if batch.watched.is_none() {
             batch.commands.truncate(outcome.replies.len());
         }
@@ -90,6 +100,7 @@ impl KvMachine {
             if recorder.is_interrupted() {
                 return None;
             }
+            self.count_limited(recorder.was_limited());
             recorder.rewrite(&mut batch.commands);
         }
         Some((drafted, batch))

@@ -140,6 +140,8 @@ fn ordinary_error_keeps_earlier_writes() {
 fn assert_undone(scripts: &[&str], error: &str) {
     for script in scripts {
         let mut world = World::new();
+        world.limit(128 << 20);
+        world.run(&["_work.set", "10"]);
         let reply = world.eval(&format!(
             "redis.call('set', 'k', 1) local function f() {script} end \
              while true do xpcall(coroutine.wrap(function() pcall(f) end), f) end"

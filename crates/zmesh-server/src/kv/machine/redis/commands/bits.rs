@@ -43,18 +43,30 @@ fn put_bit(value: &mut Vec<u8>, at: usize, is_set: bool) {
 
 fn get(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let (key, at) = (args.word()?, offset(args.word()?, 1)?);
+    if let Some(string) = db.chunked(key) {
+        return Ok(bit(&db.read_chunks(&string, at / 8..at / 8 + 1), at % 8).into());
+    }
     Ok(bit(db.string(key)?.unwrap_or_default(), at).into())
 }
 
 fn set(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let (key, at) = (args.word()?, offset(args.word()?, 1)?);
     let new = args.option(&["0", "1"]).ok_or("ERR bit is not an integer or out of range")?;
-    let mut value = db.string(key)?.unwrap_or_default().to_vec();
+    // Of a string with chunks, only one byte is read.
+    let chunked = db.chunked(key);
+    let (start, mut value) = match &chunked {
+        Some(string) => (at / 8, db.read_chunks(string, at / 8..at / 8 + 1)),
+        None => (0, db.string(key)?.unwrap_or_default().to_vec()),
+    };
+    let at = at - 8 * start;
     let old = bit(&value, at);
     let is_unchanged = at / 8 < value.len() && old == (new == "1");
     if !(is_unchanged && db.draft.supports(Feature::ExtendedRedis)) {
         put_bit(&mut value, at, new == "1");
-        db.draft.put(key.clone(), value.into());
+        match chunked {
+            Some(string) => db.write_chunks(string, start, &value),
+            None => db.put_edited(key, value),
+        }
     }
     Ok(old.into())
 }
@@ -219,7 +231,7 @@ fn fields(db: &mut Db<'_>, args: &mut Args<'_>, may_write: bool) -> Answer {
     }
     args.end()?;
     if has_written {
-        db.draft.put(key.clone(), value.into());
+        db.put_edited(key, value);
     }
     Ok(Reply::array(results.into_iter().map(|number| i64::try_from(number?).ok())))
 }

@@ -30,7 +30,7 @@ fn dump(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
             RdbValue::SortedSet(ScoreRange::first(usize::MAX, false).of(db, &object))
         }
         Kind::Stream => RdbValue::Stream(export_stream(db, key)?),
-        Kind::String | _ => RdbValue::String(db.copy(db.draft.get(key).unwrap_or_default())),
+        Kind::String | _ => RdbValue::String(db.copy(&db.value_of(key))),
     };
     Ok(value.encode().into())
 }

@@ -139,7 +139,7 @@ impl StreamGroup {
         let is_new = db.draft.is_notifying() && !db.draft.has(&self.element(b'c', consumer));
         self.touch(db, consumer, is_active);
         if is_new {
-            let Object { key, header } = &self.stream.object;
+            let Object { key, header, .. } = &self.stream.object;
             db.draft.notify(Flags::of_kind(header.kind), "xgroup-createconsumer", key);
         }
     }

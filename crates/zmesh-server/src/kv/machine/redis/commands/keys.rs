@@ -9,10 +9,10 @@ use super::super::args::{Args, parsed};
 use super::super::db::{Db, Kind, Object};
 use super::super::glob::Glob;
 use super::super::reply::{Answer, Error, OK, Reply, require};
-use super::command::{Command, read, shrink, write};
+use super::command::{Command, consume, read, shrink, write};
 use super::streams::admit_name;
 use crate::kv::command::KeyRange;
-use crate::kv::layout::DATABASE_COUNT;
+use crate::kv::layout::{DATABASE_COUNT, WORK_LIMIT};
 use crate::kv::machine::version::cost;
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -30,6 +30,8 @@ pub(super) const COMMANDS: &[Command] = &[
     read("memory", -2, memory),
     read("randomkey", 1, random),
     read("_watch", -2, watch),
+    read("_work.get", 1, |db, _| Ok(db.draft.index.work_limit().to_string().into())).extended(),
+    consume("_work.set", 2, set_work_limit).extended(),
 ];
 
 const OUT_OF_RANGE: Error = Error::new("ERR DB index is out of range");
@@ -69,7 +71,7 @@ pub(super) fn relocate(db: &mut Db<'_>, mut object: Object, database: u8, to: &B
         duplicate(db, &object, database, to);
         let lease = db.draft.lease(&object.key);
         if lease != 0 && db.draft.supports(Feature::LogicalKeys) {
-            let value = db.copy(db.draft.get(&object.key).unwrap_or_default());
+            let value = db.copy(&db.value_of(&object.key));
             db.within(database, |db| db.draft.put_leased(to.clone(), value, lease));
         }
         db.delete(&object.key);
@@ -109,7 +111,7 @@ pub(super) fn copies_to_other_database(words: &[Bytes]) -> bool {
 /// Copies a key of the selected database to the key `to` of `database`.
 fn duplicate(db: &mut Db<'_>, source: &Object, database: u8, to: &Bytes) {
     if source.kind == Kind::String {
-        let value = db.copy(db.draft.get(&source.key).unwrap_or_default());
+        let value = db.copy(&db.value_of(&source.key));
         return db.within(database, |db| db.set(to, value, source.expiry));
     }
     db.within(database, |db| db.delete(to));
@@ -134,7 +136,7 @@ fn keys(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
 fn memory(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     require(args.flag("USAGE"), args.unknown_subcommand())?;
     let Some(object) = db.find(args.word()?) else { return Ok(Reply::Null) };
-    let range = if object.kind == Kind::String {
+    let range = if object.kind == Kind::String && !object.has_chunks() {
         KeyRange::key(db.draft.scoped(object.key))
     } else {
         KeyRange::prefix(object.element(&[]))
@@ -160,6 +162,13 @@ fn random(db: &mut Db<'_>, _: &mut Args<'_>) -> Answer {
 fn watch(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     db.numbered =
         args.rest().iter().map(|key| (db.version(key), db.draft.scoped(key.clone()))).collect();
+    Ok(OK)
+}
+
+fn set_work_limit(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    require(db.draft.supports(Feature::LargeRedis), super::unknown(args.all))?;
+    let millions = parsed::<u32>(args.word()?).filter(|it| *it > 0).ok_or(Error::SYNTAX)?;
+    db.draft.put(WORK_LIMIT.into(), millions.to_le_bytes().to_vec().into());
     Ok(OK)
 }
 

@@ -13,6 +13,8 @@ use super::super::reply::{Answer, Error, OK, Reply, require};
 use super::command::{Command, consume, read, shrink, write};
 use super::pops::Pop;
 use crate::kv::command::KeyRange;
+use crate::kv::layout::Pack;
+use crate::kv::machine::merge::directed;
 use ListSide::{Left, Right};
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -66,18 +68,21 @@ fn number(list: &Object, at: usize) -> [u8; 8] {
     list.head.wrapping_add(at as u64).to_be_bytes()
 }
 
-fn element(list: &Object, at: usize) -> Bytes {
-    list.element(&[b"l", &number(list, at)])
-}
-
 fn values<'a, 'd>(
     db: &'a Db<'d>,
     list: &Object,
     at: Range<usize>,
     from: ListSide,
 ) -> impl Iterator<Item = &'a [u8]> + use<'a, 'd> {
-    let range = KeyRange::between(number(list, at.start).to_vec(), number(list, at.end).to_vec());
-    db.elements(list.element(&[b"l"]), &range, from == Right).map(|(_, value)| value).take(at.len())
+    let pack = db.pack(list);
+    let packed = pack.into_iter().flat_map(Pack::iter).skip(at.start).take(at.len());
+    let packed = directed(Vec::from_iter(packed).into_iter(), from == Right);
+    let rows = pack.is_none().then(|| {
+        let range =
+            KeyRange::between(number(list, at.start).to_vec(), number(list, at.end).to_vec());
+        db.elements(list.element(&[b"l"]), &range, from == Right)
+    });
+    packed.chain(rows.into_iter().flatten()).map(|(_, value)| value).take(at.len())
 }
 
 /// The positions of `value` among the first `max` elements, counted from the side `from`.
@@ -90,7 +95,7 @@ fn find(
 ) -> impl Iterator<Item = usize> {
     let values = values(db, list, 0..list.length, from).take(max).enumerate();
     values
-        .filter(move |(_, it)| it.len() == value.len() && db.draft.spend(it.len()) && *it == value)
+        .filter(move |(_, it)| it.len() == value.len() && db.draft.visit(it.len()) && *it == value)
         .map(|(at, _)| at)
 }
 
@@ -102,7 +107,8 @@ fn put(
 ) {
     for value in values {
         list.head = list.head.wrapping_sub((side == Left).into());
-        db.draft.put(element(list, if side == Left { 0 } else { list.length }), value);
+        let name = number(list, if side == Left { 0 } else { list.length });
+        db.put_element(list, &name, value);
         list.length += 1;
     }
 }
@@ -112,7 +118,7 @@ fn take(db: &mut Db<'_>, list: &mut Object, side: ListSide, count: usize) -> Vec
         values(db, list, 0..list.length, side).take(count).map(|it| db.copy(it)).collect();
     for _ in &taken {
         list.shrink(1);
-        db.draft.remove(element(list, if side == Left { 0 } else { list.length }));
+        db.remove_element(list, &number(list, if side == Left { 0 } else { list.length }));
         list.head = list.head.wrapping_add((side == Left).into());
     }
     taken
@@ -182,7 +188,7 @@ fn get(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let (list, at) = (open(db, args)?, args.integer()?);
     Ok(positions(at, at, list.length)
         .next()
-        .and_then(|at| db.draft.get(&element(&list, at)))
+        .and_then(|at| db.get_element(&list, &number(&list, at)))
         .into())
 }
 
@@ -193,10 +199,11 @@ fn range(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
 }
 
 fn set(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    let (list, at) =
+    let (mut list, at) =
         (db.existing(args.word()?, Kind::List)?.ok_or(Error::NO_KEY)?, args.integer()?);
     let at = positions(at, at, list.length).next().ok_or("ERR index out of range")?;
-    db.draft.put(element(&list, at), args.word()?.clone());
+    let name = number(&list, at);
+    db.put_element(&mut list, &name, args.word()?.clone());
     db.save(&list);
     Ok(OK)
 }

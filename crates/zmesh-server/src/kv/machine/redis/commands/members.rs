@@ -14,7 +14,7 @@ use super::super::db::{Db, Kind, Object};
 use super::super::glob::Glob;
 use super::super::reply::{Answer, Reply, require};
 use crate::kv::command::{KeyRange, VALUE_BYTES_MAX};
-use crate::kv::layout::member_part;
+use crate::kv::layout::{Pack, member_hash};
 use crate::kv::machine::draft::STEP;
 
 /// The largest collection that a scan returns in one step, and for which random selection is always
@@ -23,26 +23,21 @@ const FEW: usize = 512;
 /// Maximum items examined per scan step.
 const SCANNED_MAX: usize = 10_000;
 
-fn element(object: &Object, member: &[u8]) -> Bytes {
-    object.element(&[&member_part(member)])
-}
-
 pub(super) fn get<'a>(db: &'a Db<'_>, object: &Object, member: &[u8]) -> Option<&'a [u8]> {
-    db.draft.get(&element(object, member))
+    db.get_element(object, member)
 }
 
 /// Sets a member's value. Returns whether the member is new.
 pub(super) fn put(db: &mut Db<'_>, object: &mut Object, member: &[u8], value: Bytes) -> bool {
-    let key = element(object, member);
-    let is_new = !db.draft.has(&key);
-    db.draft.put(key, value);
+    let is_new = !db.has_element(object, member);
+    db.put_element(object, member, value);
     object.length += usize::from(is_new);
     is_new
 }
 
 /// Removes a member. Returns whether it existed.
 pub(super) fn remove(db: &mut Db<'_>, object: &mut Object, member: &[u8]) -> bool {
-    db.draft.remove(element(object, member)).then(|| object.shrink(1)).is_some()
+    db.remove_element(object, member).then(|| object.shrink(1)).is_some()
 }
 
 /// Applies `change` for each item, and replies with the number that changed the collection.
@@ -59,17 +54,25 @@ pub(super) fn change_each(
     changed.into()
 }
 
-/// Iterates over `(hash, member, value)`, starting at `hash`.
+/// Iterates over `(hash, member, value)`, starting at `hash`. Only a pack, which is always read whole,
+/// has them in another order.
 fn from<'a, 'd>(
     db: &'a Db<'d>,
     object: &Object,
     hash: u32,
 ) -> impl Iterator<Item = (u32, &'a [u8], &'a [u8])> + use<'a, 'd> {
-    let range = KeyRange::between(hash.to_be_bytes().to_vec(), Bytes::new());
-    db.elements(object.element(&[b"m"]), &range, false).filter_map(|(key, value)| {
+    let pack = db.pack(object);
+    let packed =
+        pack.into_iter().flat_map(Pack::iter).map(|(it, value)| (member_hash(it), it, value));
+    let rows = pack.is_none().then(|| {
+        let range = KeyRange::between(hash.to_be_bytes().to_vec(), Bytes::new());
+        db.elements(object.element(&[b"m"]), &range, false)
+    });
+    let rows = rows.into_iter().flatten().filter_map(|(key, value)| {
         let (hash, member) = key.split_first_chunk()?;
         Some((u32::from_be_bytes(*hash), member, value))
-    })
+    });
+    packed.filter(move |(own, ..)| *own >= hash).chain(rows)
 }
 
 /// All members with their values, sorted.

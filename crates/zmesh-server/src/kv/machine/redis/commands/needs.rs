@@ -126,7 +126,7 @@ fn of_several_keys<'a>(name: &str, args: &mut Args<'a>) -> Answer<Vec<Need<'a>>>
 
 fn of_no_key<'a>(name: &str, args: &mut Args<'a>) -> Vec<Need<'a>> {
     match name {
-        "_notify.get" | "_scripts" | "_sweep" | "select" => Vec::new(),
+        "_notify.get" | "_scripts" | "_sweep" | "_work.get" | "select" => Vec::new(),
         "_keyspace" | "_scan" | "dbsize" | "keys" | "randomkey" | "scan" => vec![Need::Listing],
         "flushall" | "flushdb" => vec![Need::Prefix(Write, b"")],
         "swapdb" => vec![Need::Prefix(Write, b""), Need::Prefix(Read, b""), Need::Listing],

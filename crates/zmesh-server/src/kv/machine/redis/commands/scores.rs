@@ -3,7 +3,7 @@
 //! Each [member](super::members) stores its score as its value, and has a second element,
 //! `s | score (8) | member`, that orders it by score. A rank is the position of that row, which
 //! takes logarithmic time. Without a clock, the rows are walked from the nearer end instead,
-//! because replicas of feature level 3 end a batch by that work.
+//! because replicas of feature level 3 end a batch by that work. A packed set has no index.
 //!
 //! Pure.
 
@@ -15,7 +15,8 @@ use super::super::db::{Db, Object, prefixed};
 use super::super::reply::Answer;
 use super::{legacy, members};
 use crate::kv::command::KeyRange;
-use crate::kv::layout::{ELEMENTS, around};
+use crate::kv::layout::{ELEMENTS, Pack, around};
+use crate::kv::machine::merge::directed;
 
 const SIGN: u64 = 1 << 63;
 /// Where the part starts in the row of an element.
@@ -54,15 +55,43 @@ pub(super) fn get(db: &Db<'_>, set: &Object, member: &[u8]) -> Option<f64> {
 }
 
 pub(super) fn put(db: &mut Db<'_>, set: &mut Object, member: &[u8], score: f64) {
+    if db.draft.supports(Feature::LargeRedis) {
+        let old = get(db, set, member);
+        return replace(db, set, member, old, score);
+    }
     remove(db, set, member);
     members::put(db, set, member, sort_key(score, &[]).into());
     db.draft.put(entry(set, score, member), Bytes::new());
 }
 
+/// Like [`put`], for a member whose `old` score is known.
+pub(super) fn replace(
+    db: &mut Db<'_>,
+    set: &mut Object,
+    member: &[u8],
+    old: Option<f64>,
+    score: f64,
+) {
+    if !db.draft.supports(Feature::LargeRedis) {
+        return put(db, set, member, score);
+    }
+    if let Some(old) = old.filter(|_| !set.is_packed) {
+        db.draft.change(entry(set, old, member), None);
+    }
+    // A new score takes no more space, so only a new member can unpack the set.
+    db.put_element(set, member, Bytes::copy_from_slice(&sortable(score).to_be_bytes()));
+    set.length += usize::from(old.is_none());
+    if !set.is_packed {
+        db.draft.put(entry(set, score, member), Bytes::new());
+    }
+}
+
 /// Removes a member. Returns whether it existed.
 pub(super) fn remove(db: &mut Db<'_>, set: &mut Object, member: &[u8]) -> bool {
     let Some(score) = get(db, set, member) else { return false };
-    db.draft.remove(entry(set, score, member));
+    if !set.is_packed {
+        db.draft.remove(entry(set, score, member));
+    }
     members::remove(db, set, member)
 }
 
@@ -72,8 +101,20 @@ fn ordered<'a, 'd>(
     range: &KeyRange,
     is_reverse: bool,
 ) -> impl Iterator<Item = (&'a [u8], f64)> + use<'a, 'd> {
-    db.elements(set.element(&[b"s"]), range, is_reverse)
-        .filter_map(|(key, _)| Some((key.get(8..)?, decode(key))))
+    let pack = db.pack(set);
+    let mut packed =
+        Vec::from_iter(pack.into_iter().flat_map(Pack::iter).map(|(it, score)| (score, it)));
+    packed.retain(|(score, member)| range.contains(&[*score, *member].concat()));
+    packed.sort_unstable();
+    let packed = directed(packed.into_iter(), is_reverse).map(|(score, it)| (it, decode(score)));
+    let rows = pack.is_none().then(|| db.elements(set.element(&[b"s"]), range, is_reverse));
+    packed
+        .chain(rows.into_iter().flatten().filter_map(|(key, _)| Some((key.get(8..)?, decode(key)))))
+}
+
+/// Whether ranks are the positions of rows.
+fn has_positions(db: &Db<'_>, set: &Object) -> bool {
+    db.draft.supports(Feature::ExtendedRedis) && !set.is_packed
 }
 
 pub(super) fn rank(
@@ -83,7 +124,10 @@ pub(super) fn rank(
     score: f64,
     is_reverse: bool,
 ) -> Option<usize> {
-    if !db.draft.supports(Feature::ExtendedRedis) {
+    if set.is_packed {
+        return ordered(db, set, &KeyRange::all(), is_reverse).position(|(it, _)| it == member);
+    }
+    if !has_positions(db, set) {
         let from =
             |is_reverse| ordered(db, set, &KeyRange::all(), is_reverse).map(|(it, _)| it == member);
         return legacy::rank(from(is_reverse), from(!is_reverse), set.length);
@@ -147,7 +191,7 @@ impl ScoreRange {
 
     pub(super) fn of(&self, db: &Db<'_>, set: &Object) -> Vec<(Bytes, f64)> {
         let (mut range, mut skip) = (self.range.clone(), self.skip);
-        if db.draft.supports(Feature::ExtendedRedis) && skip > 0 {
+        if has_positions(db, set) && skip > 0 {
             let Some([b's', first @ ..]) = self.part(db, set, 0) else { return Vec::new() };
             let first = KeyRange::key(Bytes::copy_from_slice(first));
             if self.is_reverse {
@@ -167,7 +211,7 @@ impl ScoreRange {
 
     /// The number of selected members.
     pub(super) fn len(&self, db: &Db<'_>, set: &Object) -> usize {
-        if !db.draft.supports(Feature::ExtendedRedis) {
+        if !has_positions(db, set) {
             return self.of(db, set).len();
         }
         let (rows, max) = (entries(set, &self.range), self.skip.saturating_add(self.count));

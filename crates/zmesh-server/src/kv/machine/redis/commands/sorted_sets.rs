@@ -2,8 +2,6 @@
 //!
 //! Pure.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 
 use super::super::args::{Args, float};
@@ -96,10 +94,11 @@ fn nested(found: Scored) -> Vec<Reply> {
 fn add(db: &mut Db<'_>, args: &mut Args<'_>, implied: &[&'static str]) -> Answer {
     const OPTIONS: [&str; 6] = ["NX", "XX", "GT", "LT", "CH", "INCR"];
     let key = args.word()?;
-    let options: BTreeSet<_> =
-        std::iter::from_fn(|| args.option(&OPTIONS)).chain(implied.iter().copied()).collect();
-    let [only_new, only_old, greater, less, counts_changes, adds] =
-        OPTIONS.map(|name| options.contains(name));
+    let mut options = [false; OPTIONS.len()];
+    for given in std::iter::from_fn(|| args.option(&OPTIONS)).chain(implied.iter().copied()) {
+        options.iter_mut().zip(OPTIONS).for_each(|(is_set, name)| *is_set |= name == given);
+    }
+    let [only_new, only_old, greater, less, counts_changes, adds] = options;
     let pairs = args.pairs().map_err(|_| Error::SYNTAX)?;
     require(!(only_new && only_old), "ERR XX and NX options at the same time are not compatible")?;
     let exclusive = u8::from(only_new) + u8::from(greater) + u8::from(less);
@@ -116,7 +115,7 @@ fn add(db: &mut Db<'_>, args: &mut Args<'_>, implied: &[&'static str]) -> Answer
         }
         last = Some(new);
         if old != last {
-            scores::put(db, &mut set, member, new);
+            scores::replace(db, &mut set, member, old, new);
             (added, changed) = (added + usize::from(old.is_none()), changed + 1);
         }
     }

@@ -18,7 +18,7 @@ use crate::kv::machine::draft::DraftLimit;
 pub(super) const COMMANDS: &[Command] = &[
     read("get", 2, |db, args| Ok(db.string(args.word()?)?.into())),
     read("mget", -2, get_many),
-    read("strlen", 2, |db, args| Ok(db.string(args.word()?)?.map_or(0, <[u8]>::len).into())),
+    read("strlen", 2, |db, args| length(db, args.word()?)),
     read("getrange", 4, get_range),
     read("substr", 4, get_range),
     write("set", -3, set),
@@ -49,8 +49,18 @@ fn get_many(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     Ok(Reply::array(args.rest().iter().map(|key| Reply::from(db.string(key).ok().flatten()))))
 }
 
+fn length(db: &mut Db<'_>, key: &Bytes) -> Answer {
+    match db.chunked(key) {
+        Some(string) => Ok(string.length.into()),
+        None => Ok(db.string(key)?.map_or(0, <[u8]>::len).into()),
+    }
+}
+
 fn get_range(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let (key, first, last) = (args.word()?, args.integer()?, args.integer()?);
+    if let Some(string) = db.chunked(key) {
+        return Ok(Reply::Bulk(db.read_chunks(&string, part(first, last, string.length)).into()));
+    }
     let value = db.string(key)?.unwrap_or_default();
     Ok(value[part(first, last, value.len())].into())
 }
@@ -166,20 +176,27 @@ fn get_and_expire(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
 fn set_range(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let (key, at) = (args.word()?, args.at_least(0, "ERR offset is out of range")?);
     match &args.word()?[..] {
-        [] => Ok(db.string(key)?.map_or(0, <[u8]>::len).into()),
+        [] => length(db, key),
         bytes => splice(db, key, Some(at), bytes),
     }
 }
 
 /// Overwrites bytes at position `at`, or appends them.
 fn splice(db: &mut Db<'_>, key: &Bytes, at: Option<usize>, bytes: &[u8]) -> Answer {
-    let mut value = db.string(key)?.unwrap_or_default().to_vec();
-    let start = at.unwrap_or(value.len());
-    let length = value.len().max(start.saturating_add(bytes.len()));
-    require(length <= VALUE_BYTES_MAX, DraftLimit::ValueSize.error())?;
-    value.resize(length, 0);
-    value[start..][..bytes.len()].copy_from_slice(bytes);
-    db.draft.put(key.clone(), value.into());
+    let chunked = db.chunked(key);
+    let mut value =
+        if chunked.is_some() { Vec::new() } else { db.string(key)?.unwrap_or_default().to_vec() };
+    let old_length = chunked.as_ref().map_or(value.len(), |string| string.length);
+    let start = at.unwrap_or(old_length);
+    let length = old_length.max(start.saturating_add(bytes.len()));
+    require(length <= VALUE_BYTES_MAX, db.error(DraftLimit::ValueSize))?;
+    if let Some(string) = chunked {
+        db.write_chunks(string, start, bytes);
+    } else {
+        value.resize(length, 0);
+        value[start..][..bytes.len()].copy_from_slice(bytes);
+        db.put_edited(key, value);
+    }
     Ok(length.into())
 }
 

@@ -66,7 +66,9 @@ fn run(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
         "ERR If you want both the length and indexes, please just use IDX.",
     )?;
     let work = (left.len() + 1).saturating_mul(right.len() + 1).saturating_mul(CELL);
-    require(db.draft.spend(work), DraftLimit::Work.error())?;
+    if !db.draft.spend(work) {
+        return Err(db.error(db.draft.limit().unwrap_or(DraftLimit::Work)));
+    }
     let found = common(&left, &right);
     if wants_length {
         return Ok(found.len().into());

@@ -1,6 +1,7 @@
 //! Shell: The limits of a running script, and its state outside Lua.
 //!
-//! A hook reads the clock every few instructions, and native functions that loop do the same.
+//! A hook reads the clock every few instructions, and native functions that loop do the same. The
+//! limit is on CPU time, so that a script which ends on an idle leader also ends on a busy one.
 //!
 //! Invariant: once a limit is exceeded, every check fails, and so does catching an error. The script
 //! cannot continue.
@@ -10,27 +11,29 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, Instant};
 
 use mlua::{AppDataRefMut, HookTriggers, Lua, Table, Value, VmState};
+use zmesh_base::feature::Feature;
+use zmesh_base::limit::{REDIS_MEMORY_BYTES_MIN, SCRIPT_TIME_PER_MILLION};
 use zmesh_base::memory::Reservation;
 
 use super::super::reply::Error;
 use super::Invocation;
 use super::random::Rand48;
+use crate::kv::machine::draft::{Draft, memory_max};
 
-/// Two attempts must fit into the timeout of a request.
-const TIME_MAX: Duration = Duration::from_secs(2);
-const MEMORY_BYTES_MAX: usize = 64 << 20;
+/// The limit below feature level 5, where two attempts must fit into the timeout of a request.
+const FIXED_TIME_MAX: Duration = Duration::from_secs(2);
 /// The memory that a script takes without asking the budget, so that small ones run on a busy node.
 const UNCOUNTED_BYTES: usize = 1 << 20;
-/// The largest buffer that a native function builds.
-const BUFFER_BYTES_MAX: usize = MEMORY_BYTES_MAX / 4;
 /// One instruction can copy or compare many megabytes, so the hook runs often.
 const HOOK_INSTRUCTIONS: u32 = 100;
 
 const TIME: Error = Error::new(
-    "ERR the script exceeded its time limit of 2 s: do less at a time (nothing was changed)",
+    "ERR the script exceeded its time limit: do less at a time, or raise it with CONFIG SET \
+     work-limit (nothing was changed)",
 );
 pub(super) const MEMORY: Error = Error::new(
-    "ERR the script exceeded its memory limit of 64 MiB: do less at a time (nothing was changed)",
+    "ERR the script exceeded its memory limit: do less at a time, or raise --memory-max (nothing \
+     was changed)",
 );
 const NO_BUDGET: Error = Error::new(
     "BUSY the leader has no free memory for the script: retry, or do less at a time (nothing was changed)",
@@ -44,7 +47,18 @@ pub(in super::super) const INTERRUPTED: Error = Error::new("ERR the script must 
 
 /// The start of the time that scripts may take.
 #[derive(Clone, Copy, Debug)]
-pub(in super::super) struct Stopwatch(Instant);
+pub(in super::super) struct Stopwatch {
+    started: Instant,
+    /// The CPU time of the thread then.
+    cpu_time: Duration,
+}
+
+/// The CPU time and the memory of a script.
+#[derive(Clone, Copy, Debug)]
+pub(in super::super) struct ScriptLimits {
+    time: Duration,
+    bytes: usize,
+}
 
 /// Lets another thread end the running script.
 #[derive(Debug, Default)]
@@ -53,6 +67,7 @@ pub(super) struct Switch(AtomicU8);
 /// The state of the running script.
 pub(super) struct ScriptRun {
     stopwatch: Stopwatch,
+    limits: ScriptLimits,
     trial_end: Option<tokio::time::Instant>,
     switch: Arc<Switch>,
     /// The script's part of the node's budget, and the size up to which that covers the interpreter.
@@ -67,8 +82,33 @@ pub(super) struct ScriptRun {
 impl Stopwatch {
     #[expect(clippy::disallowed_methods, reason = "the limit must also hold while time is paused")]
     pub(in super::super) fn start() -> Self {
-        Self(Instant::now())
+        Self { started: Instant::now(), cpu_time: cpu_time() }
     }
+
+    /// Reading the CPU time is a system call, so that is done only once the limit is within reach.
+    fn has_passed(&self, limit: Duration) -> bool {
+        self.started.elapsed() > limit && cpu_time().saturating_sub(self.cpu_time) > limit
+    }
+}
+
+fn cpu_time() -> Duration {
+    rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime).try_into().unwrap_or_default()
+}
+
+impl ScriptLimits {
+    pub(in super::super) fn of(draft: &Draft<'_>) -> Self {
+        if draft.supports(Feature::LargeRedis) {
+            let bytes = (memory_max(draft.store) / 2).max(REDIS_MEMORY_BYTES_MIN);
+            Self { time: SCRIPT_TIME_PER_MILLION * draft.index.work_limit(), bytes }
+        } else {
+            Self { time: FIXED_TIME_MAX, bytes: REDIS_MEMORY_BYTES_MIN }
+        }
+    }
+}
+
+/// Whether a script has ended for lack of time or memory.
+pub(in super::super) fn is_limit(error: &Error) -> bool {
+    [TIME, MEMORY, NO_BUDGET].contains(error)
 }
 
 impl Switch {
@@ -90,8 +130,10 @@ impl ScriptRun {
         lua: &Lua,
     ) -> Self {
         switch.0.store(Switch::RUNNING, Ordering::Relaxed);
+        let _always_supported = lua.set_memory_limit(invocation.limits.bytes);
         Self {
             stopwatch: invocation.stopwatch,
+            limits: invocation.limits,
             trial_end: invocation.trial_end,
             switch,
             memory,
@@ -118,13 +160,13 @@ impl Drop for ScriptRun {
 
 pub(super) fn register(lua: &Lua, native: &Table) -> mlua::Result<()> {
     native.set("caught", lua.create_function(caught)?)?;
-    let clock = |lua: &Lua, ()| Ok(run_of(lua)?.stopwatch.0.elapsed().as_secs_f64());
+    let clock = |lua: &Lua, ()| Ok(run_of(lua)?.stopwatch.started.elapsed().as_secs_f64());
     native.set("clock", lua.create_function(clock)?)
 }
 
 /// Starts to limit the memory and time of everything that runs, including coroutines.
 pub(super) fn enforce(lua: &Lua) -> mlua::Result<()> {
-    lua.set_memory_limit(MEMORY_BYTES_MAX)?;
+    lua.set_memory_limit(REDIS_MEMORY_BYTES_MIN)?;
     let triggers = HookTriggers::new().every_nth_instruction(HOOK_INSTRUCTIONS);
     lua.set_global_hook(triggers, |lua, _| check(lua).map(|()| VmState::Continue))
 }
@@ -138,7 +180,7 @@ pub(super) fn check(lua: &Lua) -> mlua::Result<()> {
     let mut run = run_of(lua)?;
     if run.switch.0.load(Ordering::Relaxed) == Switch::KILLED {
         run.exceeded.get_or_insert(KILLED);
-    } else if run.stopwatch.0.elapsed() > TIME_MAX {
+    } else if run.stopwatch.has_passed(run.limits.time) {
         run.exceeded.get_or_insert(TIME);
     } else if run.trial_end.is_some_and(|end| tokio::time::Instant::now() > end) {
         run.exceeded.get_or_insert(INTERRUPTED);
@@ -150,7 +192,8 @@ pub(super) fn check(lua: &Lua) -> mlua::Result<()> {
 
 /// Fails if a native buffer of this size is too large.
 pub(super) fn check_size(lua: &Lua, bytes: usize) -> mlua::Result<()> {
-    if bytes > BUFFER_BYTES_MAX { Err(exceed(lua, MEMORY)) } else { Ok(()) }
+    let is_large = bytes > REDIS_MEMORY_BYTES_MIN / 4 && bytes > run_of(lua)?.limits.bytes / 4;
+    if is_large { Err(exceed(lua, MEMORY)) } else { Ok(()) }
 }
 
 /// Ends the script. Returns the error that unwinds it.

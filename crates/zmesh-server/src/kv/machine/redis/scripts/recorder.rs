@@ -12,12 +12,15 @@ use super::super::args::Args;
 use super::super::batch::{self, RedisBatch};
 use super::super::commands::{self, RECORD, TOPIC_PREFIX};
 use super::super::db::Db;
-use super::super::lua::{Compiled, INTERRUPTED, Interpreter, Invocation, Stopwatch};
+use super::super::lua::{
+    Compiled, INTERRUPTED, Interpreter, Invocation, ScriptLimits, Stopwatch, is_limit,
+};
 use super::super::reply::{Answer, Error, Reply, require};
 use super::super::restricted::check_call;
 use super::super::script_cache::{self as cache, NO_SCRIPT, name_of};
 use super::{ScriptCalls, ScriptRecord, digest, encoded, needs_lua};
 use crate::codec::Writer;
+use crate::kv::machine::draft::DraftLimit;
 
 /// The time after which a round starts no further batch, and a pipeline no further command.
 pub(in crate::kv::machine) const ROUND_TIME: Duration = Duration::from_millis(100);
@@ -31,6 +34,10 @@ const OVERHEAD_BYTES: usize = 256;
 
 const TOO_LARGE: Error = Error::new(
     "ERR the script's commands and reply exceed 8 MiB: do less at a time (nothing was changed)",
+);
+const TOO_LARGE_TO_SPOOL: Error = Error::new(
+    "ERR the script's commands and reply exceed a quarter of the store's limit: do less at a time, or \
+     raise --memory-max (nothing was changed)",
 );
 const NOT_ALLOWED: Error = Error::new("ERR This Redis command is not allowed from script");
 const READ_ONLY: Error = Error::new("ERR Write commands are not allowed from read-only scripts.");
@@ -54,6 +61,9 @@ pub(in crate::kv::machine) struct ScriptRecorder {
     /// Whether a slow script is interrupted, and whether one was.
     is_trial: bool,
     is_interrupted: bool,
+    allows_spooling: bool,
+    /// Whether a script has reached a limit of work or memory.
+    was_limited: bool,
 }
 
 /// One script while it runs.
@@ -63,6 +73,8 @@ struct Recording<'a, 'b> {
     record: ScriptRecord,
     /// The size by which the record may still grow.
     bytes_left: usize,
+    too_large: Error,
+    was_limited: bool,
 }
 
 impl ScriptRecorder {
@@ -87,6 +99,8 @@ impl ScriptRecorder {
             stopwatch: Stopwatch::start(),
             is_trial,
             is_interrupted: false,
+            allows_spooling: batch.allows_spooling,
+            was_limited: false,
         }
     }
 
@@ -97,13 +111,17 @@ impl ScriptRecorder {
         }
         let (session, bytes_left) =
             (ScriptCalls::begin(db), self.bytes_max.saturating_sub(self.bytes));
-        let mut recording = Recording { db, session, record: ScriptRecord::default(), bytes_left };
+        let too_large = if self.allows_spooling { TOO_LARGE_TO_SPOOL } else { TOO_LARGE };
+        let (record, was_limited) = Default::default();
+        let mut recording = Recording { db, session, record, bytes_left, too_large, was_limited };
         let reply = recording.run(self, args);
-        let Recording { db, session, mut record, .. } = recording;
+        let Recording { db, session, mut record, was_limited, .. } = recording;
+        self.was_limited |= was_limited || reply.as_ref().is_err_and(is_limit);
         session.end(db);
         self.is_interrupted = reply.as_ref().is_err_and(|error| *error == INTERRUPTED);
         record.reply = reply.unwrap_or_else(|error| encoded(&error.into(), false));
         let bytes = record.encode();
+        record.calls.clear();
         self.bytes += bytes.len();
         self.records.push(bytes);
         Reply::Encoded(record.reply)
@@ -115,6 +133,10 @@ impl ScriptRecorder {
 
     pub(in crate::kv::machine) fn is_interrupted(&self) -> bool {
         self.is_interrupted
+    }
+
+    pub(in crate::kv::machine) fn was_limited(&self) -> bool {
+        self.was_limited
     }
 
     fn trial_end(&self) -> Option<Instant> {
@@ -164,6 +186,7 @@ impl Recording<'_, '_> {
             seed: self.session.seed,
             stopwatch: recorder.stopwatch,
             trial_end: recorder.trial_end(),
+            limits: ScriptLimits::of(&self.db.draft),
         };
         self.atomically(|this| {
             let mut call = |words, is_resp3| this.call(words, is_resp3, may_write);
@@ -202,6 +225,8 @@ impl Recording<'_, '_> {
         let (savepoint, seed) = (self.db.draft.savepoint(), self.db.seed);
         let bytes_left = self.bytes_left;
         step(self).inspect_err(|_| {
+            let limit = self.db.draft.limit().or_else(|| self.db.draft.exhausted());
+            self.was_limited |= matches!(limit, Some(DraftLimit::Memory | DraftLimit::Work));
             self.db.draft.restore(savepoint);
             self.record.calls.clear();
             (self.db.seed, self.bytes_left) = (seed, bytes_left);
@@ -225,7 +250,9 @@ impl Recording<'_, '_> {
     }
 
     fn spend(&mut self, bytes: usize) -> Answer<()> {
-        self.bytes_left = self.bytes_left.checked_sub(bytes).ok_or(TOO_LARGE)?;
+        self.was_limited |= bytes > self.bytes_left;
+        self.bytes_left =
+            self.bytes_left.checked_sub(bytes).ok_or_else(|| self.too_large.clone())?;
         Ok(())
     }
 }

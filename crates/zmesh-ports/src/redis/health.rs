@@ -1,0 +1,53 @@
+//! Shell: Whether the port is of use to a client, which health checks and Sentinel clients ask.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::sleep;
+use zmesh_node::__private::has_leader;
+
+use super::clients::Clients;
+use crate::kv::redis::reply::{Answer, Error, require};
+use crate::replica::Client;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// After how many polls without a leader the port is down. An election takes less.
+const DOWN_POLLS: u32 = 12;
+/// After how many it disconnects its clients, including those that it has just given its address.
+const DISCONNECT_POLLS: u32 = DOWN_POLLS + 4;
+const DOWN: Error =
+    Error::new("MASTERDOWN this node reaches no leader: use another, and see `zmesh status`");
+
+#[derive(Debug, Default)]
+pub(super) struct PortHealth {
+    is_down: AtomicBool,
+    /// Whether a client has asked for the primary. It asks again only if its connection ends.
+    pub(super) has_sentinel_clients: AtomicBool,
+}
+
+impl PortHealth {
+    pub(super) fn is_down(&self) -> bool {
+        self.is_down.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn check(&self) -> Answer<()> {
+        require(!self.is_down(), DOWN)
+    }
+
+    /// Follows the store's leadership. A mesh without a store still serves channels, so it is up.
+    pub(super) async fn follow(&self, store: &Client, clients: &Mutex<Clients>) {
+        let (mut has_store, mut polls) = (store.is_local(), 0_u32);
+        loop {
+            sleep(POLL_INTERVAL).await;
+            let is_led = has_leader(store);
+            has_store |= is_led || !store.replicas().is_empty();
+            polls = if is_led || !has_store { 0 } else { polls.saturating_add(1) };
+            self.is_down.store(polls >= DOWN_POLLS, Ordering::Relaxed);
+            if polls == DISCONNECT_POLLS && self.has_sentinel_clients.load(Ordering::Relaxed) {
+                tracing::warn!("no leader: disconnecting Redis clients, so that they fail over");
+                clients.lock().disconnect_all();
+            }
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! Shell: Moves a batch or an outcome that is larger than a message through the store's spool.
+
+use bytes::{Bytes, BytesMut};
+use tokio::time::timeout;
+use zmesh_base::limit::SPOOL_TTL;
+
+use crate::codec::{Row, Wire};
+use crate::error::{Effect, ErrorCode};
+use crate::kv::redis::batch::{PART_BYTES, RedisBatch, SpooledOutcome};
+use crate::kv::table::{DropSpooled, ReadSpooled, RunSpooled, RunSpooledScripted, SpoolPart};
+use crate::kv::{self, VALUE_BYTES_MAX};
+use crate::memory::Priority;
+use crate::port::problem::Problem;
+use crate::replica::{Applied, Client};
+
+/// The largest batch that is sent whole. It fits the largest value and its key.
+const WHOLE_BYTES_MAX: usize = VALUE_BYTES_MAX + 6_000;
+
+pub(super) fn is_needed(batch: &RedisBatch) -> bool {
+    batch.size() > WHOLE_BYTES_MAX
+}
+
+/// Sends a batch in parts, and runs it.
+pub(super) async fn run(
+    client: &Client,
+    batch: &RedisBatch,
+    has_script: bool,
+) -> Result<Applied, Problem> {
+    let (id, seed, whole) = (batch.seed, batch.seed, batch.encode());
+    for (offset, part) in (0..).step_by(PART_BYTES).zip(whole.chunks(PART_BYTES)) {
+        let part = SpoolPart { id, offset, bytes: whole.slice_ref(part) };
+        // The batch has not run, whatever became of this part.
+        let applied = command(client, &part).await.map_err(Problem::of_read)?;
+        if SpoolPart::response(&applied.response).is_none() {
+            let message = format!(
+                "{} bytes do not fit beside the other large commands into a quarter of the store's \
+                 limit: send smaller parts, or see `zmesh kv limits`",
+                whole.len()
+            );
+            return Err(Problem::new(ErrorCode::PayloadTooLarge, Effect::None, message));
+        }
+    }
+    drop(whole);
+    let applied = if has_script {
+        let applied = command(client, &RunSpooledScripted { id, seed }).await;
+        let _expires_anyway = command(client, &DropSpooled { id }).await;
+        applied?
+    } else {
+        command(client, &RunSpooled { id, seed }).await?
+    };
+    if let Some(spooled) = SpooledOutcome::decode(&applied.response) {
+        return fetch(client, spooled, applied).await;
+    }
+    Ok(applied)
+}
+
+/// Replaces a response with the outcome that it refers to.
+pub(super) async fn fetch(
+    client: &Client,
+    spooled: SpooledOutcome,
+    mut applied: Applied,
+) -> Result<Applied, Problem> {
+    let outcome = read(client, spooled).await;
+    let _expires_anyway = command(client, &DropSpooled { id: spooled.id }).await;
+    applied.response = outcome.map_err(Problem::in_part)?;
+    Ok(applied)
+}
+
+async fn read(
+    client: &Client,
+    SpooledOutcome { id, bytes }: SpooledOutcome,
+) -> Result<Bytes, Problem> {
+    let expired = || Problem::busy(format!("the reply was not read within {SPOOL_TTL:?}"));
+    let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
+    let reserving = client.node().budget().reserve(bytes, Priority::Request);
+    let _reserved = timeout(SPOOL_TTL, reserving).await.map_err(|_| expired())??;
+    let mut whole = BytesMut::with_capacity(bytes);
+    while whole.len() < bytes {
+        let query = ReadSpooled { id, offset: whole.len() as u64 }.request();
+        let answer = client.query(query.map_err(kv::Error::from)?).await;
+        let part = ReadSpooled::response(&answer.map_err(kv::Error::from)?.1.response);
+        whole.extend_from_slice(&part.filter(|it| !it.is_empty()).ok_or_else(expired)?);
+    }
+    Ok(whole.freeze())
+}
+
+async fn command(client: &Client, command: &impl Row) -> Result<Applied, Problem> {
+    let request = command.request().map_err(|_| Problem::invalid("a part cannot be encoded"))?;
+    Ok(client.command(request).await.map_err(kv::Error::from)?.1)
+}

@@ -1,0 +1,110 @@
+//! The work and the memory that a batch of Redis commands may use.
+//!
+//! Other writes wait while a batch runs, and its changes are held in memory until it ends. One byte
+//! counts as one unit of work.
+//!
+//! Pure. Below feature level 5, one fixed amount of work stands for both.
+
+use std::cell::Cell;
+
+use zmesh_base::feature::Feature;
+use zmesh_base::limit::REDIS_MEMORY_BYTES_MIN;
+
+use super::super::features::StoreFeatures;
+use super::super::index::StoreIndex;
+use super::super::store::{KeyStore, NewValue};
+use super::{Draft, DraftAccess, DraftLimit};
+
+/// The work of advancing to the next row, looking up a row, and changing a row.
+pub(in crate::kv::machine) const STEP: usize = 64;
+pub(in crate::kv::machine) const LOOKUP: usize = 2 * STEP;
+const CHANGE: usize = 8 * STEP;
+/// The limit below feature level 5.
+const FIXED_WORK_MAX: usize = 64 << 20;
+/// The work after which a batch starts no further commands.
+const WORK_ENOUGH: usize = FIXED_WORK_MAX / 8;
+/// The memory of a change and its undo record, without the name and the value.
+const CHANGE_BYTES: usize = 200;
+
+#[derive(Clone)]
+pub(super) struct WorkBudget {
+    work_max: usize,
+    memory_max: usize,
+    pub(super) work: Cell<usize>,
+    /// The work of commands that have no limit.
+    free_work: Cell<usize>,
+    /// The memory of the changes, and what the running command may have allocated.
+    changed_bytes: usize,
+    command_bytes: Cell<usize>,
+}
+
+impl WorkBudget {
+    pub(super) fn new(store: &KeyStore, index: &StoreIndex, features: StoreFeatures) -> Self {
+        let (work_max, memory_max) = if features.has(Feature::LargeRedis) {
+            ((index.work_limit() as usize).saturating_mul(1_000_000 * STEP), memory_max(store))
+        } else {
+            (FIXED_WORK_MAX, usize::MAX)
+        };
+        let (work, free_work, changed_bytes, command_bytes) = Default::default();
+        Self { work_max, memory_max, work, free_work, changed_bytes, command_bytes }
+    }
+
+    fn all_work(&self) -> usize {
+        self.work.get().saturating_add(self.free_work.get())
+    }
+}
+
+/// The memory that a batch may use from feature level 5 on.
+pub(in crate::kv::machine) fn memory_max(store: &KeyStore) -> usize {
+    usize::try_from(store.limits.bytes_max).unwrap_or(usize::MAX).max(REDIS_MEMORY_BYTES_MIN)
+}
+
+impl Draft<'_> {
+    /// Counts work that allocates nothing, and returns whether the command may continue.
+    pub(in crate::kv::machine) fn visit(&self, work: usize) -> bool {
+        let budget = &self.budget;
+        let total =
+            if self.access == DraftAccess::Redis { &budget.work } else { &budget.free_work };
+        total.set(total.get().saturating_add(work));
+        if budget.work.get() > budget.work_max {
+            self.fail(DraftLimit::Work);
+        }
+        self.limit.get().is_none()
+    }
+
+    /// Like [`visit`](Self::visit), for work that may allocate as many bytes.
+    pub(in crate::kv::machine) fn spend(&self, work: usize) -> bool {
+        if self.access == DraftAccess::Redis {
+            let WorkBudget { command_bytes, changed_bytes, memory_max, .. } = &self.budget;
+            command_bytes.set(command_bytes.get().saturating_add(work));
+            if command_bytes.get().saturating_add(*changed_bytes) > *memory_max {
+                self.fail(DraftLimit::Memory);
+            }
+        }
+        self.visit(work)
+    }
+
+    /// Deletions are not limited by memory, because there are no more of them than rows.
+    pub(super) fn spend_on_change(&mut self, row: &[u8], new: Option<&NewValue>) -> bool {
+        self.budget.changed_bytes +=
+            new.map_or(0, |new| CHANGE_BYTES + row.len() + new.value.len());
+        self.spend(0) && self.visit(CHANGE + row.len())
+    }
+
+    /// Starts a command. What the previous one has allocated is free again.
+    pub(in crate::kv::machine) fn begin_command(&mut self) {
+        self.budget.command_bytes.set(0);
+        self.fold_if_due();
+    }
+
+    pub(in crate::kv::machine) fn has_done_enough(&self) -> bool {
+        self.budget.all_work() > WORK_ENOUGH
+    }
+
+    /// The limit that a script has exceeded, counting the commands that have none of their own.
+    pub(in crate::kv::machine) fn exhausted(&self) -> Option<DraftLimit> {
+        let budget = &self.budget;
+        let work = (budget.all_work() > budget.work_max).then_some(DraftLimit::Work);
+        work.or_else(|| (budget.changed_bytes > budget.memory_max).then_some(DraftLimit::Memory))
+    }
+}

@@ -1,0 +1,96 @@
+//! The elements of hashes, lists, sets and sorted sets by name, whether they are in a [`Pack`] or in
+//! rows of their own. The name of a list's element is its number.
+//!
+//! Pure. A collection that outgrows its pack is unpacked by the write that does not fit.
+
+use bytes::Bytes;
+use zmesh_base::feature::Feature;
+
+use super::keyspace::{Keyspace, Object};
+use crate::kv::command::{KeyRange, Kind};
+use crate::kv::layout::{Pack, member_hash};
+
+impl Object {
+    fn row_of(&self, name: &[u8]) -> Bytes {
+        if self.kind == Kind::List {
+            self.element(&[b"l", name])
+        } else {
+            self.element(&[b"m", &member_hash(name).to_be_bytes(), name])
+        }
+    }
+}
+
+impl Keyspace<'_> {
+    /// The pack of a collection, unless it has rows.
+    pub(super) fn pack(&self, object: &Object) -> Option<Pack<'_>> {
+        let stored = object.is_packed.then(|| self.draft.peek(&Pack::row(object.id)))?;
+        let stored = stored.filter(|it| self.draft.visit(super::draft::LOOKUP + it.len() / 8));
+        Some(stored.and_then(Pack::decode).unwrap_or_else(|| Pack::empty(object.kind)))
+    }
+
+    pub(super) fn get_element(&self, object: &Object, name: &[u8]) -> Option<&[u8]> {
+        match self.pack(object) {
+            Some(pack) => pack.get(name).filter(|value| self.draft.spend(value.len())),
+            None => self.draft.get(&object.row_of(name)),
+        }
+    }
+
+    pub(super) fn has_element(&self, object: &Object, name: &[u8]) -> bool {
+        match self.pack(object) {
+            Some(pack) => pack.get(name).is_some(),
+            None => self.draft.has(&object.row_of(name)),
+        }
+    }
+
+    /// Sets an element. The caller keeps the length.
+    pub(super) fn put_element(&mut self, object: &mut Object, name: &[u8], value: Bytes) {
+        if let Some(pack) = self.pack(object).and_then(|pack| pack.with(name, Some(&value))) {
+            return self.draft.put(Pack::row(object.id), pack);
+        }
+        self.unpack(object);
+        self.draft.put(object.row_of(name), value);
+    }
+
+    /// Removes an element, and returns whether it existed. The caller keeps the length.
+    pub(super) fn remove_element(&mut self, object: &Object, name: &[u8]) -> bool {
+        let Some(pack) = self.pack(object) else { return self.draft.remove(object.row_of(name)) };
+        match pack.get(name).and_then(|_| pack.with(name, None)) {
+            None => return false,
+            Some(_) if pack.iter().nth(1).is_none() => {
+                self.draft.change(Pack::row(object.id), None)
+            }
+            Some(rest) => self.draft.put(Pack::row(object.id), rest),
+        }
+        true
+    }
+
+    /// Gives each element of a packed collection its row.
+    pub(super) fn unpack(&mut self, object: &mut Object) {
+        let Some(pack) = self.pack(object) else { return };
+        let rows = pack.elements(object.id).into_iter();
+        for (row, value) in Vec::from_iter(rows.map(|(row, it)| (row, Bytes::copy_from_slice(it))))
+        {
+            self.draft.put(row, value);
+        }
+        self.draft.remove(Pack::row(object.id));
+        object.is_packed = false;
+    }
+
+    /// Packs a collection if it is small, and none of its rows has been committed.
+    pub(super) fn try_pack(&mut self, object: &mut Object) {
+        let prefix = object.element(&[]);
+        let rows = KeyRange::prefix(prefix.clone());
+        if !self.draft.supports(Feature::LargeRedis)
+            || !Pack::may_hold(object.kind, object.length)
+            || self.draft.store.range(&rows).any(|row| row.key() != prefix)
+        {
+            return;
+        }
+        let elements = self.draft.range(&rows, false).map(|(row, it)| (&row[prefix.len()..], it));
+        if let Some(pack) = Pack::of_elements(object.kind, elements) {
+            self.remove_all(prefix, usize::MAX);
+            self.draft.put(Pack::row(object.id), pack);
+            object.is_packed = true;
+        }
+    }
+}

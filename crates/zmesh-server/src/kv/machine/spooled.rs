@@ -1,0 +1,105 @@
+//! The commands that fill the [spool](super::spool), and run the batches in it.
+//!
+//! The leader cannot check such a batch against its caller's rights when it accepts it. So every
+//! replica checks its commands, as the leader does with the calls of a script.
+//!
+//! Pure.
+
+use bytes::Bytes;
+
+use super::redis::batch::{BatchEnd, Outcome, PART_BYTES, RedisBatch};
+use super::redis::reply::{Answer, Error};
+use super::redis::restricted::check_batch;
+use super::redis::scripts::{ScriptMode, Scripting};
+use super::restricted::owner;
+use super::spool::content_bytes_max;
+use super::{KvMachine, failed};
+use crate::codec::Row;
+use crate::kv::command::replies::KvDone;
+use crate::kv::command::{Failure, Response};
+use crate::kv::layout::mixed;
+use crate::kv::table::{RunPrepared, RunSpooled, RunSpooledPrepared, SpoolPart};
+use crate::replica::Effects;
+use crate::restriction::Restriction;
+
+const EXPIRED: Error =
+    Error::new("TRYAGAIN the command took too long to arrive (nothing was done)");
+
+impl KvMachine {
+    pub(super) fn spool_part(&mut self, part: SpoolPart) -> Result<KvDone, Response> {
+        let (SpoolPart { id, offset, bytes }, owner) = (part, owner(self.restriction.as_ref()));
+        if bytes.len() > self.spool.free_bytes(&self.store, offset) {
+            self.spool.remove(id, owner);
+            self.count_limited(true);
+            return Err(failed(Failure::Quota {
+                bytes_max: content_bytes_max(&self.store) as u64,
+            }));
+        }
+        // A gap leaves a content that cannot be decoded. The copy does not keep a frame alive.
+        self.spool.append(id, owner, offset, Bytes::copy_from_slice(&bytes), self.time.now);
+        Ok(self.done())
+    }
+
+    /// The batch that the caller has spooled, if it may run.
+    pub(super) fn spooled_batch(&self, id: u64, seed: u64) -> Answer<RedisBatch> {
+        let bytes = self.spool.get(id, owner(self.restriction.as_ref())).ok_or(EXPIRED)?;
+        let batch = RedisBatch { seed, ..RedisBatch::decode(bytes).map_err(|_| EXPIRED)? };
+        self.restriction.iter().try_for_each(|it| check_batch(it, &batch)).map(|()| batch)
+    }
+
+    pub(super) fn run_spooled(
+        &mut self,
+        revision: u64,
+        command: &RunSpooled,
+        effects: &mut Effects,
+    ) -> Result<Bytes, Response> {
+        let batch = self.spooled_batch(command.id, command.seed);
+        self.spool.remove(command.id, owner(self.restriction.as_ref()));
+        match batch {
+            Ok(batch) => self.apply_batch(revision, Ok(batch), Scripting::default(), effects),
+            Err(error) => {
+                Ok(Outcome { end: BatchEnd::Failed(error), ..Outcome::default() }.encode())
+            }
+        }
+    }
+
+    /// The response to a scripted batch that the leader has proposed without preparing it.
+    pub(super) fn unprepared_spooled(&self, id: u64) -> Bytes {
+        match self.spooled_batch(id, 0) {
+            Ok(_) => super::scripted::unprepared(),
+            Err(error) => Outcome { end: BatchEnd::Failed(error), ..Outcome::default() }.encode(),
+        }
+    }
+
+    pub(super) fn run_spooled_prepared(
+        &mut self,
+        revision: u64,
+        id: u64,
+        effects: &mut Effects,
+    ) -> Result<Bytes, Response> {
+        let batch = self.spool.get(id, 0).and_then(|bytes| RedisBatch::decode(bytes).ok());
+        self.spool.remove(id, 0);
+        let Some(batch) = batch else {
+            effects.reject_as_stale();
+            return Ok(Outcome { end: BatchEnd::Failed(EXPIRED), ..Outcome::default() }.encode());
+        };
+        self.apply_batch(revision, Ok(batch), Scripting::new(ScriptMode::Replay), effects)
+    }
+}
+
+/// Replaces a prepared batch with the command that runs it from the spool, and returns its parts.
+pub(super) fn split(prepared: &mut Bytes) -> Vec<Bytes> {
+    let inner = Restriction::skip(prepared);
+    let Some(batch) = inner.strip_prefix(RunPrepared::OPCODE).map(|it| prepared.slice_ref(it))
+    else {
+        return Vec::new();
+    };
+    // The batch starts with its time and its seed.
+    let id = batch.iter().take(17).fold(0, |id, byte| mixed(id ^ u64::from(*byte)));
+    let parts = (0..).step_by(PART_BYTES).zip(batch.chunks(PART_BYTES));
+    let parts = parts.map(|(offset, part)| SpoolPart { id, offset, bytes: batch.slice_ref(part) });
+    let parts = parts.filter_map(|part| part.request().ok()).collect();
+    let run = RunSpooledPrepared { id }.request().unwrap_or_default();
+    *prepared = [&prepared[..prepared.len() - inner.len()], &run[..]].concat().into();
+    parts
+}

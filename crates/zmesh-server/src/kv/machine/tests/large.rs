@@ -1,0 +1,109 @@
+//! Redis data at real sizes: long members, packs, strings in chunks, and the spool.
+
+use bytes::Bytes;
+use zmesh_base::limit::SPOOL_TTL;
+
+use super::super::redis::batch::{BatchEnd, Outcome, PART_BYTES, RedisBatch, SpooledOutcome};
+use super::timed::{Timed, numbers};
+use crate::codec::Row;
+use crate::kv::table::{ReadSpooled, RunSpooled, SpoolPart};
+use crate::replica::{Machine, NoAppliedLog};
+
+#[test]
+fn member_or_field_may_be_as_large_as_a_value() {
+    let mut world = Timed::new();
+    for bytes in [4_001, 65_534, 65_535, 70_000, 3 << 20] {
+        let (first, second) = ("j".repeat(bytes), "j".repeat(bytes - 1) + "k");
+        let added = format!("zadd z 1 {second} 1 {first}; sadd s {first}; hset h {first} v");
+        assert_eq!(world.redis(&added), ":2 :1 :1");
+        world.restore();
+        let found = format!("zrank z {second}; sismember s {second}; hget h {first}");
+        assert_eq!(world.redis(&found), ":1 :0 $1 v");
+        assert!(world.redis("zpopmin z") == format!("*2 ${bytes} {first} $1 1"));
+        assert_eq!(world.redis("del z s h"), ":3");
+    }
+    world.settle();
+    assert!(world.machine.is_empty());
+}
+
+#[test]
+fn small_hash_takes_two_rows_and_outgrows_them() {
+    let mut world = Timed::new();
+    world.redis(&format!("hset h {}", numbers(0..20)));
+    assert_eq!(world.machine.len(), 2);
+    assert!(world.usage().state.bytes < 500);
+    assert_eq!(world.redis(&format!("hset h {}; hget h 18", numbers(20..400))), ":190 $2 19");
+    assert_eq!(world.machine.len(), 201);
+}
+
+#[test]
+fn edit_of_a_large_string_costs_what_it_changes() {
+    let mut world = Timed::new();
+    world.redis("setbit bits 9999999 1; pexpire bits 9000");
+    let before = world.usage().state.history_bytes;
+    (0..100).for_each(|at| drop(world.redis(&format!("setbit bits {} 1", at * 99_991))));
+    assert!(world.usage().state.history_bytes - before < 100 * 3_000);
+    world.restore();
+    let replies = world.redis("bitcount bits; append bits x; getrange bits -1 -1; pttl bits");
+    assert_eq!(replies, ":101 :1250001 $1 x :9000");
+    assert_eq!(world.redis("set bits small; get bits"), "+OK $5 small");
+    world.settle();
+    assert_eq!(world.machine.len(), 1);
+}
+
+#[test]
+fn native_readers_see_the_whole_value_of_each_revision() {
+    let (mut world, zeros) = (Timed::new(), "\\x00".repeat(40_000));
+    world.redis("setrange k 40000 a");
+    let first = world.machine.revision();
+    world.redis("append k b");
+    assert!(world.list_at(first) == format!("k={zeros}a"));
+    assert!(world.list_at(0) == format!("k={zeros}ab"));
+    let events = world.events(first);
+    let lengths = events
+        .iter()
+        .map(|it| [&it.previous, &it.entry].map(|it| it.as_ref().unwrap().value.len()));
+    assert_eq!(Vec::from_iter(lengths), [[40_001, 40_002]]);
+}
+
+#[test]
+fn work_limit_is_a_setting_and_counts_its_refusals() {
+    let mut world = Timed::new();
+    let many = format!("sadd s {}", numbers(0..150_000));
+    assert_eq!(world.redis("_work.set 1"), "+OK");
+    assert!(world.redis(&many).contains("CONFIG SET work-limit"));
+    assert_eq!(world.machine.limited.load(std::sync::atomic::Ordering::Relaxed), 1);
+    assert_eq!(world.redis(&format!("_work.set 50; {many}")), "+OK :150000");
+}
+
+fn spool(world: &mut Timed, id: u64, batch: &Bytes) {
+    for (offset, part) in (0..).step_by(PART_BYTES).zip(batch.chunks(PART_BYTES)) {
+        world.apply(&SpoolPart { id, offset, bytes: batch.slice_ref(part) }.request().unwrap());
+    }
+}
+
+#[test]
+fn batch_and_outcome_larger_than_a_message_survive_a_restart_and_expire() {
+    let (mut world, job) = (Timed::new(), "j".repeat(5 << 20));
+    let batch = world.batch(&format!("rpush l {job} {job}; lpop l 2"));
+    let batch = RedisBatch { watched: Some(Vec::new()), allows_spooling: true, ..batch }.encode();
+    spool(&mut world, 7, &batch);
+    world.restore();
+    let response = world.apply(&RunSpooled { id: 7, seed: 1 }.request().unwrap());
+    let (SpooledOutcome { id, bytes }, mut whole) =
+        (SpooledOutcome::decode(&response).unwrap(), Vec::new());
+    world.restore();
+    while (whole.len() as u64) < bytes {
+        let query = ReadSpooled { id, offset: whole.len() as u64 }.request().unwrap();
+        whole.extend(ReadSpooled::response(&world.machine.query(&query, &NoAppliedLog)).unwrap());
+    }
+    let replies = Outcome::decode(whole.into()).unwrap().replies;
+    assert!(replies[0] == ":2\r\n" && replies[1].len() > 10 << 20);
+
+    spool(&mut world, 8, &batch);
+    world.pass(SPOOL_TTL.as_secs() * 1_000 + 1);
+    world.settle();
+    assert!(world.machine.spool.is_empty());
+    let late = Outcome::decode(world.apply(&RunSpooled { id: 8, seed: 1 }.request().unwrap()));
+    assert!(matches!(late.unwrap().end, BatchEnd::Failed(it) if it.text().starts_with("TRYAGAIN")));
+}

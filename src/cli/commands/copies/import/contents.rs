@@ -1,0 +1,109 @@
+//! Shell: Compares keys in two servers, apart from what Redis leaves open, such as the order of a set.
+
+use redis::{Cmd, FromRedisValue, Value};
+
+use super::server::{self, RedisServer, SourceKey};
+use crate::cli::output::failure::Failure;
+
+/// By how much two TTLs may differ, in milliseconds, since a key takes time to arrive.
+const TTL_TOLERANCE: u64 = 60_000;
+/// What `PTTL` returns for a missing key.
+const MISSING: i64 = -2;
+/// The fields of a consumer group that do not depend on the time or on the version of Redis.
+const GROUP_FIELDS: [&str; 4] = ["consumers", "last-delivered-id", "name", "pending"];
+
+/// The result for one key.
+pub(super) struct ImportedKey {
+    pub(super) is_in_target: bool,
+    /// Whether it is in neither server any more, or about to leave the one that still has it.
+    pub(super) has_expired: bool,
+    pub(super) difference: Option<String>,
+}
+
+/// A key's TTL, and its elements in a canonical form.
+type KeyContents = (i64, Result<Vec<Vec<Vec<u8>>>, String>);
+
+pub(super) fn compare(
+    source: &mut RedisServer,
+    target: &mut RedisServer,
+    keys: &[SourceKey],
+) -> Result<Vec<ImportedKey>, Failure> {
+    let both = read(source, keys)?.into_iter().zip(read(target, keys)?);
+    let compare = |((ttl, contents), (copied_ttl, copied)): (KeyContents, KeyContents)| {
+        let (least, most) = (ttl.min(copied_ttl), ttl.max(copied_ttl));
+        let difference = match (contents, copied) {
+            _ if copied_ttl == MISSING => Some("missing in the target".to_owned()),
+            _ if ttl == MISSING => Some("deleted in the source meanwhile".to_owned()),
+            (Err(error), _) => Some(format!("the source returns {error}")),
+            (_, Err(error)) => Some(format!("the target returns {error}")),
+            (contents, copied) if contents != copied => Some("the contents differ".to_owned()),
+            _ if least < 0 && most >= 0 || ttl.abs_diff(copied_ttl) > TTL_TOLERANCE => {
+                Some(format!("PTTL is {ttl} in the source, and {copied_ttl} in the target"))
+            }
+            _ => None,
+        };
+        // The target's copy expires later, but it is also read later.
+        let is_brief = |ttl: i64, limit: u64| u64::try_from(ttl).is_ok_and(|it| it <= limit);
+        let has_expired = ttl == MISSING
+            && (copied_ttl == MISSING || is_brief(copied_ttl, TTL_TOLERANCE))
+            || copied_ttl == MISSING && is_brief(ttl, TTL_TOLERANCE / 10);
+        ImportedKey { is_in_target: copied_ttl != MISSING, has_expired, difference }
+    };
+    Ok(both.map(compare).collect())
+}
+
+fn read(server: &mut RedisServer, keys: &[SourceKey]) -> Result<Vec<KeyContents>, Failure> {
+    let mut replies = server.pipeline(keys.iter().flat_map(commands))?.into_iter();
+    let contents = |key: &SourceKey| {
+        let mut own = Vec::from_iter(replies.by_ref().take(commands(key).len()));
+        let ttl = own.pop().and_then(|ttl| i64::from_redis_value(ttl).ok()).unwrap_or(-1);
+        let error = own.iter().find_map(server::error);
+        (ttl, error.map_or_else(|| Ok(canonical(&key.kind, own)), Err))
+    };
+    Ok(keys.iter().map(contents).collect())
+}
+
+/// The commands that read a key. The last is `PTTL`, which shows whether it has expired meanwhile.
+fn commands(key: &SourceKey) -> Vec<Cmd> {
+    let reads: &[(&str, &[&str])] = match key.kind.as_str() {
+        "hash" => &[("HGETALL", &[])],
+        "list" => &[("LRANGE", &["0", "-1"])],
+        "set" => &[("SMEMBERS", &[])],
+        "stream" => &[("XRANGE", &["-", "+"]), ("XINFO GROUPS", &[])],
+        "zset" => &[("ZRANGE", &["0", "-1", "WITHSCORES"])],
+        _ => &[("GET", &[])],
+    };
+    let reads = reads.iter().map(|(name, rest)| key.command(name, rest));
+    reads.chain([key.command("PTTL", &[])]).collect()
+}
+
+fn canonical(kind: &str, mut replies: Vec<Value>) -> Vec<Vec<Vec<u8>>> {
+    let (groups, mut words) = (replies.split_off(replies.len().min(1)), Vec::new());
+    flatten(Value::Array(replies), &mut words);
+    let width = if matches!(kind, "hash" | "zset") { 2 } else { 1 };
+    let mut elements = Vec::from_iter(words.chunks(width).map(<[_]>::to_vec));
+    if matches!(kind, "hash" | "set") {
+        elements.sort_unstable();
+    }
+    for score in elements.iter_mut().filter(|_| kind == "zset").filter_map(|it| it.get_mut(1)) {
+        // Servers print a number with different digits, and the addition turns -0 into 0.
+        if let Ok(number) = String::from_utf8_lossy(score).parse::<f64>() {
+            *score = (number + 0.0).to_le_bytes().to_vec();
+        }
+    }
+    words.clear();
+    flatten(Value::Array(groups), &mut words);
+    let is_kept = |pair: &&[Vec<u8>]| GROUP_FIELDS.iter().any(|name| name.as_bytes() == pair[0]);
+    elements.extend(words.chunks(2).filter(is_kept).map(<[_]>::to_vec));
+    elements
+}
+
+fn flatten(reply: Value, words: &mut Vec<Vec<u8>>) {
+    if let Value::Array(all) = reply {
+        all.into_iter().for_each(|it| flatten(it, words));
+    } else if let Value::BulkString(bytes) = reply {
+        words.push(bytes);
+    } else {
+        words.push(format!("{reply:?}").into_bytes());
+    }
+}

@@ -1,0 +1,174 @@
+//! Shell: A connection to the source or the target of an import. No error shows its password.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use redis::{
+    Cmd, Connection, FromRedisValue, IntoConnectionInfo, ProtocolVersion, RedisError, Value, cmd,
+};
+
+use crate::cli::output::failure::{Exit, Failure};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(super) struct RedisServer {
+    /// Its part in the import and its address.
+    name: String,
+    connection: Connection,
+    /// The database that its URL names.
+    pub(super) database: Option<i64>,
+}
+
+/// A key as the source describes it.
+pub(super) struct SourceKey {
+    pub(super) name: Vec<u8>,
+    pub(super) kind: String,
+    /// An estimate, or zero.
+    pub(super) bytes: u64,
+}
+
+impl SourceKey {
+    pub(super) fn command(&self, name: &str, rest: &[&str]) -> Cmd {
+        let mut command = Cmd::new();
+        command.arg(Vec::from_iter(name.split(' '))).arg(&self.name).arg(rest);
+        command
+    }
+}
+
+impl RedisServer {
+    pub(super) fn connect(part: &str, url: &str, timeout: Duration) -> Result<Self, Failure> {
+        let invalid = || {
+            let failure = Failure::new(Exit::Usage, format!("the URL of the {part} is not valid"));
+            failure.next("write redis://[USER][:PASSWORD]@HOST:PORT[/DATABASE], rediss://... or unix://PATH, and percent-encode the password")
+        };
+        let (url, database) = split_database(url).ok_or_else(invalid)?;
+        let info = url.into_connection_info().map_err(|_| invalid())?;
+        let name = format!("the {part} {}", info.addr());
+        let settings = info.redis_settings().clone().set_protocol(ProtocolVersion::RESP2);
+        let connect = || {
+            let client = redis::Client::open(info.set_redis_settings(settings))?;
+            let connection = client.get_connection_with_timeout(timeout.min(CONNECT_TIMEOUT))?;
+            connection.set_read_timeout(Some(timeout))?;
+            connection.set_write_timeout(Some(timeout)).map(|()| connection)
+        };
+        let connection = connect().map_err(|error| failure(&name, &error))?;
+        Ok(Self { name, connection, database })
+    }
+
+    pub(super) fn query<T: FromRedisValue>(&mut self, command: &Cmd) -> Result<T, Failure> {
+        command.query(&mut self.connection).map_err(|error| failure(&self.name, &error))
+    }
+
+    /// Returns a reply for each command, which may be an [`error`].
+    pub(super) fn pipeline(
+        &mut self,
+        commands: impl IntoIterator<Item = Cmd>,
+    ) -> Result<Vec<Value>, Failure> {
+        let (mut packed, mut count) = (Vec::new(), 0);
+        for command in commands {
+            command.write_packed_command(&mut packed);
+            count += 1;
+        }
+        let sent = self.connection.send_packed_command(&packed);
+        let replies =
+            sent.and_then(|()| (0..count).map(|_| self.connection.recv_response()).collect());
+        replies.map_err(|error| failure(&self.name, &error))
+    }
+
+    pub(super) fn info(&mut self, section: &str) -> Result<String, Failure> {
+        self.query(cmd("INFO").arg(section))
+    }
+
+    pub(super) fn select(&mut self, database: i64) -> Result<(), Failure> {
+        self.query(cmd("SELECT").arg(database))
+    }
+
+    /// The databases that have keys.
+    pub(super) fn databases(&mut self) -> Result<Vec<i64>, Failure> {
+        let number = |line: &str| line.strip_prefix("db")?.split_once(':')?.0.parse().ok();
+        Ok(self.info("keyspace")?.lines().filter_map(number).collect())
+    }
+
+    /// The keys of the selected database. A scan may repeat some, but this does not.
+    pub(super) fn keys(&mut self) -> Result<Vec<Vec<u8>>, Failure> {
+        let (mut all, mut cursor) = (BTreeSet::new(), 0_u64);
+        loop {
+            let page: (u64, Vec<Vec<u8>>) =
+                self.query(cmd("SCAN").arg(cursor).arg("COUNT").arg(1_000))?;
+            all.extend(page.1);
+            cursor = page.0;
+            if cursor == 0 {
+                return Ok(all.into_iter().collect());
+            }
+        }
+    }
+
+    pub(super) fn describe(&mut self, names: &[Vec<u8>]) -> Result<Vec<SourceKey>, Failure> {
+        let key = |name: &Vec<u8>| SourceKey { name: name.clone(), kind: String::new(), bytes: 0 };
+        let mut keys = Vec::from_iter(names.iter().map(key));
+        let reads =
+            keys.iter().flat_map(|key| ["TYPE", "MEMORY USAGE"].map(|it| key.command(it, &[])));
+        let replies = self.pipeline(reads)?;
+        for (key, [kind, bytes]) in keys.iter_mut().zip(replies.as_chunks().0) {
+            key.kind = String::from_redis_value_ref(kind).unwrap_or_default();
+            key.bytes = u64::from_redis_value_ref(bytes).unwrap_or(0);
+        }
+        Ok(keys)
+    }
+}
+
+/// The text of a reply that is an error.
+pub(super) fn error(reply: &Value) -> Option<String> {
+    let Value::ServerError(error) = reply else { return None };
+    Some(format!("{} {}", error.code(), error.details().unwrap_or_default()))
+}
+
+fn failure(server: &str, error: &RedisError) -> Failure {
+    let exit = if error.is_io_error() { Exit::Unreachable } else { Exit::Refused };
+    Failure::new(exit, format!("{server}: {error}"))
+}
+
+/// Splits a URL, as client libraries or Celery read it, into its server and its database.
+fn split_database(text: &str) -> Option<(String, Option<i64>)> {
+    let text = match text.trim().split_once("://") {
+        Some(("redis+socket", rest)) => format!("unix://{rest}"),
+        Some((scheme, rest)) => format!("{scheme}://{rest}"),
+        None => format!("redis://{}", text.trim()),
+    };
+    let mut url = redis::parse_redis_url(&text)?;
+    let (named, others): (Vec<_>, Vec<_>) = url
+        .query_pairs()
+        .into_owned()
+        .partition(|(name, _)| name == "db" || name == "virtual_host");
+    url.query_pairs_mut().clear().extend_pairs(others);
+    let mut database = named.into_iter().next().map(|(_, number)| number);
+    if !url.scheme().ends_with("unix") {
+        database = database.or(Some(url.path().trim_matches('/').to_owned()));
+        url.set_path("");
+    }
+    let database = database.filter(|it| !it.is_empty()).map(|it| it.parse()).transpose().ok()?;
+    Some((url.into(), database))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn database_is_read_from_the_forms_that_applications_use() {
+        for (url, database) in [
+            ("host:6379", None),
+            ("redis://host/", None),
+            (" rediss://:p%40ss@host:6380/0?ssl_cert_reqs=required\n", Some(0)),
+            ("valkey://user:pass@[::1]/3/", Some(3)),
+            ("redis://host/1?db=2", Some(2)),
+            ("unix:///run/redis.sock", None),
+            ("redis+socket:///run/redis.sock?virtual_host=4", Some(4)),
+        ] {
+            let (server, found) = split_database(url).unwrap();
+            let info = server.into_connection_info().unwrap();
+            assert_eq!((found, info.redis_settings().db()), (database, 0), "{url}");
+        }
+        assert_eq!(["http://host", "redis://host/cache"].map(split_database), [None, None]);
+    }
+}
