@@ -1,16 +1,19 @@
-"""Keys move between Valkey and the port with DUMP, RESTORE, MIGRATE and examples/import_redis.py."""
+"""Keys move between Valkey and the port with DUMP, RESTORE, MIGRATE, `zmesh import` and import_redis.py."""
 
 from __future__ import annotations
 
+import json
 import random
+import socket
 import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+from urllib.parse import quote
 
 import pytest
-from nodes import Cluster
+from nodes import ZMESH, Cluster
 from redis import Redis, ResponseError
 
 IMPORTER = Path(__file__).parents[3] / "examples" / "import_redis.py"
@@ -27,6 +30,15 @@ def source(valkey: Path) -> Iterator[Redis]:
     with Redis(unix_socket_path=str(valkey), protocol=3, socket_timeout=60) as client:
         client.flushall()
         yield client
+
+
+@pytest.fixture
+def urls(source: Redis, one: Redis, cluster: Cluster) -> tuple[str, str]:
+    """The URLs of Valkey and of the port, which are both empty."""
+    with socket.create_server(("127.0.0.1", 0)) as unused:
+        port = unused.getsockname()[1]
+    source.config_set("bind", "127.0.0.1", "port", port)
+    return f"redis://127.0.0.1:{port}", f"redis://127.0.0.1:{cluster.ports['n2']}"
 
 
 def fill(client: Redis) -> None:
@@ -85,9 +97,19 @@ def assert_same(source: Redis, target: Redis) -> None:
         assert ttls == (-1, -1) or (min(ttls) > 0 and max(ttls) - min(ttls) < 60), key
 
 
-def import_all(valkey: Path, cluster: Cluster) -> subprocess.CompletedProcess[str]:
-    urls = [f"unix://{valkey}", f"redis://127.0.0.1:{cluster.ports['n2']}"]
-    return subprocess.run([sys.executable, IMPORTER, *urls], capture_output=True, text=True, check=False)
+def run(*command: str | Path) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(command, capture_output=True, text=True, check=False, timeout=300)
+
+
+def imported(*arguments: str, code: int = 0) -> dict[str, Any]:
+    """Runs `zmesh import`, and returns the counts that are not zero."""
+    ran = run(ZMESH, "import", "--json", *arguments)
+    assert ran.returncode == code, ran.stderr
+    return {name: count for name, count in json.loads(ran.stdout).items() if count}
+
+
+def database(url: str, number: int) -> Redis:
+    return Redis.from_url(url, db=number, protocol=3, socket_timeout=60)
 
 
 def test_migrate_copies_every_type_with_its_ttl(source: Redis, one: Redis, cluster: Cluster) -> None:
@@ -111,51 +133,139 @@ def test_valkey_restores_what_the_port_dumps(source: Redis, one: Redis) -> None:
 
 
 def test_a_refused_restore_changes_nothing(source: Redis, one: Redis) -> None:
-    source.rpush("large", *range(200_000))
     source.hset("expiring", "field", 1)
     source.execute_command("hexpire", "expiring", 5_000, "fields", 1, "field")
     one.set("key", "old")
-    for key, error in {"large": "too much work", "expiring": "fields cannot expire"}.items():
-        with pytest.raises(ResponseError, match=error):
-            one.restore("key", 0, source.dump(key), replace=True)
+    with pytest.raises(ResponseError, match="fields cannot expire"):
+        one.restore("key", 0, source.dump("expiring"), replace=True)
     assert (one.keys(), one.get("key")) == ([b"key"], b"old")
 
 
-def test_the_importer_copies_all_databases_and_large_collections(
-    source: Redis, one: Redis, valkey: Path, cluster: Cluster
+def fill_large(client: Redis) -> None:
+    # Random values do not compress, so each of these payloads exceeds 8 MiB.
+    large = [random.Random(seed).randbytes(5_000) for seed in range(1_800)]
+    client.rpush("large:list", *large)
+    client.sadd("large:set", *large)
+    client.hset("large:hash", mapping=dict.fromkeys(large, 1))
+    client.zadd("large:zset", dict.fromkeys(large, 1))
+    fill_stream(client, "large:stream", [it.hex() for it in large])
+    client.expire("large:zset", 5_000)
+
+
+def test_import_copies_every_type_and_large_collections(
+    source: Redis, one: Redis, urls: tuple[str, str]
 ) -> None:
     fill(source)
-    # Random values do not compress, so each of these payloads exceeds 8 MiB.
-    large = [random.Random(seed).randbytes(3_000) for seed in range(3_000)]
-    source.rpush("large:list", *large)
-    source.sadd("large:set", *large)
-    source.hset("large:hash", mapping=dict(enumerate(large)))
-    source.zadd("large:zset", {str(it): it for it in range(60_000)})
-    fill_stream(source, "large:stream", [it.hex() for it in large])
-    source.expire("large:zset", 5_000)
-    with Redis(unix_socket_path=str(valkey), db=3) as third:
-        third.set("third", 3)
-    ran = import_all(valkey, cluster)
-    assert (ran.returncode, ran.stderr) == (0, "")
-    # A reply has at most 8 MiB too.
-    assert [it for at in (0, 1_500) for it in one.lrange("large:list", at, at + 1_499)] == large
-    assert set(one.sscan_iter("large:set")) == set(large)
-    assert dict(one.hscan_iter("large:hash")) == source.hgetall("large:hash")
-    assert one.xlen("large:stream") == source.xlen("large:stream")
-    for client in (source, one):
-        client.delete("large:list", "large:set", "large:hash")
-        client.xtrim("large:stream", 1_000, approximate=False)
+    fill_large(source)
+    source.rpush("backlog", *range(200_000))
+    source.set("large:string", random.Random(0).randbytes(8 << 20))
+    source.mset({f"page:{at}": at for at in range(600)})
+    assert imported(*urls) == {"copied": source.dbsize(), "equal": source.dbsize()}
     assert_same(source, one)
-    with Redis("127.0.0.1", cluster.ports["n1"], db=3, socket_timeout=60) as third:
-        assert third.keys() == [b"third"]
 
 
-def test_the_importer_reports_what_does_not_fit_and_leaves_no_part_of_it(
-    source: Redis, one: Redis, valkey: Path, cluster: Cluster
+def test_import_follows_the_databases_of_the_urls(urls: tuple[str, str]) -> None:
+    def copied() -> dict[int, bytes]:
+        values = {number: database(new, number).get("key") for number in range(16)}
+        database(new, 0).flushall()
+        return {number: value for number, value in values.items() if value}
+
+    old, new = urls
+    database(old, 0).set("key", "zero")
+    database(old, 3).set("key", "three")
+    assert imported(old, new) == {"copied": 2, "equal": 2}
+    assert copied() == {0: b"zero", 3: b"three"}
+    assert imported(f"{old}/0", f"{new}/0")["omitted_databases"] == [3]
+    assert copied() == {0: b"zero"}
+    for suffix, number in {"": 3, "/0": 0, "/5": 5}.items():
+        imported(f"{old}/3", new + suffix)
+        assert copied() == {number: b"three"}
+    assert run(ZMESH, "import", old, f"{new}/0").returncode == 2
+    assert copied() == {}
+
+
+def test_import_uses_passwords_and_never_shows_them(
+    source: Redis, urls: tuple[str, str], tmp_path: Path
 ) -> None:
-    source.sadd("set", *(random.Random(seed).randbytes(3_000) for seed in range(3_000)), "x" * 5_000)
-    source.set("small", 1)
-    ran = import_all(valkey, cluster)
-    assert (ran.returncode, ran.stdout) == (1, "1 keys copied, 1 failed\n")
-    assert "b'set' was not copied" in ran.stderr and "at most 4000" in ran.stderr
-    assert one.keys() == [b"small"]
+    password, file = "secret/with@every:sign?#%", tmp_path / "password"
+    file.touch(0o600)
+    file.write_text(password)
+    source.set("key", 1)
+    source.config_set("requirepass", password)
+    try:
+        with Cluster(tmp_path, ["n1"], f"--redis-password-file={file}") as cluster:
+            bare = urls[0], f"redis://127.0.0.1:{cluster.ports['n1']}"
+            old, new = (it.replace("//", f"//:{quote(password, safe='')}@") + "/0" for it in bare)
+            for right in (old, new):
+                for wrong in (right.replace("with", "wrong"), right.replace("%2F", "/"), bare[right == new]):
+                    ran = run(ZMESH, "import", *(wrong if it == right else it for it in (old, new)))
+                    assert ran.returncode and "secret" not in ran.stdout + ran.stderr, ran
+            assert imported(old, new) == {"copied": 1, "equal": 1}
+    finally:
+        source.config_set("requirepass", "")
+
+
+def test_import_overwrites_only_with_replace(source: Redis, one: Redis, urls: tuple[str, str]) -> None:
+    source.mset({"same": 1, "changed": 1, "missing": 1})
+    one.mset({"same": 1, "changed": 2, "extra": 2})
+    assert imported(*urls, "--check", code=1) == {"equal": 1, "different": 2, "only_in_target": 1}
+    assert one.mget("changed", "missing") == [b"2", None]
+    ran = run(ZMESH, "import", *urls)
+    assert (ran.returncode, one.mget("changed", "missing")) == (1, [b"2", b"1"])
+    assert ran.stdout.startswith("1 keys copied, 2 already there, 0 failed\n2 keys equal, 1 different")
+    assert "key changed" in ran.stderr
+    assert imported(*urls, "--replace") == {"copied": 3, "equal": 3, "only_in_target": 1}
+    assert one.mget("changed", "extra") == [b"1", b"2"]
+
+
+def test_check_finds_each_small_difference(source: Redis, one: Redis, urls: tuple[str, str]) -> None:
+    fill(source)
+    imported(*urls)
+    for change in (
+        "append text x",
+        "expire number 5000",
+        "persist list:few",
+        "expire set:few 500",
+        "lset list:long -1 x",
+        "sadd set:many extra",
+        "hset hash:few a b",
+        "zincrby zset:many 0.000001 1",
+        "xdel stream 80-0",
+        "xack stream group 1-0",
+        "xgroup setid stream group 9-0",
+        "xgroup destroy stream:empty group",
+    ):
+        one.execute_command(*change.split())
+        assert imported(*urls, "--check", code=1)["different"] == 1, change
+        imported(*urls, "--replace")
+
+
+def test_import_names_the_keys_that_it_cannot_copy(source: Redis, one: Redis, urls: tuple[str, str]) -> None:
+    source.mset({"small": 1, "long": "x" * (9 << 20)})
+    source.hset("expiring", "field", 1)
+    source.execute_command("hexpire", "expiring", 5_000, "fields", 1, "field")
+    source.xadd("zmesh:topic", {"field": 1})
+    ran = run(ZMESH, "import", *urls)
+    assert (ran.returncode, one.keys()) == (1, [b"small"]), ran
+    assert ran.stdout.startswith("1 keys copied, 0 already there, 3 failed\n"), ran
+    assert all(f"key {name}" in ran.stderr for name in ("long", "expiring", "zmesh:topic"))
+
+
+def test_import_refuses_swapped_arguments(source: Redis, one: Redis, urls: tuple[str, str]) -> None:
+    source.set("key", "precious")
+    one.set("key", "rehearsal")
+    ran = run(ZMESH, "import", "--replace", *reversed(urls))
+    assert (ran.returncode, source.get("key")) == (2, b"precious")
+    assert "the target is not zmesh" in ran.stderr
+
+
+def test_the_example_copies_all_databases_and_large_collections(
+    source: Redis, one: Redis, urls: tuple[str, str]
+) -> None:
+    fill(source)
+    fill_large(source)
+    database(urls[0], 3).set("third", 3)
+    ran = run(sys.executable, IMPORTER, *urls)
+    assert (ran.returncode, ran.stderr) == (0, "")
+    assert_same(source, one)
+    assert database(urls[1], 3).keys() == [b"third"]
