@@ -5,6 +5,9 @@ import { setTimeout } from "node:timers/promises";
 
 export const URL = process.env.REDIS_URL;
 export const LIMIT = 5;
+const SIZES = [100, 5_000, 500_000];
+
+export const payload = (number) => `${number},`.padStart(10, "0").repeat(SIZES[number % SIZES.length] / 10);
 
 export const record = (name, number) => appendFileSync(name, `${number}\n`);
 
@@ -16,7 +19,7 @@ export async function* numbers() {
   }
 }
 
-export async function perform(number) {
+export async function perform(number, data) {
   if (number === 0) {
     record("held", number);
     while (!existsSync("killed")) await setTimeout(20);
@@ -25,5 +28,5 @@ export async function perform(number) {
     writeFileSync(`failed-${number}`, "");
     throw new Error("first attempt");
   }
-  record("done", number);
+  record("done", data === payload(number) ? number : -1);
 }

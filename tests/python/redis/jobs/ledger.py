@@ -11,6 +11,8 @@ from pathlib import Path
 URL = os.environ["REDIS_URL"]
 # The number of requests that each user may make.
 LIMIT = 5
+# Coprime with the periods of delays and failures, so that jobs of each size are delayed and retried.
+SIZES = (100, 5_000, 500_000)
 
 
 def record(name: str, number: int) -> None:
@@ -33,8 +35,15 @@ def delay(number: int) -> int:
     return 1 if number % 5 == 4 else 0
 
 
-def perform(number: int, *, may_fail: bool = True) -> int:
-    """Job 0 lasts until the leader is dead, and every 20th job fails at its first attempt."""
+def payload(number: int) -> str:
+    return f"{number:09}," * (SIZES[number % len(SIZES)] // 10)
+
+
+def perform(number: int, data: str, *, may_fail: bool = True) -> int:
+    """Job 0 lasts until the leader is dead, and every 20th job fails at its first attempt.
+
+    A job with the wrong payload is recorded as -1.
+    """
     if number == 0:
         record("held", number)
         while not Path("killed").exists():
@@ -43,5 +52,5 @@ def perform(number: int, *, may_fail: bool = True) -> int:
     if may_fail and number % 20 == 3 and not marker.exists():
         marker.touch()
         raise RuntimeError("first attempt")
-    record("done", number)
+    record("done", number if data == payload(number) else -1)
     return number

@@ -4,7 +4,7 @@ import dramatiq
 from dramatiq.brokers.redis import RedisBroker
 from dramatiq.results import Results
 from dramatiq.results.backends import RedisBackend
-from ledger import URL, delay, numbers, perform
+from ledger import URL, delay, numbers, payload, perform
 
 broker = RedisBroker(url=URL)
 broker.add_middleware(Results(backend=RedisBackend(url=URL)))
@@ -12,11 +12,13 @@ dramatiq.set_broker(broker)
 
 
 @dramatiq.actor(min_backoff=200, store_results=True)
-def job(number: int) -> int:
-    return perform(number)
+def job(number: int, data: str) -> int:
+    return perform(number, data)
 
 
 if __name__ == "__main__":
-    sent = [job.send_with_options(args=(it,), delay=1_000 * delay(it) or None) for it in numbers()]
+    sent = [
+        job.send_with_options(args=(it, payload(it)), delay=1_000 * delay(it) or None) for it in numbers()
+    ]
     print(sum(it.get_result(block=True, timeout=60_000) == number for number, it in enumerate(sent)))
     broker.join(job.queue_name, timeout=60_000)

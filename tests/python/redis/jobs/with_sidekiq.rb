@@ -6,12 +6,13 @@ require "sidekiq/api"
 Sidekiq.options[:poll_interval_average] = 0.5
 
 def record(name, number) = File.write(name, "#{number}\n", mode: "a")
+def payload(number) = format("%09d,", number) * ([100, 5_000, 500_000][number % 3] / 10)
 
 class Job
   include Sidekiq::Worker
   sidekiq_retry_in { 1 }
 
-  def perform(number)
+  def perform(number, data)
     if number.zero?
       record("held", number)
       sleep 0.02 until File.exist?("killed")
@@ -20,7 +21,7 @@ class Job
       File.write("failed-#{number}", "")
       raise "first attempt"
     end
-    record("done", number)
+    record("done", data == payload(number) ? number : -1)
     Sidekiq.redis { |redis| redis.incr("succeeded") }
   end
 end
@@ -28,7 +29,7 @@ end
 if $PROGRAM_NAME == __FILE__
   sent = 0
   until File.exist?("stop")
-    sent % 5 == 4 ? Job.perform_in(1, sent) : Job.perform_async(sent)
+    sent % 5 == 4 ? Job.perform_in(1, sent, payload(sent)) : Job.perform_async(sent, payload(sent))
     record("sent", sent)
     sent += 1
     sleep 0.02
