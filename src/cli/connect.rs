@@ -95,7 +95,8 @@ impl ConnectArgs {
         if let Some(token) = &token {
             // Any other address without a key is looked up, as one whose member was replaced.
             let keyed = |given: &Address| {
-                let unknown = || given.clone().with_key(given.key().or(token.cluster_key()));
+                let unknown =
+                    || given.clone().with_key(given.key().or_else(|| token.cluster_key()));
                 member_at(token, given).cloned().unwrap_or_else(unknown)
             };
             connect = if is_default("connect") {

@@ -232,6 +232,8 @@ def test_check_finds_each_small_difference(source: Redis, one: Redis, urls: tupl
         "zincrby zset:many 0.000001 1",
         "xdel stream 80-0",
         "xack stream group 1-0",
+        "xclaim stream group bob 0 1-0",
+        "xsetid stream 999-0",
         "xgroup setid stream group 9-0",
         "xgroup destroy stream:empty group",
     ):

@@ -154,8 +154,7 @@ def test_large_values_and_long_pipelines(cluster: Cluster, one: Redis) -> None:
         largest,
         largest,
     ]
-    with pytest.raises(ResponseError, match="8 MiB"):
-        one.mget("k", "k")
+    assert one.mget("k", "k") == [largest, largest]
     # Exceeds the socket buffers in both directions, and nothing is read until everything is sent.
     pipeline = one.pipeline(transaction=False)
     for _ in range(400):
@@ -176,12 +175,10 @@ def test_a_command_too_large_to_block_is_refused(one: Redis) -> None:
         one.blpop([bytes(5 << 20)], 1)
 
 
-def test_the_documented_numbers_of_elements_fit(tmp_path: Path) -> None:
+def test_one_command_changes_a_whole_backlog(tmp_path: Path) -> None:
     with Cluster(tmp_path, ["n1"]) as cluster, connect(cluster) as client:
-        for first in range(0, 240_000, 60_000):
-            assert client.sadd("set", *range(first, first + 60_000)) == 60_000
-        assert len(client.smembers("set")) == 240_000
-        assert client.zadd("sorted", {str(it): it for it in range(40_000)}) == 40_000
+        assert client.sadd("set", *range(300_000)) == len(client.smembers("set")) == 300_000
+        assert client.zadd("sorted", {str(it): it for it in range(100_000)}) == 100_000
 
 
 def test_what_lettuce_sends_at_connect(cluster: Cluster) -> None:

@@ -79,9 +79,10 @@ async fn settings(
         Bytes::new()
     };
     let has_work_limit = is_named(WORK_LIMIT) && port.store.has(Feature::LargeRedis);
-    let work_limit = match has_work_limit {
-        true => Some(shown(&port.store.ask(vec!["_work.get".into()]).await?).into_owned()),
-        false => None,
+    let work_limit = if has_work_limit {
+        Some(shown(&port.store.ask(vec!["_work.get".into()]).await?).into_owned())
+    } else {
+        None
     };
     let all = [
         ("appendonly", "yes".to_owned()),

@@ -92,7 +92,7 @@ impl NotificationFeeds {
         let running = || slot.lock().upgrade().filter(|it| it.routes.lock().end.is_none());
         let started = match running() {
             Some(feed) => Ok(feed),
-            None => Err(NotificationReader::start(kv, is_required).await?),
+            None => Err(Box::new(NotificationReader::start(kv, is_required).await?)),
         };
         // Another connection may have started a feed meanwhile.
         let (feed, after) = match started.or_else(|reader| running().ok_or(reader)) {
@@ -100,7 +100,7 @@ impl NotificationFeeds {
             Err(reader) => {
                 let (routes, mut task) = (Arc::<Mutex<_>>::default(), JoinSet::new());
                 let budget = kv.client().node().budget().clone();
-                task.spawn(distribute(reader, Arc::clone(&routes), budget));
+                task.spawn(distribute(*reader, Arc::clone(&routes), budget));
                 let feed = Arc::new(NotificationFeed { routes, _task: task });
                 *slot.lock() = Arc::downgrade(&feed);
                 (feed, 0)

@@ -2,7 +2,9 @@
 //!
 //! Pure and deterministic: the store's journal contains the differences.
 
-use super::definition::{Account, Definition};
+use std::time::UNIX_EPOCH;
+
+use super::definition::{Account, Definition, JoinToken};
 use super::quota::Quota;
 use super::revocation::tokens;
 use crate::id::NodeId;
@@ -59,10 +61,10 @@ impl Definition {
         let is_new = |quota: &&Quota| self.quotas.iter().all(|other| other.scope != quota.scope);
         next.quotas.extend(backup.quotas.iter().filter(is_new).cloned());
         let tokens = backup.join_tokens.iter().filter(|token| !self.knows(&token.key));
-        // A token that its own account did not accept must not get access to one of the same name.
-        let was_usable = |token: &&super::JoinToken| {
-            let account = backup.identities.get(&token.program().0);
-            account.is_none_or(|it| it.is_open_to(token.role, std::time::UNIX_EPOCH))
+        // A token that an account of its name does not accept, here or there, must not wait for one.
+        let was_usable = |token: &&JoinToken| {
+            let accounts = [self, backup].map(|it| it.identities.get(&token.program().0));
+            accounts.into_iter().flatten().all(|it| it.is_open_to(token.role, UNIX_EPOCH))
         };
         next.join_tokens.extend(tokens.filter(was_usable).cloned());
         // An identity may exist here only as the name on its join token.

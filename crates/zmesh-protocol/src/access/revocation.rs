@@ -109,6 +109,9 @@ impl StoredPolicy {
                 return Err(Rejected::Invalid(format!("{name} is revoked or has expired")));
             }
             Some(account) => {
+                // A join token that the account has not accepted so far gets no overlap.
+                let dormant = tokens.iter().filter(|_| !account.is_open_to(account.role, now));
+                ledger.retiring.extend(dormant.map(|(key, _)| (key.into(), millis(now))));
                 account.joined |= joins;
                 keys.extend(&account.keys);
                 let bearers = account.tokens.iter();

@@ -208,6 +208,15 @@ fn a_backup_neither_locks_out_nor_undoes_a_revocation() {
 }
 
 #[test]
+fn a_backup_adds_no_token_for_an_account_that_would_accept_it_only_later() {
+    let (named, guest) = (Some(name("ops")), Some(key(2)));
+    let token = JoinToken { name: named, guest, ..JoinToken::new(key(1), Role::Admin) };
+    let backup = define(&[Change::AddJoinToken(token)]);
+    assert_eq!(Definition::default().with_backup(&backup).join_tokens.len(), 1);
+    assert_eq!(define(&[add("ops", Role::Admin, 3)]).with_backup(&backup).join_tokens, []);
+}
+
+#[test]
 fn a_bearer_token_keeps_an_earlier_join_token_valid_and_excludes_a_later_one() {
     let join = JoinToken {
         name: Some(name("a")),

@@ -28,7 +28,7 @@ pub(crate) enum Command {
     /// List the verified backups in a target, oldest first. Needs no running cluster.
     List(ListArgs),
     /// Make a member take a backup, and wait until it is verified.
-    Now(NowArgs),
+    Now(Box<NowArgs>),
 }
 
 /// Arguments of `zmesh backup list`.

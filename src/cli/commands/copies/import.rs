@@ -204,7 +204,8 @@ impl RedisImport {
         }
         for (key, error) in errors {
             self.counts.failed += 1;
-            warn_about(database, key, &format!("not copied: {error}"));
+            let is = if error.starts_with("UNCERTAIN") { "may not be" } else { "not" };
+            warn_about(database, key, &format!("{is} copied: {error}"));
             failed.insert(key.name.clone());
         }
         Ok(())
@@ -228,7 +229,7 @@ fn report(counts: &ImportCounts, args: &Args, context: &Context) -> Result<(), F
     let next = match (failed, different) {
         (0, 0) => return Ok(()),
         (0, _) => "stop the writers of both servers, and import with --replace",
-        _ => "fix or delete the keys that are named above, and run the command again",
+        _ => "run the command again; the warnings above explain why a key has failed",
     };
     let message =
         format!("{} keys of the source are not in the target as they are", failed + different);

@@ -79,10 +79,7 @@ impl KvMachine {
             C::RunSpooled(it) => self.run_spooled(revision, &it, effects),
             C::RunSpooledScripted(it) => Ok(self.unprepared_spooled(it.id)),
             C::RunSpooledPrepared(it) => self.run_spooled_prepared(revision, it.id, effects),
-            C::DropSpooled(it) => it.answer(|it| {
-                self.spool.remove(it.id, owner(self.restriction.as_ref()));
-                Ok(self.done())
-            }),
+            C::DropSpooled(it) => it.answer(|it| Ok(self.drop_spooled(it.id))),
 
             C::TransactOutbox(it) => it.answer(|base| {
                 let (revocations, delayed) = Default::default();

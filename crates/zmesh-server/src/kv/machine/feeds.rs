@@ -170,7 +170,7 @@ impl KvMachine {
             (None, Some(value)) if changes.contains_key(key) || was_collection => {
                 let chunks = header.filter(|it| it.has_chunks() && value.is_empty());
                 let chunks = chunks.map(|it| read_chunks(&it, 0..usize::MAX, after));
-                ("set", Some(FedContent::String(chunks.map_or(value.into(), Cow::Owned))))
+                ("set", Some(FedContent::String(chunks.map_or(Cow::Borrowed(value), Cow::Owned))))
             }
             (None, None) if was_collection || stored(key).is_some() => {
                 let expiry = former.and_then(|former| former.expiry);

@@ -128,13 +128,9 @@ impl RightsCheck<'_, '_> {
                 );
             }
             C::SpoolPart(_) | C::DropSpooled(_) => self.spool(),
-            C::RunSpooled(it) => {
-                let seed = self.spooled(it.seed)?;
-                return Ok(RunSpooled { seed, ..it }.request().ok());
-            }
+            C::RunSpooled(it) => return self.spooled(it.seed, |seed| RunSpooled { seed, ..it }),
             C::RunSpooledScripted(it) => {
-                let seed = self.spooled(it.seed)?;
-                return Ok(RunSpooledScripted { seed, ..it }.request().ok());
+                return self.spooled(it.seed, |seed| RunSpooledScripted { seed, ..it });
             }
 
             C::TransactOutbox(it) => self.edit(&it.edit).and_then(|()| self.outputs(&it.outputs)),

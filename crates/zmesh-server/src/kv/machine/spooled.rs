@@ -40,6 +40,11 @@ impl KvMachine {
         Ok(self.done())
     }
 
+    pub(super) fn drop_spooled(&mut self, id: u64) -> KvDone {
+        self.spool.remove(id, owner(self.restriction.as_ref()));
+        self.done()
+    }
+
     /// The batch that the caller has spooled, if it may run.
     pub(super) fn spooled_batch(&self, id: u64, seed: u64) -> Answer<RedisBatch> {
         let bytes = self.spool.get(id, owner(self.restriction.as_ref())).ok_or(EXPIRED)?;

@@ -9,8 +9,8 @@ use crate::cli::output::failure::Failure;
 const TTL_TOLERANCE: u64 = 60_000;
 /// What `PTTL` returns for a missing key.
 const MISSING: i64 = -2;
-/// The fields of a consumer group that do not depend on the time or on the version of Redis.
-const GROUP_FIELDS: [&str; 4] = ["consumers", "last-delivered-id", "name", "pending"];
+/// The fields of a stream and of its consumer groups that depend on neither the time nor the version.
+const STREAM_FIELDS: [&str; 4] = ["consumers", "last-delivered-id", "last-generated-id", "name"];
 
 /// The result for one key.
 pub(super) struct ImportedKey {
@@ -54,13 +54,20 @@ pub(super) fn compare(
 
 fn read(server: &mut RedisServer, keys: &[SourceKey]) -> Result<Vec<KeyContents>, Failure> {
     let mut replies = server.pipeline(keys.iter().flat_map(commands))?.into_iter();
-    let contents = |key: &SourceKey| {
+    let mut all = Vec::new();
+    for key in keys {
         let mut own = Vec::from_iter(replies.by_ref().take(commands(key).len()));
         let ttl = own.pop().and_then(|ttl| i64::from_redis_value(ttl).ok()).unwrap_or(-1);
-        let error = own.iter().find_map(server::error);
-        (ttl, error.map_or_else(|| Ok(canonical(&key.kind, own)), Err))
-    };
-    Ok(keys.iter().map(contents).collect())
+        if let Some(error) = own.iter().find_map(server::error) {
+            all.push((ttl, Err(error)));
+            continue;
+        }
+        let descriptions = own.split_off(own.len().min(1));
+        let mut elements = canonical(&key.kind, own);
+        elements.extend(stream_state(server, key, descriptions)?);
+        all.push((ttl, Ok(elements)));
+    }
+    Ok(all)
 }
 
 /// The commands that read a key. The last is `PTTL`, which shows whether it has expired meanwhile.
@@ -69,7 +76,7 @@ fn commands(key: &SourceKey) -> Vec<Cmd> {
         "hash" => &[("HGETALL", &[])],
         "list" => &[("LRANGE", &["0", "-1"])],
         "set" => &[("SMEMBERS", &[])],
-        "stream" => &[("XRANGE", &["-", "+"]), ("XINFO GROUPS", &[])],
+        "stream" => &[("XRANGE", &["-", "+"]), ("XINFO STREAM", &[]), ("XINFO GROUPS", &[])],
         "zset" => &[("ZRANGE", &["0", "-1", "WITHSCORES"])],
         _ => &[("GET", &[])],
     };
@@ -77,9 +84,8 @@ fn commands(key: &SourceKey) -> Vec<Cmd> {
     reads.chain([key.command("PTTL", &[])]).collect()
 }
 
-fn canonical(kind: &str, mut replies: Vec<Value>) -> Vec<Vec<Vec<u8>>> {
-    let (groups, mut words) = (replies.split_off(replies.len().min(1)), Vec::new());
-    flatten(Value::Array(replies), &mut words);
+fn canonical(kind: &str, replies: Vec<Value>) -> Vec<Vec<Vec<u8>>> {
+    let words = words_of(Value::Array(replies));
     let width = if matches!(kind, "hash" | "zset") { 2 } else { 1 };
     let mut elements = Vec::from_iter(words.chunks(width).map(<[_]>::to_vec));
     if matches!(kind, "hash" | "set") {
@@ -91,19 +97,39 @@ fn canonical(kind: &str, mut replies: Vec<Value>) -> Vec<Vec<Vec<u8>>> {
             *score = (number + 0.0).to_le_bytes().to_vec();
         }
     }
-    words.clear();
-    flatten(Value::Array(groups), &mut words);
-    let is_kept = |pair: &&[Vec<u8>]| GROUP_FIELDS.iter().any(|name| name.as_bytes() == pair[0]);
-    elements.extend(words.chunks(2).filter(is_kept).map(<[_]>::to_vec));
     elements
 }
 
-fn flatten(reply: Value, words: &mut Vec<Vec<u8>>) {
+/// The last id of a stream, its consumer groups and their pending entries, given its `XINFO`.
+fn stream_state(
+    server: &mut RedisServer,
+    key: &SourceKey,
+    mut descriptions: Vec<Value>,
+) -> Result<Vec<Vec<Vec<u8>>>, Failure> {
+    let items = |reply: Value| reply.into_sequence().unwrap_or_default();
+    let groups = descriptions.pop().map(items).unwrap_or_default();
+    let fields = Vec::from_iter(descriptions.into_iter().chain(groups).flat_map(items));
+    let mut state = Vec::from_iter(fields.chunks(2).map(|it| words_of(Value::Array(it.to_vec()))));
+    state.retain(|it| it.len() == 2 && STREAM_FIELDS.iter().any(|name| name.as_bytes() == it[0]));
+    let reads = state.iter().filter(|field| field[0] == b"name").map(|group| {
+        let mut command = key.command("XPENDING", &[]);
+        command.arg(&group[1]).arg("-").arg("+").arg(i32::MAX);
+        command
+    });
+    for entry in server.pipeline(reads)?.into_iter().flat_map(items) {
+        // Its third field is the time since its delivery.
+        let fields = words_of(entry).into_iter().enumerate().filter(|(at, _)| *at != 2);
+        state.push(fields.map(|(_, field)| field).collect());
+    }
+    Ok(state)
+}
+
+fn words_of(reply: Value) -> Vec<Vec<u8>> {
     if let Value::Array(all) = reply {
-        all.into_iter().for_each(|it| flatten(it, words));
+        all.into_iter().flat_map(words_of).collect()
     } else if let Value::BulkString(bytes) = reply {
-        words.push(bytes);
+        vec![bytes]
     } else {
-        words.push(format!("{reply:?}").into_bytes());
+        vec![format!("{reply:?}").into_bytes()]
     }
 }

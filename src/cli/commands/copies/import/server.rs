@@ -69,6 +69,9 @@ impl RedisServer {
             command.write_packed_command(&mut packed);
             count += 1;
         }
+        if count == 0 {
+            return Ok(Vec::new());
+        }
         let sent = self.connection.send_packed_command(&packed);
         let replies =
             sent.and_then(|()| (0..count).map(|_| self.connection.recv_response()).collect());
@@ -143,7 +146,7 @@ fn split_database(text: &str) -> Option<(String, Option<i64>)> {
     url.query_pairs_mut().clear().extend_pairs(others);
     let mut database = named.into_iter().next().map(|(_, number)| number);
     if !url.scheme().ends_with("unix") {
-        database = database.or(Some(url.path().trim_matches('/').to_owned()));
+        database = database.or_else(|| Some(url.path().trim_matches('/').to_owned()));
         url.set_path("");
     }
     let database = database.filter(|it| !it.is_empty()).map(|it| it.parse()).transpose().ok()?;

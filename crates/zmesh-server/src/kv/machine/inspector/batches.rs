@@ -51,9 +51,13 @@ impl RightsCheck<'_, '_> {
         self.inspection.require_some(verb, b"", b"")
     }
 
-    /// Lets the state machine check a spooled batch, and returns the seed for it.
-    pub(super) fn spooled(&mut self, seed: u64) -> Result<u64, Denied> {
-        self.script(&[]).map(|()| self.inspection.scramble(seed))
+    /// Lets the state machine check a spooled batch, and returns its command with another seed.
+    pub(super) fn spooled<C: crate::codec::Row>(
+        &mut self,
+        seed: u64,
+        command: impl FnOnce(u64) -> C,
+    ) -> Result<Option<Bytes>, Denied> {
+        self.script(&[]).map(|()| command(self.inspection.scramble(seed)).request().ok())
     }
 
     /// Returns how many of the commands may run.

@@ -9,11 +9,13 @@ use bytes::{Buf, Bytes};
 use zmesh_base::limit::SLOW_ROWS;
 
 use super::super::store::KeyStore;
+use super::args::{parsed, positions};
 use super::batch::RedisBatch;
-use super::commands::RECORD;
+use super::commands::{RECORD, sortable};
 use super::scripts::ScriptRecord;
 use crate::codec::Wire;
-use crate::kv::layout::{Header, header_row, stored_key};
+use crate::kv::command::Kind;
+use crate::kv::layout::{Header, element_row, header_row, stored_key};
 
 /// The longest name of a command whose work is not proportional to its own size.
 const NAME_BYTES_MAX: usize = 16;
@@ -27,8 +29,12 @@ const PAIRS_PER_ROW: usize = 128;
 enum WorkMeasure {
     /// The elements of all collections that it names.
     AllElements,
-    /// The elements of its first key, if it asks for an open range without a count.
-    OpenRange,
+    /// The number of elements that it asks for.
+    Count,
+    /// The size of a payload, which may have an element for each byte.
+    Payload,
+    /// The elements of its first key that lie in a range.
+    Range,
     /// The elements of the smallest collection that it names.
     FewestElements,
     /// The product of the lengths of two strings.
@@ -52,9 +58,8 @@ pub(in crate::kv::machine) fn is_slow(store: &KeyStore, batch: &Bytes) -> bool {
 
 /// Whether a command may be slow in some state of the store.
 pub fn may_be_slow(words: &[Bytes]) -> bool {
-    let is_flush = |name: &[u8]| name.get(..5).is_some_and(|it| it.eq_ignore_ascii_case(b"flush"));
     words.len() > SLOW_ROWS
-        || words.first().is_some_and(|name| measure_of(name).is_some() || is_flush(name))
+        || words.first().is_some_and(|name| measure_of(name, words.len()).is_some())
 }
 
 /// The calls of a script's record, or else the command itself.
@@ -97,7 +102,7 @@ impl SkimmedBatch {
         let count = input.try_get_u32_le().ok().filter(|count| *count > 0)?;
         let name = value(input)?;
         self.words += count as usize;
-        self.has_measure |= measure_of(name).is_some();
+        self.has_measure |= measure_of(name, count as usize).is_some();
         Some((name, (1..count).try_fold(name, |_, _| value(input))?))
     }
 
@@ -120,7 +125,7 @@ fn value<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
     input.split_off(..length as usize)
 }
 
-fn measure_of(name: &[u8]) -> Option<WorkMeasure> {
+fn measure_of(name: &[u8], words: usize) -> Option<WorkMeasure> {
     let mut buffer = [0; NAME_BYTES_MAX];
     let lower = buffer.get_mut(..name.len())?;
     lower.iter_mut().zip(name).for_each(|(lower, letter)| *lower = letter.to_ascii_lowercase());
@@ -133,8 +138,15 @@ fn measure_of(name: &[u8]) -> Option<WorkMeasure> {
         b"sinter" | b"sintercard" | b"sinterstore" | b"zinter" | b"zintercard" | b"zinterstore" => {
             WorkMeasure::FewestElements
         }
-        b"lrange" | b"xrange" | b"xrevrange" | b"zrange" | b"zrangebyscore" | b"zrevrange"
-        | b"zrevrangebyscore" => WorkMeasure::OpenRange,
+        b"lrange" | b"xrange" | b"xrevrange" | b"zrange" | b"zrangebylex" | b"zrangebyscore"
+        | b"zrevrange" | b"zrevrangebylex" | b"zrevrangebyscore" => WorkMeasure::Range,
+        b"hrandfield" | b"lmpop" | b"lpop" | b"rpop" | b"spop" | b"srandmember" | b"zmpop"
+        | b"zpopmax" | b"zpopmin" | b"zrandmember"
+            if words > 2 =>
+        {
+            WorkMeasure::Count
+        }
+        b"restore" => WorkMeasure::Payload,
         b"lcs" => WorkMeasure::Pairs,
         b"flushall" | b"flushdb" | b"keys" | b"swapdb" => WorkMeasure::Store,
         _ => return None,
@@ -151,24 +163,19 @@ fn rows_of(store: &KeyStore, database: u8, words: &[Bytes]) -> Option<usize> {
     // The first argument of these is their destination, whose old elements are not visited.
     let stores = name.len() > 5 && name[name.len() - 5..].eq_ignore_ascii_case(b"store");
     let keys = arguments.iter().skip(stores.into()).map(|word| stored_key(database, word));
-    let length = |key: Bytes| {
-        let header = Header::decode(store.get(&header_row(&key))?.value()).ok()?;
-        header.is_collection().then_some(header.length)
+    let header = |key: Bytes| {
+        Header::decode(store.get(&header_row(&key))?.value()).ok().filter(Header::is_collection)
     };
-    match measure_of(name)? {
+    let length = |key: Bytes| header(key).map(|it| it.length);
+    match measure_of(name, words.len())? {
         WorkMeasure::AllElements => Some(keys.filter_map(length).fold(0, usize::saturating_add)),
-        WorkMeasure::OpenRange => {
-            let is = |word: &Bytes, all: &[&str]| {
-                all.iter().any(|it| word.eq_ignore_ascii_case(it.as_bytes()))
-            };
-            let (bounds, options) = arguments.get(1..)?.split_at_checked(2)?;
-            let is_open =
-                bounds.iter().all(|it| is(it, &["0", "-1", "-", "+", "-inf", "+inf", "inf"]));
-            let has_count = options.iter().any(|it| is(it, &["count", "limit"]));
-            keys.take(1)
-                .filter(|_| is_open && bounds[0] != bounds[1] && !has_count)
-                .find_map(length)
+        WorkMeasure::Count => {
+            let count = arguments.iter().skip(1).rev().find_map(|word| parsed::<isize>(word))?;
+            let available = if count < 0 { usize::MAX } else { keys.filter_map(length).max()? };
+            Some(count.unsigned_abs().min(available))
         }
+        WorkMeasure::Payload => arguments.get(2).map(Bytes::len),
+        WorkMeasure::Range => rows_in_range(store, &keys.take(1).find_map(header)?, words),
         WorkMeasure::FewestElements => keys.filter_map(length).min(),
         WorkMeasure::Pairs => {
             let lengths = keys.take(2).filter_map(|key| Some(store.get(&key)?.value().len()));
@@ -176,4 +183,32 @@ fn rows_of(store: &KeyStore, database: u8, words: &[Bytes]) -> Option<usize> {
         }
         WorkMeasure::Store => Some(store.live.len()),
     }
+}
+
+/// About how many elements of a collection a command with two bounds returns.
+fn rows_in_range(store: &KeyStore, header: &Header, words: &[Bytes]) -> Option<usize> {
+    let [name, _, first, last, options @ ..] = words else { return None };
+    let is = |word: &[u8], other: &str| word.eq_ignore_ascii_case(other.as_bytes());
+    let has_order = |order: &str| {
+        is(&name[name.len().saturating_sub(order.len())..], order)
+            || options.iter().any(|option| is(option, order))
+    };
+    let has_limit = options.iter().any(|option| is(option, "count") || is(option, "limit"));
+    let limit = options.iter().rev().find_map(|word| parsed::<i64>(word)).filter(|_| has_limit);
+    let rows = if header.length <= SLOW_ROWS {
+        header.length
+    } else if has_order("byscore") {
+        let position = |bound: &Bytes| {
+            let score = sortable(parsed(bound.strip_prefix(b"(").unwrap_or(bound))?);
+            let row = element_row(header.id, &[&b"s"[..], &score.to_be_bytes()].concat());
+            Some(store.key_position(&row).unwrap_or_else(|position| position))
+        };
+        position(first)?.abs_diff(position(last)?)
+    } else if has_order("bylex") || header.kind == Kind::Stream {
+        let is_open = [first, last].iter().any(|bound| matches!(&bound[..], b"-" | b"+"));
+        if is_open { header.length } else { 0 }
+    } else {
+        positions(parsed(first)?, parsed(last)?, header.length).len()
+    };
+    Some(limit.and_then(|limit| usize::try_from(limit).ok()).map_or(rows, |limit| rows.min(limit)))
 }

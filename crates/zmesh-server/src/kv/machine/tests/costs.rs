@@ -11,6 +11,9 @@ fn only_commands_that_visit_many_rows_are_slow() {
     let members = String::from_iter((0..=SLOW_ROWS).map(|number| format!(" {number}")));
     world.redis(&format!("SADD a{members}; SADD b{members}; SADD small 1"));
     world.redis(&format!("RPUSH list{members}"));
+    world
+        .redis(&format!("ZADD z{}", String::from_iter((0..9_000).map(|it| format!(" {it} {it}")))));
+    let restore = format!("RESTORE k 0 {}", "x".repeat(SLOW_ROWS + 1));
     let is_slow = |text| {
         let batch =
             RedisBatch { watched: Some(vec![(1, "k".into())]), ..world.batch(text) }.encode();
@@ -21,6 +24,12 @@ fn only_commands_that_visit_many_rows_are_slow() {
         assert!(is_slow(text), "{text}");
     }
     assert!(is_slow("LRANGE list 0 -1") && !is_slow("LRANGE list 0 9"));
+    for text in [&restore, "LRANGE list 0 9000", "ZRANGEBYSCORE z -inf 8500", "LPOP list 9000"] {
+        assert!(is_slow(text), "{text}");
+    }
+    for text in ["ZRANGE z (5 90 BYSCORE", "ZRANGEBYSCORE z 0 +inf LIMIT 0 9", "SPOP small 9000"] {
+        assert!(!is_slow(text), "{text}");
+    }
     for text in ["SET k v", "SINTER a small", "SUNIONSTORE a small", "SISMEMBER a 1", "SUNION"] {
         assert!(!is_slow(text), "{text}");
     }

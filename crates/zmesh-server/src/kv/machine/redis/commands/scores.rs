@@ -23,7 +23,7 @@ const SIGN: u64 = 1 << 63;
 const PART_START: usize = ELEMENTS.len() + size_of::<u64>();
 
 /// Maps a score to an integer with the same ordering.
-pub(super) fn sortable(score: f64) -> u64 {
+pub(in super::super) fn sortable(score: f64) -> u64 {
     // Adding zero normalizes negative zero.
     let bits = (score + 0.0).to_bits();
     if bits & SIGN == 0 { bits | SIGN } else { !bits }

@@ -50,6 +50,8 @@ pub(super) fn to_lua(lua: &Lua, input: &mut &[u8]) -> mlua::Result<Value> {
         (b'$' | b'*', None) => Ok(Value::Boolean(false)),
         (b'$', Some(length)) => {
             let bulk = input.split_off(..length + 2).ok_or_else(malformed)?;
+            // Lua 5.1 hashes a sample of a long string, so many similar ones take quadratic time.
+            limits::check(lua)?;
             lua.create_string(&bulk[..length]).map(Value::String)
         }
         (b'*', Some(count)) => {
