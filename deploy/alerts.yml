@@ -90,6 +90,12 @@ groups:
         annotations:
           summary: "The store evicts keys before they expire"
           next: "Delete keys, or raise the limit: zmesh kv limits."
+      - alert: ZmeshRedisLimit
+        expr: max by (job) (increase(zmesh_redis_limited_total[15m])) > 2.5
+        labels: {severity: critical}
+        annotations:
+          summary: "Redis commands or scripts keep exceeding a limit, so a queue may be stuck"
+          next: "Raise the limit that the client's error names, for example with CONFIG SET work-limit."
       - alert: ZmeshManyLeases
         expr: max by (job) (zmesh_store_leases) > 50000
         for: 5m

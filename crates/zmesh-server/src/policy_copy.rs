@@ -45,7 +45,7 @@ pub struct RevivedCredentials {
 }
 
 /// Adds the policy of a dump to that of the cluster, and returns the credentials that it has added.
-/// A merge leaves a policy with rules or enforcement alone, and returns `None`, because the dump would
+/// A merge does not change a policy with rules or enforcement, and returns `None`, because the dump would
 /// bring back what was withdrawn since.
 pub(crate) async fn restore(
     access: &Access,

@@ -4,7 +4,7 @@ The programs are in jobs/. Each submits work until the test stops it, so the lea
 They record their progress in files, which do not depend on the store. ZMESH_NODE_MODULES names the folder
 that contains the JavaScript libraries.
 
-Jobs carry 100 bytes, 5 kB or 500 kB. The same programs must give the same results with a Valkey server,
+Jobs have 100 bytes, 5 kB or 500 kB. The same programs must give the same results with a Valkey server,
 which is not killed.
 
 Unless a test says otherwise, clients are connected to the two members that survive. The outcome of a

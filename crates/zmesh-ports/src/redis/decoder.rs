@@ -202,7 +202,7 @@ mod tests {
         assert_eq!(found.unwrap(), [vec!["a", "\r\n"], vec!["set", "b A\n", ""]]);
         for wrong in [
             "*1\r\n$999999999\r\n",
-            "*999999\r\n",
+            "*999999999\r\n",
             "*1\r\n$1\r\nabc",
             "'a\n",
             "POST / HTTP/1.1\r\n",

@@ -120,7 +120,11 @@ impl Store {
         let (only_reads, mut has_started) = (!is_write, false);
         loop {
             let now = client.node().wall().unix_ms();
-            let is_plain = !is_write && plain_reads::are_all(batch) && self.is_extended();
+            // In the spool, the seed identifies a batch.
+            let is_plain = !is_write
+                && plain_reads::are_all(batch)
+                && self.is_extended()
+                && !spool::is_needed(batch);
             (batch.now, batch.seed) =
                 if is_plain { plain_reads::time_and_seed(now) } else { (now, self.seed()) };
             batch.allows_spooling = self.has(Feature::LargeRedis);

@@ -4,7 +4,7 @@ use super::timed::{Timed, numbers};
 use super::*;
 use crate::kv::command::Kind;
 use crate::kv::command::edit::{CollectionShape, Step};
-use crate::kv::layout::member_part;
+use crate::kv::layout::{Pack, member_part};
 use crate::kv::table::{PinState, UnpinState};
 
 #[test]
@@ -193,7 +193,11 @@ proptest! {
         world.restore();
         world.settle();
         while reference.redis("_sweep") == ":1" {}
-        prop_assert_eq!(world.machine.len(), reference.machine.len());
+        let rows = world.machine.store.range(&KeyRange::all()).map(|row| {
+            let pack = Pack::id_of(row.key()).and_then(|_| Pack::decode(row.value()));
+            pack.map_or(1, |pack| pack.elements(0).len())
+        });
+        prop_assert_eq!(rows.sum::<usize>(), reference.machine.len());
     }
 }
 
