@@ -24,11 +24,20 @@ def test_a_standby_is_listed_and_promoted(own_cluster: Cluster, tmp_path: Path) 
             with pytest.raises(zmesh.Error, match="no mirror"):
                 standby.promote_mirrors()
 
-            words = ["mirror", "--all", "--from", own_cluster.addresses[0], "--from-cluster", own_cluster.name]
+            words = [
+                "mirror",
+                "--all",
+                "--from",
+                own_cluster.addresses[0],
+                "--from-cluster",
+                own_cluster.name,
+            ]
             mirror = subprocess.Popen([BINARY, *words, "--connect", address])
             try:
                 caught_up = [("keys", "", "following", 0), ("topic", "orders", "following", 0)]
-                wait_until(lambda: [(it.kind, it.name, it.state, it.lag) for it in standby.mirrors()] == caught_up)
+                wait_until(
+                    lambda: [(it.kind, it.name, it.state, it.lag) for it in standby.mirrors()] == caught_up
+                )
             finally:
                 mirror.kill()
                 mirror.wait()
