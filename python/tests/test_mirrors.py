@@ -13,8 +13,8 @@ import zmesh
 
 def test_a_standby_is_listed_and_promoted(own_cluster: Cluster, tmp_path: Path) -> None:
     words = ["serve", "--id", "west", "--data-dir", str(tmp_path / "west"), "--bind", "tcp://127.0.0.1:0"]
-    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
-    with subprocess.Popen([BINARY, *words, "--exit-with-parent"], text=True, **pipes) as west:
+    command = [BINARY, *words, "--exit-with-parent"]
+    with subprocess.Popen(command, text=True, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as west:
         assert west.stdout
         address = west.stdout.readline().split("address=")[1].strip()
         with own_cluster.node(timeout=20) as source, zmesh.Node(connect=address, timeout=20) as standby:
