@@ -85,6 +85,21 @@ fn stale_script_changes_nothing_and_its_retry_applies_once() {
     assert_eq!(world.run(&["get", "n"]), "$2 11");
 }
 
+/// Strings with equal hashes take quadratic time to intern, and always have the same order in a table.
+#[test]
+fn strings_that_differ_in_one_byte_have_different_hashes() {
+    let mut world = World::new();
+    let [one, other] = [0, 100].map(|first| {
+        world.eval(&format!(
+            "local jobs, order = {{}}, {{}}
+             for n = 1, 50 do jobs[string.char({first} + n) .. string.rep('x', 1000)] = n end
+             for _, n in pairs(jobs) do order[#order + 1] = n end
+             return order"
+        ))
+    });
+    assert!(one.starts_with("*50") && one != other, "{one}");
+}
+
 #[test]
 fn script_is_slow_if_its_calls_are() {
     let mut world = World::new();
