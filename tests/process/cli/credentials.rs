@@ -58,6 +58,16 @@ async fn neither_readmission_nor_a_file_nor_a_merge_revives_a_token() {
 }
 
 #[tokio::test]
+async fn change_that_has_no_effect_says_so() {
+    let machines = one_member().await;
+    machines.ok("access add brief --ttl 1ms");
+    assert!(machines.run("access add brief").stderr.contains("has expired"));
+    machines.ok("access quota --prefix cache/ --bytes 1MiB");
+    assert!(machines.run("access quota --prefix cahce/ --remove").stderr.contains("no such quota"));
+    assert!(!machines.run("access quota --prefix cache/ --remove").stderr.contains("no such"));
+}
+
+#[tokio::test]
 async fn rules_file_shows_its_differences_and_leaves_credentials_alone() {
     let machines = one_member().await;
     let token = machines.ok("token create --name orders");

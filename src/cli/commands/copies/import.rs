@@ -88,8 +88,7 @@ pub(crate) fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         RedisImport { source, target, counts, progress: ProgressMeter::new(context.out) };
     for (from, to) in pairs {
         import.database(from, to, args).map_err(|failure| {
-            let copied =
-                format!("; {} keys were copied, and some more may be", import.counts.copied);
+            let copied = format!("{} keys were copied, and some more may be", import.counts.copied);
             if args.check { failure } else { failure.adding(&copied).next("run the command again") }
         })?;
     }

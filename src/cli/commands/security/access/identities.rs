@@ -104,6 +104,9 @@ pub(super) async fn add(
     if !args.speaks_for.is_empty() {
         account.speaks_for = args.speaks_for.iter().cloned().collect();
     }
+    if account.role_at(session.now()) == Role::Revoked {
+        tracing::warn!("{} has expired, and still has no access: renew it with --ttl", args.name);
+    }
     changes.push(Change::AddIdentity(args.name.clone(), account));
     session.change_by_force(changes, &args.force).await
 }

@@ -153,10 +153,13 @@ pub(super) async fn quota(args: &SetQuota, session: &PolicySession<'_>) -> Resul
     let Some(scope) = scope.or_else(|| args.prefix.as_ref().map(prefix)) else {
         return session.context.out.table_or_json(&session.read().await?.quotas);
     };
+    let policy = session.read().await?;
+    let has_quota = args.remove && policy.quotas.iter().any(|it| it.scope == scope);
     if let Some(who) = &args.identity {
-        let policy = session.read().await?;
-        let has_quota = args.remove && policy.quotas.iter().any(|it| it.scope == scope);
         args.force.require_known(who.as_str(), has_quota || may_exist(&policy, who))?;
+    }
+    if args.remove && !has_quota {
+        tracing::warn!("there is no such quota to remove: see `zmesh access quota`");
     }
     let quota = if args.remove {
         Quota::new(scope, None, None)
