@@ -58,8 +58,8 @@ pub mod groups {
         WheelKind,
     };
     pub use zmesh_node::log::groups::{Backoff, GroupPolicy, PolicyStatus};
+    pub use zmesh_node::log::groups::{Consumer, ConsumerBuilder, Member, MemberBuilder};
     pub use zmesh_node::log::groups::{DeadRecord, Job, JobError, Worker, WorkerBuilder};
-    pub use zmesh_node::log::groups::{Member, MemberBuilder};
     #[cfg(feature = "replica")]
     pub use zmesh_server::log::groups::{AlarmChange, GroupAlarm, Groups};
 }

@@ -36,6 +36,27 @@ async fn within<T>(what: &str, future: impl IntoFuture<Output = T>) -> T {
     }
 }
 
+#[tokio::test]
+async fn borrowed_string_is_a_key_and_a_cluster_starts_in_a_task() {
+    let cluster = tokio::spawn(async {
+        let cluster = cluster().await;
+        cluster.wait_healthy(DEADLINE).await.unwrap();
+        cluster.leader().await.unwrap();
+        cluster
+    });
+    let (cluster, name) = (cluster.await.unwrap(), String::from("visits"));
+    let kv = kv(&cluster);
+    let key = kv.key(&name);
+    kv.txn().when(Condition::absent(&key)).then(Operation::set(&key, "1")).await.unwrap();
+    key.add(2).await.unwrap();
+    assert_eq!(kv.get("visits").await.unwrap().unwrap().value, "3");
+    key.set(&name[..2]).await.unwrap();
+    assert!(key.expire(LONG).await.unwrap());
+    assert_eq!(key.get().await.unwrap().unwrap().value, "vi");
+    key.delete().await.unwrap();
+    assert_eq!(key.get().await.unwrap(), None);
+}
+
 /// Returns the next change. Retries, since two leader failures in a row can cause a long pause.
 async fn next(watch: &mut Watch) -> Event {
     within("the next change", async {

@@ -86,6 +86,12 @@ impl TryFrom<&str> for NodeId {
     }
 }
 
+impl From<&NodeId> for String {
+    fn from(id: &NodeId) -> Self {
+        id.as_str().to_owned()
+    }
+}
+
 impl Serialize for NodeId {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_str(&self.0)

@@ -7,8 +7,8 @@ pub mod table;
 
 pub use client::{
     Add, Clear, ClearMany, Committed, CreateFeed, DeliveryTime, Fence, Get, GetMany, Guard,
-    InvalidRevision, KeptLease, Kv, List, OutboxCommand, OutboxTxn, Pages, PendingRecord, Revision,
-    SERVICE, Set, SetMany, Stale, StoreSnapshot, Txn, Watch, WatchFrom, Written,
+    InvalidRevision, KeptLease, KeyRef, Kv, List, OutboxCommand, OutboxTxn, Pages, PendingRecord,
+    Revision, SERVICE, Set, SetMany, Stale, StoreSnapshot, Txn, Watch, WatchFrom, Written,
 };
 pub use command::outbox::{Backlog, Feed};
 pub use command::{

@@ -26,7 +26,7 @@ pub mod groups {
     pub use super::client::consumers::delivery::Delivery;
     pub use super::client::consumers::error::GroupError;
     pub use super::client::consumers::group::Group;
-    pub use super::client::consumers::member::{Member, MemberBuilder};
+    pub use super::client::consumers::member::{Consumer, ConsumerBuilder, Member, MemberBuilder};
     #[doc(hidden)]
     pub use super::client::consumers::receipt::{Fetched, Receipt};
     pub use super::client::consumers::worker::job::{Job, JobError};

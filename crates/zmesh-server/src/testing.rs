@@ -401,7 +401,7 @@ impl TestCluster {
 
     /// Returns the leader of the service at `service_index` in [`Host::replicas`].
     async fn leader_at(&self, service_index: usize) -> Result<usize, TestError> {
-        self.wait(TIMEOUT, async || {
+        self.wait(TIMEOUT, || async {
             let statuses = self.statuses(service_index).await;
             let leaders = statuses.iter().filter_map(|(number, progress)| match progress {
                 Progress::Running(status) if status.role == Role::Leader => {
@@ -425,7 +425,7 @@ impl TestCluster {
     ///
     /// Returns [`TestError::NotYet`] with the unmet condition once `deadline` has elapsed.
     pub async fn wait_healthy(&self, deadline: Duration) -> Result<(), TestError> {
-        self.wait(deadline, async || self.health().await).await
+        self.wait(deadline, || self.health()).await
     }
 
     /// Kills a node as a crash would: it stops mid-operation, sends no goodbye and writes nothing
@@ -513,10 +513,10 @@ impl TestCluster {
     }
 
     /// Polls `check` until it succeeds or `within` has elapsed.
-    async fn wait<R>(
+    async fn wait<R, F: Future<Output = Result<R, String>>>(
         &self,
         within: Duration,
-        mut check: impl AsyncFnMut() -> Result<R, String>,
+        check: impl Fn() -> F,
     ) -> Result<R, TestError> {
         let began = Instant::now();
         loop {

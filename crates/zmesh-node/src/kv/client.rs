@@ -23,6 +23,7 @@ use crate::replica::{AckLevel, Acks, Applied, Client, ClientError, CommandId, Lo
 
 mod capacity;
 mod get_many;
+mod key_ref;
 mod lock;
 mod outbox;
 mod policy;
@@ -38,6 +39,7 @@ mod write_many;
 use requests::Respondent;
 
 pub use get_many::GetMany;
+pub use key_ref::KeyRef;
 pub use lock::{Fence, Guard, KeptLease};
 pub use outbox::{Committed, CreateFeed, DeliveryTime, OutboxCommand, OutboxTxn, PendingRecord};
 pub use read::{Get, List, Pages, Stale};
@@ -66,6 +68,8 @@ type Task<T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send>>;
 /// applied at most once despite retries, because the handle and its clones share a
 /// [session](crate::replica::session). If a write's outcome is still unknown at the timeout,
 /// [`Error::effect`] reports that, and [`inquire`](Self::inquire) can determine the outcome later.
+///
+/// A key is a literal or an owned string. For a borrowed one, use [`key`](Self::key).
 ///
 /// Operations are builders that start when awaited. Dropping the future of a write does not cancel
 /// it.

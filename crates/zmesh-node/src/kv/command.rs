@@ -140,8 +140,12 @@ pub enum InvalidCommand {
     #[error("a key must be 1 to {KEY_BYTES_MAX} bytes")]
     #[wire(tag = 1)]
     Key,
-    /// The transaction has too many conditions and operations.
-    #[error("a transaction is limited to {OPERATIONS_MAX} conditions and operations")]
+    /// The transaction has too many conditions and operations, or another operation beside
+    /// [`then_clear_all`](super::Txn::then_clear_all).
+    #[error(
+        "a transaction is limited to {OPERATIONS_MAX} conditions and operations, and one that clears \
+         a whole range can have no other operation"
+    )]
     #[wire(tag = 5)]
     TooMany,
     /// The input is truncated or has trailing bytes.

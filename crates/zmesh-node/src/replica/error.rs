@@ -21,7 +21,10 @@ pub enum ClientError {
     },
     /// No peer running a replica connected within the timeout. Nothing was sent.
     /// [`Node::unlinked`](crate::node::Node::unlinked) has the cause for each address.
-    #[error("no peer runs a replica: is the address right, the node up, and this key allowed?")]
+    #[error(
+        "no peer runs a replica: check that the address is right, that the member is up and (for \
+         topics) has log groups, that this key is allowed, and that no other node has this name"
+    )]
     NoReplica,
     /// The operation is bound to a different cluster than the connected replicas: the cluster was
     /// replaced, or the address is wrong. The operation had no effect.

@@ -65,12 +65,23 @@ pub struct Member {
     has_ended: bool,
 }
 
+/// A consumer of a consumer group, created by [`Group::consumer`].
+pub type Consumer = Member;
+
+/// Options for a [`Consumer`].
+pub type ConsumerBuilder = MemberBuilder;
+
 impl Group {
     /// Prepares to join under `name`, which consists of letters, digits, `.`, `_` and `-`. Joining
     /// creates a missing consumer group with default options, and replaces any consumer of the same
     /// name.
-    pub fn member(&self, name: impl Into<String>) -> MemberBuilder {
+    pub fn consumer(&self, name: impl Into<String>) -> ConsumerBuilder {
         MemberBuilder::new(self.clone(), name.into())
+    }
+
+    /// The same as [`consumer`](Self::consumer).
+    pub fn member(&self, name: impl Into<String>) -> MemberBuilder {
+        self.consumer(name)
     }
 }
 

@@ -14,7 +14,7 @@ use zmesh_base::watch;
 
 use super::error::GroupError;
 use super::group::Group;
-use crate::error::Effect;
+use crate::error::{Effect, ErrorCode};
 use crate::log::consumers::BATCH_MAX;
 use crate::node::lifecycle::{Draining, Participant, Stage};
 use job::{Job, JobError};
@@ -66,7 +66,8 @@ struct WorkerControl {
 }
 
 impl Group {
-    /// Prepares a [`Worker`] that joins under `name`, as a [`member`](Self::member) does.
+    /// Prepares a [`Worker`] that joins under `name`, as a [`consumer`](Self::consumer) does. Each
+    /// instance needs its own name, such as [`Node::id`](crate::node::Node::id).
     pub fn worker(&self, name: impl Into<String>) -> WorkerBuilder {
         let limits = JobLimits { concurrency: 1, prefetch: BATCH_MAX, jobs: u64::MAX };
         WorkerBuilder { group: self.clone(), name: name.into(), limits }
@@ -113,8 +114,8 @@ impl WorkerBuilder {
         F: Future<Output = Result<(), JobError>> + Send + 'static,
     {
         let node = self.group.topic().log().node.clone();
-        let group = self.group.pinned().await?;
-        let mut member = group.member(self.name).join().await?;
+        let (group, name) = (self.group.pinned().await?, self.name);
+        let mut member = group.consumer(name.clone()).join().await?;
         let options = group.status().await?.options;
         let (concurrency, limit) = (self.limits.concurrency, options.member_pending_max);
         if concurrency > limit as usize {
@@ -137,6 +138,12 @@ impl WorkerBuilder {
             let ended = ended.unwrap_or(Err(GroupError::stopped(Effect::Unknown)));
             if let (Err(error), Ok(())) = (member.leave().await, &ended) {
                 tracing::warn!(%error, "failed to leave the consumer group; the session times out");
+            }
+            // A program that never calls `wait` would not notice that its jobs have stopped.
+            if let Some(error) =
+                ended.as_ref().err().filter(|it| it.code() != ErrorCode::ShuttingDown)
+            {
+                tracing::warn!(%error, consumer = name, "the worker has ended");
             }
             ends.send_replace(Some(ended));
         });
