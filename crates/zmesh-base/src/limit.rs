@@ -74,6 +74,12 @@ limits! {
         "history": "100,000 changes and 256 MiB, or a fifth of what the smallest member holds"
             => "memory; `zmesh kv limits`",
             "The oldest changes are dropped. A watch that has fallen behind ends with `COMPACTED`.";
+        "older history of the keys that Redis clients do not write":
+            "half of the history's limits; {} spans of Redis keys",
+            REDIS_KEY_SPANS: usize = Count(1_024)
+            => "memory; `zmesh kv limits`",
+            "The oldest changes are dropped. The spans with the most similar names are joined, and \
+             a key between them has only the common history.";
         "watched changes that other traffic has displaced from the history":
             "{}, shared equally by the watched ranges that change; {} for the ranges, about 70,000",
             WATCHED_CHANGE_BYTES: usize = Bytes(8 * MIB),

@@ -37,6 +37,7 @@ use crate::replica::{
 };
 use crate::restriction::Restriction;
 
+mod archive;
 mod backlogs;
 mod batches;
 mod capacity;
@@ -76,6 +77,7 @@ mod restricted;
 mod scan_order;
 mod scripted;
 mod snapshot;
+mod spans;
 mod spool;
 mod spooled;
 mod store;
@@ -132,6 +134,8 @@ pub struct KvMachine {
     meter: QuotaMeter,
     /// That of the command that is being applied.
     restriction: Option<Restriction>,
+    /// Whether the changes that are being committed are those of Redis commands, for the archive.
+    is_redis_commit: bool,
     /// Whether the stamp of the entry that is being applied has started the clock.
     is_first_stamp: bool,
     /// The agreed feature level as of that entry.
@@ -328,6 +332,7 @@ impl KvMachine {
             meter.replaced(before, after);
         });
         let added = self.store.events.len() - earlier;
+        self.store.observe_changes(added, self.is_redis_commit);
         if let Some(before) = self.store.trim_guarding(self.watched.guard(), added) {
             self.watched.carry(&before, self.time.now);
         }

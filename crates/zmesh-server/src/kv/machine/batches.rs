@@ -51,7 +51,9 @@ impl KvMachine {
             return Ok(outcome.encode());
         }
         let response = outcome.encode();
+        self.is_redis_commit = self.features().has(Feature::LargeRedis);
         self.commit_draft(revision, drafted);
+        self.is_redis_commit = false;
         if response.len() > REPLIES_BYTES_MAX && batch.allows_spooling {
             let (id, bytes) = (mixed(batch.seed ^ revision), response.len() as u64);
             self.spool.append(id, owner(self.restriction.as_ref()), 0, response, self.time.now);

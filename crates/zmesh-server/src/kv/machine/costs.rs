@@ -6,6 +6,7 @@ use bytes::Bytes;
 use zmesh_base::limit::SLOW_ROWS;
 
 use super::moment::Moment;
+use super::queries::Unwrapped;
 use super::redis::batch::RedisBatch;
 use super::redis::commands;
 use super::{KvMachine, redis};
@@ -72,8 +73,13 @@ impl KvMachine {
 
     pub(super) fn is_slow_read(&self, query: &Bytes) -> bool {
         let inner = Restriction::skip(query);
-        QueryBatch::matches(inner)
-            && redis::cost::is_slow(&self.store, &query.slice_ref(&inner[1..]))
+        if QueryBatch::matches(inner) {
+            return redis::cost::is_slow(&self.store, &query.slice_ref(&inner[1..]));
+        }
+        // A read from the archive first undoes the later changes of its keys.
+        self.store.archive.as_ref().is_some_and(|archive| archive.len() > SLOW_ROWS)
+            && Unwrapped::decode(&query.slice_ref(inner))
+                .is_ok_and(|it| it.past_revision().is_some_and(|it| it < self.store.first))
     }
 
     fn needs_first_scan(&self, command: &Bytes) -> bool {

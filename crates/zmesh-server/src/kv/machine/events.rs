@@ -12,6 +12,7 @@ use bytes::Bytes;
 use super::super::command::{
     Entry, Event, EventQuery, Events, Failure, KeyRange, PAGE_BYTES_MAX, Position,
 };
+use super::archive::ArchivedChange;
 use super::history;
 use super::pages::{ENTRY_BYTES, limits};
 use super::store::KeyStore;
@@ -47,36 +48,51 @@ impl KeyStore {
         lens: Lens,
         is_shown: impl Fn(&[u8]) -> bool,
     ) -> Result<Events, Failure> {
-        if self.is_compacted(query.from) {
-            return Err(Failure::Compacted { first: self.first });
+        if !self.is_compacted(query.from) {
+            let start = self.event_number(query.from);
+            let changes = self.events.range(start, self.events.len());
+            return Ok(self.page(query, lens, is_shown, changes, |at| self.position(start + at)));
         }
-        let start = self.event_number(query.from);
+        let archive = self.archive_of(std::slice::from_ref(&query.range), lens);
+        let first = archive.map_or(self.first, |archive| archive.first);
+        let archive = archive.filter(|_| first == 0 || query.from >= Position::after(first));
+        let archive = archive.ok_or(Failure::Compacted { first })?;
+        let position = |at| {
+            let next = archive.since(query.from).nth(at);
+            next.map_or_else(|| Position::after(self.first), ArchivedChange::position)
+        };
+        let changes = archive.since(query.from).map(|change| &change.event);
+        Ok(self.page(query, lens, is_shown, changes, position))
+    }
+
+    /// Fills a page. `position` returns that of the change which follows so many others.
+    fn page<'a>(
+        &self,
+        query: &EventQuery,
+        lens: Lens,
+        is_shown: impl Fn(&[u8]) -> bool,
+        changes: impl Iterator<Item = &'a history::HistoryEvent>,
+        position: impl FnOnce(usize) -> Position,
+    ) -> Events {
         let (limit, bytes_max) = limits(query.limit, query.bytes_max);
         let mut found = Events { revision: self.revision, ..Events::default() };
-        let (mut bytes, mut owners) = (0, RowOwners::default());
-        let end = start.saturating_add(SCANNED_MAX).min(self.events.len());
-        let mut stopped = end;
-        for (number, event) in self.events.range(start.min(end), end).enumerate() {
-            if !(lens.may_match(&query.range, event.key()) && is_shown(event.key())) {
-                continue;
+        let (mut bytes, mut passed, mut owners) = (0, 0, RowOwners::default());
+        for event in changes.take(SCANNED_MAX) {
+            if lens.may_match(&query.range, event.key()) && is_shown(event.key()) {
+                let events = self.events_of(event, query, lens, &mut owners);
+                bytes += events.iter().map(size).sum::<usize>();
+                if !found.events.is_empty() && !events.is_empty() && bytes > bytes_max {
+                    break;
+                }
+                found.events.extend(events);
             }
-            let events = self.events_of(event, query, lens, &mut owners);
-            if events.is_empty() {
-                continue;
-            }
-            bytes += events.iter().map(size).sum::<usize>();
-            if !found.events.is_empty() && bytes > bytes_max {
-                stopped = start + number;
-                break;
-            }
-            found.events.extend(events);
+            passed += 1;
             if found.events.len() >= limit {
-                stopped = start + number + 1;
                 break;
             }
         }
-        found.next = self.position(stopped).max(query.from);
-        Ok(found)
+        found.next = position(passed).max(query.from);
+        found
     }
 
     /// What a query shows of a change that [may match](Lens::may_match) it. That is usually one
@@ -177,7 +193,7 @@ impl KeyStore {
         let next = Position::after(self.revision);
         let mut found = Events { events: Vec::new(), next, revision: self.revision };
         let (header, mut bytes) = (header_row(key), 0);
-        let mut own = self.versions(key, after).peekable();
+        let mut own = self.all_versions(key, after).peekable();
         let mut headers =
             self.versions(&header, after).take_while(|_| lens == Lens::Keys).peekable();
         let rows = std::iter::from_fn(|| {
@@ -190,7 +206,9 @@ impl KeyStore {
                 Some(event) if lens == Lens::Keys => self.key_change(event),
                 Some(event) => row_change(event),
                 // The version is older than the history.
-                None if row.key() == key => Some((key, Some(FoundKey::plain(row)), None)),
+                None if row.key() == key => {
+                    Some((key, (!row.is_clear()).then(|| FoundKey::plain(row)), None))
+                }
                 None => FoundKey::collection(row).map(|found| (key, Some(found), None)),
             };
             let Some((key, now, _)) = change else { continue };

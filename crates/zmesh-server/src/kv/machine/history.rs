@@ -24,7 +24,7 @@ const BLOCK: u64 = 1_024;
 const PREFETCHED: usize = 32;
 
 /// A change in the history.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct HistoryEvent {
     pub(super) now: Version,
     /// The previous version, which may be a tombstone.
@@ -36,6 +36,11 @@ pub(super) struct HistoryEvent {
 }
 
 impl HistoryEvent {
+    /// A change that is in no chain.
+    pub(super) fn unlinked(now: Version, before: Option<Version>) -> Self {
+        Self { now, before, previous: 0, mark: 0 }
+    }
+
     pub(super) fn revision(&self) -> u64 {
         self.now.revision
     }
@@ -68,7 +73,7 @@ impl LatestChange {
 
     /// Creates a key's first known version and the corresponding change.
     pub(super) fn first(version: Version, number: u64) -> (Self, HistoryEvent) {
-        let event = HistoryEvent { now: version.clone(), before: None, previous: 0, mark: 0 };
+        let event = HistoryEvent::unlinked(version.clone(), None);
         (Self { version, number, mark: 0 }, event)
     }
 

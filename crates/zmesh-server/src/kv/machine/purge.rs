@@ -2,7 +2,7 @@
 //!
 //! A draft and the history need memory for each change. A purge needs neither: it commits its keys in
 //! parts, all in one revision, and compacts the history after each. Those changes would have
-//! displaced the history anyway.
+//! displaced the history anyway. A flush by a Redis client leaves the archive of the other keys.
 //!
 //! Pure.
 
@@ -37,7 +37,11 @@ impl KvMachine {
         self.watched.pass_purge(revision, &rest);
         let moment = Moment::new(self.time, None);
         loop {
-            self.store.compact(revision);
+            if self.is_redis_commit {
+                self.store.retire(revision);
+            } else {
+                self.store.compact(revision);
+            }
             let is_protected = |key: &[u8]| {
                 is_of_system(key)
                     || (spares_databases && key.starts_with(RESERVED))

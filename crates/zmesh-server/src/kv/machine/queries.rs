@@ -2,6 +2,7 @@
 //!
 //! Pure.
 
+use std::cell::OnceCell;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
@@ -11,14 +12,15 @@ use super::moment::Moment;
 use super::outbox::processed;
 use super::pages::ENTRY_BYTES;
 use super::restricted::{listed, notified, owner, shows_feed};
+use super::store::KeyStore;
 use super::view::KeyView;
 use super::{KvMachine, capacity, failed};
 use crate::codec::{Encoding, Feature, Row};
 use crate::kv::command::outbox::{BacklogList, Feed};
 use crate::kv::command::replies::{LeaseList, Lookup};
 use crate::kv::command::{
-    Annotation, Annotations, Failure, InvalidCommand, LogTime, PAGE_BYTES_MAX, PAGE_LIMIT_MAX,
-    Page, Response, Selection, State, Usage,
+    Annotation, Annotations, Failure, InvalidCommand, KeyRange, LogTime, PAGE_BYTES_MAX,
+    PAGE_LIMIT_MAX, Page, Response, Selection, State, Usage,
 };
 use crate::kv::table::{AtLeast, GetEntries, GetEntry, GetEvents, GetValue, ListKeys, StoreQuery};
 use crate::restriction::Restriction;
@@ -64,6 +66,18 @@ impl Unwrapped {
         }
         Ok(Self { query, lens, as_of, at_least })
     }
+
+    /// The past revision at which it reads several keys, if any.
+    pub(super) fn past_revision(&self) -> Option<u64> {
+        let revision = if let StoreQuery::ListKeys(it) = &self.query {
+            it.selection.revision
+        } else if let StoreQuery::GetEntries(it) = &self.query {
+            it.revision
+        } else {
+            0
+        };
+        Some(revision).filter(|revision| *revision > 0)
+    }
 }
 
 impl KvMachine {
@@ -76,7 +90,8 @@ impl KvMachine {
         if revision < at_least {
             return Err(failed(Failure::Behind { revision }));
         }
-        let reader = KeyReader { machine: self, lens, moment, as_of, restriction };
+        let rewound = OnceCell::new();
+        let reader = KeyReader { machine: self, lens, moment, as_of, restriction, rewound };
         let answer = match query {
             Q::GetValue(it) => reader.value(&it.key),
             Q::GetEntry(it) => reader.entry(&it.key, it.revision),
@@ -167,12 +182,14 @@ struct KeyReader<'a> {
     moment: &'a Moment,
     as_of: u64,
     restriction: Option<&'a Restriction>,
+    /// The store for a revision that only the archive has.
+    rewound: OnceCell<Box<KeyStore>>,
 }
 
 impl KeyReader<'_> {
     fn value(&self, key: &[u8]) -> Result<Bytes, Failure> {
         let then = self.then();
-        let view = self.view(0, &then)?;
+        let view = self.view(0, &then, Vec::new)?;
         let Some(found) = view.get(key).filter(|_| !self.hides(key, 0)) else {
             return Ok(Response::Absent { revision: self.machine.revision() }.encode());
         };
@@ -182,9 +199,9 @@ impl KeyReader<'_> {
         Ok(self.encode::<GetValue>(&response, Vec::from_iter(found.annotation(0)), false))
     }
 
-    fn entry(&self, key: &[u8], at: u64) -> Result<Bytes, Failure> {
+    fn entry(&self, key: &Bytes, at: u64) -> Result<Bytes, Failure> {
         let (revision, then) = (self.machine.revision(), self.then());
-        let view = self.view(at, &then)?;
+        let view = self.view(at, &then, || vec![KeyRange::key(key.clone())])?;
         let Some(found) = view.get(key).filter(|_| !self.hides(key, at)) else {
             return Ok(self.encode::<GetEntry>(&Lookup::Absent { revision }, Vec::new(), false));
         };
@@ -197,7 +214,8 @@ impl KeyReader<'_> {
     /// The caller's right to each key has been checked, so no restriction applies.
     fn entries(&self, query: &GetEntries) -> Result<Bytes, Failure> {
         let (then, mut annotations) = (self.then(), Vec::new());
-        let view = self.view(query.revision, &then)?;
+        let ranges = || query.keys.iter().cloned().map(KeyRange::key).collect();
+        let view = self.view(query.revision, &then, ranges)?;
         let (mut page, mut bytes) = (Page { revision: view.revision, ..Page::default() }, 0);
         for key in &query.keys {
             let Some(found) = view.get(key) else { continue };
@@ -215,7 +233,7 @@ impl KeyReader<'_> {
 
     fn list(&self, selection: &Selection) -> Result<Bytes, Failure> {
         let then = self.then();
-        let view = self.view(selection.revision, &then)?;
+        let view = self.view(selection.revision, &then, || vec![selection.range.clone()])?;
         let (page, annotations) = match self.restriction {
             Some(it) => view.page_of(selection, &listed(view, &it.readable, &selection.range)),
             None => view.page(selection),
@@ -276,12 +294,22 @@ impl KeyReader<'_> {
         Moment::new(LogTime { now: self.as_of, ahead: 0 }, None)
     }
 
-    fn view<'a>(&'a self, revision: u64, then: &'a Moment) -> Result<KeyView<'a>, Failure> {
+    /// A view in which at least the keys in `ranges` are as they were at a revision.
+    fn view<'a>(
+        &'a self,
+        revision: u64,
+        then: &'a Moment,
+        ranges: impl FnOnce() -> Vec<KeyRange>,
+    ) -> Result<KeyView<'a>, Failure> {
         let KvMachine { store: current, pins, .. } = self.machine;
         let view = if revision == 0 || (revision == current.revision && self.as_of == 0) {
             self.machine.view(self.moment)
         } else {
-            let store = pins.reader(current, revision);
+            let mut store = pins.reader(current, revision);
+            if revision < store.first {
+                let rewound = store.rewound(&ranges(), self.lens, revision)?;
+                store = self.rewound.get_or_init(|| Box::new(rewound));
+            }
             KeyView {
                 store,
                 revision: store.readable(revision)?,

@@ -8,10 +8,14 @@
 //!           | leases u64 | lease... | versions u64 | version...
 //!           | if bit 7 of the version is set: bytes u64 | the access policy as JSON
 //!           | if bit 5 of the version is set: the spool
+//!           | if bit 4 of the version is set: the archive
 //! lease     id u64 | time to live in ms u64 | kept u64 | from version 3: deadline u64
 //!           | if bit 6 of the version is set: owner u64
 //! version   key bytes u32 | value bytes u32 | revision u64 | created u64 | version u64 | lease u64
 //!           | key | value
+//! archive   first u64 | spans u64 | span... | changes u64 | change...
+//! span      twice: key bytes u32 | key
+//! change    ordinal u32 | has replaced u32 | version | if so: the replaced version
 //! ```
 //!
 //! Versions are sorted by key and revision. A key's last version is its current value, or a
@@ -23,14 +27,18 @@
 //! Pure. Allocations while reading are bounded by the input size.
 
 use std::io::{self, Read, Write};
+use std::iter::once;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::super::command::ceiling::Ceiling;
-use super::super::command::{Eviction, KEY_BYTES_MAX, Limits, LogTime, VALUE_BYTES_MAX};
+use super::super::command::{Eviction, KEY_BYTES_MAX, Limits, LogTime, Position, VALUE_BYTES_MAX};
+use super::archive::{Archive, ArchivedChange};
+use super::history::HistoryEvent;
 use super::index::StoreIndex;
 use super::key::Key;
 use super::leases::{LEASE_TTL_MAX, LEASE_TTL_MIN, LeaseTable, LeaseTerms};
+use super::spans::{BOUND_BYTES_MAX, KeySpans};
 use super::spool::Spool;
 use super::store::KeyStore;
 use super::timers::ExpiryTimer;
@@ -50,6 +58,8 @@ const WITH_POLICY: u8 = 0x80;
 const WITH_OWNERS: u8 = 0x40;
 /// Added to the version if the [spool](super::spool) has anything.
 const WITH_SPOOL: u8 = 0x20;
+/// Added to the version if the store has an [archive](super::archive).
+const WITH_ARCHIVE: u8 = 0x10;
 
 /// Takes a snapshot that shares its data with the live store.
 pub(super) fn image(machine: &KvMachine) -> Image {
@@ -57,12 +67,14 @@ pub(super) fn image(machine: &KvMachine) -> Image {
     let (time, eviction) = (machine.time, machine.index.eviction());
     let table = Some(Arc::clone(&machine.policy)).filter(|table| table.definition.revision > 0);
     let spool = Some(machine.spool.clone()).filter(|spool| !spool.is_empty());
-    let flags =
-        table.as_ref().map_or(0, |_| WITH_POLICY) | spool.as_ref().map_or(0, |_| WITH_SPOOL);
+    let flags = table.as_ref().map_or(0, |_| WITH_POLICY)
+        | spool.as_ref().map_or(0, |_| WITH_SPOOL)
+        | store.archive.as_ref().map_or(0, |_| WITH_ARCHIVE);
     Box::new(move |out| {
         write(&store, &leases, time, eviction, flags, out)?;
         table.iter().try_for_each(|table| policy::write(table, out))?;
-        spool.iter().try_for_each(|spool| spool.write(out))
+        spool.iter().try_for_each(|spool| spool.write(out))?;
+        store.archive.iter().try_for_each(|archive| write_archive(out, archive))
     })
 }
 
@@ -97,6 +109,21 @@ fn write(
     store.try_for_each(|version| write_version(out, version))
 }
 
+fn write_archive(out: &mut dyn Write, archive: &Archive) -> io::Result<()> {
+    let spans = archive.redis_keys.spans();
+    write_numbers(out, &[archive.first, spans.len() as u64])?;
+    for bound in spans.as_flattened().iter().map(Key::bytes) {
+        out.write_all(&u32::try_from(bound.len()).expect("bounds are short").to_le_bytes())?;
+        out.write_all(bound)?;
+    }
+    write_numbers(out, &[archive.len() as u64])?;
+    archive.since(Position::after(0)).try_for_each(|ArchivedChange { event, ordinal }| {
+        let head = [*ordinal, event.replaced().is_some().into()];
+        out.write_all(head.map(u32::to_le_bytes).as_flattened())?;
+        once(&event.now).chain(event.replaced()).try_for_each(|it| write_version(out, it))
+    })
+}
+
 fn write_version(out: &mut dyn Write, version: &Version) -> io::Result<()> {
     let VersionMetadata { revision, created, version: number, lease, .. } = &**version;
     let bytes = |slice: &[u8]| u32::try_from(slice.len()).expect("keys and values are checked");
@@ -122,7 +149,8 @@ pub(super) fn read(input: &mut dyn Read) -> Result<KvMachine, InvalidSnapshot> {
     let has_policy = format[0] & WITH_POLICY != 0;
     let has_owners = format[0] & WITH_OWNERS != 0;
     let has_spool = format[0] & WITH_SPOOL != 0;
-    format[0] &= !(WITH_POLICY | WITH_OWNERS | WITH_SPOOL);
+    let has_archive = format[0] & WITH_ARCHIVE != 0;
+    format[0] &= !(WITH_POLICY | WITH_OWNERS | WITH_SPOOL | WITH_ARCHIVE);
     let is_timed = matches!(format, [TIMED | CAPPED]);
     if !is_timed && format != [UNTIMED] {
         return Err(InvalidSnapshot::new("unknown version"));
@@ -149,6 +177,9 @@ pub(super) fn read(input: &mut dyn Read) -> Result<KvMachine, InvalidSnapshot> {
     }
     if has_spool {
         machine.spool = Spool::restore(input)?;
+    }
+    if has_archive {
+        machine.store.archive = Some(read_archive(input, first)?);
     }
     ensure(input.read(&mut [0])? == 0, "trailing bytes")?;
     machine.index = StoreIndex::of(&machine.store, eviction);
@@ -213,6 +244,39 @@ fn read_versions(input: &mut dyn Read, machine: &mut KvMachine) -> Result<(), In
     ensure(is_valid, "a tombstone has no previous version")
 }
 
+/// Reads the archive of a store whose history starts at `end`.
+fn read_archive(input: &mut dyn Read, end: u64) -> Result<Archive, InvalidSnapshot> {
+    let (first, mut spans) = (number(input)?, Vec::new());
+    ensure(first <= end, "the archive starts after the history")?;
+    for _ in 0..number(input)? {
+        spans.push([read_bound(input)?, read_bound(input)?]);
+    }
+    let spans =
+        KeySpans::of(spans).ok_or_else(|| InvalidSnapshot::new("spans are not in order"))?;
+    let (mut archive, mut last) = (Archive::new(first, spans), None);
+    for _ in 0..number(input)? {
+        let (ordinal, has_replaced) = (short_number(input)?, short_number(input)?);
+        let now = read_version(input, LONG_ROW_BYTES_MAX)?;
+        let before =
+            (has_replaced > 0).then(|| read_version(input, LONG_ROW_BYTES_MAX)).transpose()?;
+        let is_earlier =
+            |it: &Version| it.key == now.key && it.revision < now.revision && !it.is_clear();
+        let is_valid = has_replaced < 2
+            && before.as_ref().is_none_or(is_earlier)
+            && (now.revision > first && now.revision <= end)
+            && last.replace((now.revision, ordinal)) < Some((now.revision, ordinal));
+        ensure(is_valid, "invalid change in the archive")?;
+        archive.push(ArchivedChange { event: HistoryEvent::unlinked(now, before), ordinal });
+    }
+    Ok(archive)
+}
+
+fn read_bound(input: &mut dyn Read) -> Result<Key, InvalidSnapshot> {
+    let count = length(input)?;
+    ensure(count <= BOUND_BYTES_MAX, "invalid bound of a span")?;
+    Ok(Key::new(&bytes(input, count)?))
+}
+
 /// Attaches a key to the lease of its last version.
 fn attach(leases: &mut LeaseTable, last: &Version) -> Result<(), InvalidSnapshot> {
     if !last.is_clear() {
@@ -246,10 +310,14 @@ fn number(input: &mut dyn Read) -> Result<u64, InvalidSnapshot> {
     Ok(u64::from_le_bytes(bytes))
 }
 
-fn length(input: &mut dyn Read) -> Result<usize, InvalidSnapshot> {
+fn short_number(input: &mut dyn Read) -> Result<u32, InvalidSnapshot> {
     let mut bytes = [0; 4];
     input.read_exact(&mut bytes)?;
-    Ok(usize::try_from(u32::from_le_bytes(bytes)).unwrap_or(usize::MAX))
+    Ok(u32::from_le_bytes(bytes))
+}
+
+fn length(input: &mut dyn Read) -> Result<usize, InvalidSnapshot> {
+    Ok(usize::try_from(short_number(input)?).unwrap_or(usize::MAX))
 }
 
 fn bytes(input: &mut dyn Read, count: usize) -> Result<Vec<u8>, InvalidSnapshot> {

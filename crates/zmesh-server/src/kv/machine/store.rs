@@ -5,7 +5,8 @@
 //! these share their nodes with snapshots in progress, so taking a snapshot costs nothing.
 //!
 //! Compacting to a revision drops the changes up to it and all versions that they replaced. Every
-//! state from that revision on, and every change after it, remains readable.
+//! state from that revision on, and every change after it, remains readable. The [`Archive`] extends
+//! that for the keys that Redis clients do not write.
 //!
 //! Pure. Invariants: an old version is retained exactly as long as the change that replaced it, and
 //! a tombstone as long as its own change. A key is in at most one of the two maps.
@@ -15,12 +16,16 @@ use std::ops::Bound;
 use bytes::Bytes;
 
 use super::super::command::ceiling::Ceiling;
-use super::super::command::{Failure, KeyRange, Limits, State};
+use super::super::command::{Failure, KeyRange, Limits, Position, State};
+use super::archive::Archive;
+use super::events::Lens;
 use super::history::{HistoryEvent, LatestChange, RowHistory};
 use super::key::Key;
 use super::merge::{directed, merged};
+use super::spans::KeySpans;
 use super::version::{Version, VersionNumbers};
 use crate::cow::Map;
+use crate::kv::layout::{HEADERS, Row};
 
 /// Maximum history changes that one command drops, unless the store exceeds its ceiling. This keeps
 /// a large reduction of the history limits from stalling other commands.
@@ -39,6 +44,7 @@ pub(super) struct KeyStore {
     pub(super) live: Map<Key, LatestChange>,
     pub(super) cleared: Map<Key, LatestChange>,
     pub(super) events: RowHistory,
+    pub(super) archive: Option<Archive>,
     /// The latest revision.
     pub(super) revision: u64,
     /// The oldest readable revision.
@@ -108,6 +114,39 @@ impl KeyStore {
         }
     }
 
+    /// The archive, if it has every change of these ranges that has left the history.
+    pub(super) fn archive_of(&self, ranges: &[KeyRange], lens: Lens) -> Option<&Archive> {
+        self.archive.as_ref().filter(|it| ranges.iter().all(|range| it.covers(range, lens)))
+    }
+
+    /// A clone in which some ranges are readable at a revision that has left the history.
+    pub(super) fn rewound(
+        &self,
+        ranges: &[KeyRange],
+        lens: Lens,
+        revision: u64,
+    ) -> Result<Self, Failure> {
+        let archive = self.archive_of(ranges, lens);
+        let first = archive.map_or(self.first, |archive| archive.first);
+        let archive = archive.filter(|_| revision >= first).ok_or(Failure::Compacted { first })?;
+        let start = ranges.iter().map(|it| &it.start).min();
+        let end = ranges.iter().map(|it| &it.end).max_by_key(|end| (end.is_empty(), *end));
+        let [start, end] = [start, end].map(|bound| bound.cloned().unwrap_or_default());
+        let (all, mut store) = (KeyRange::between(start, end), self.clone());
+        for event in archive.since(Position::after(revision)).rev().map(|it| &it.event) {
+            let row = event.key();
+            if all.contains(row) || Row::of(row).key().is_some_and(|key| all.contains(key)) {
+                store.cleared.remove(row);
+                match event.replaced().cloned().map(LatestChange::given) {
+                    Some(before) => drop(store.live.insert(event.now.key.clone(), before)),
+                    None => drop(store.live.remove(row)),
+                }
+            }
+        }
+        store.first = revision;
+        Ok(store)
+    }
+
     /// A key's version at a [readable](Self::readable) revision.
     pub(super) fn get_at(&self, key: &[u8], revision: u64) -> Option<&Version> {
         let found = self.events.at(self.latest(key)?, revision);
@@ -118,7 +157,14 @@ impl KeyStore {
         self.live.get(key).or_else(|| self.cleared.get(key))
     }
 
-    /// A key's retained versions after a revision, oldest first.
+    /// Like [`versions`](Self::versions), with those in the archive.
+    pub(super) fn all_versions(&self, key: &[u8], after: u64) -> impl Iterator<Item = &Version> {
+        let archived = self.archive.as_ref().map(|it| it.versions(key, after)).unwrap_or_default();
+        let after = archived.last().map_or(after, |last| last.revision);
+        archived.into_iter().chain(self.versions(key, after))
+    }
+
+    /// A key's versions in the history after a revision, oldest first.
     pub(super) fn versions(&self, key: &[u8], after: u64) -> impl Iterator<Item = &Version> {
         let versions = move |latest| self.events.versions(latest, after);
         self.latest(key).into_iter().flat_map(versions).filter(|version| self.retains(version))
@@ -215,6 +261,21 @@ impl KeyStore {
         }
     }
 
+    /// Shows the archive the last `count` changes. The first that a Redis client made starts it.
+    pub(super) fn observe_changes(&mut self, count: usize, is_of_redis: bool) {
+        if is_of_redis && count > 0 && self.archive.is_none() {
+            let mut archive = Archive::new(self.first, KeySpans::default());
+            let past = self.events.newest().filter_map(HistoryEvent::replaced);
+            let headers = self.range(&KeyRange::prefix(HEADERS));
+            headers.chain(past).for_each(|version| archive.observe(version, false));
+            self.archive = Some(archive);
+        }
+        if let Some(archive) = &mut self.archive {
+            let changes = self.events.newest().take(count);
+            changes.for_each(|event| archive.observe(&event.now, is_of_redis));
+        }
+    }
+
     /// Sets or removes a current key without any history or accounting, in a scratch copy.
     pub(super) fn overwrite(&mut self, key: &[u8], value: Option<&[u8]>) {
         let Some(value) = value else { return drop(self.live.remove(key)) };
@@ -283,10 +344,21 @@ impl KeyStore {
         self.past_bytes += version.cost();
     }
 
-    /// Drops any history before `revision`.
+    /// Drops any history before `revision`, also from the archive.
     pub(super) fn compact(&mut self, revision: u64) {
-        let revision = revision.min(self.revision);
+        self.retire(revision);
+        self.archive.iter_mut().for_each(|archive| archive.compact(revision.min(self.revision)));
+    }
+
+    /// Drops the history before `revision`, and offers its changes to the archive.
+    pub(super) fn retire(&mut self, revision: u64) {
+        let (revision, mut last) = (revision.min(self.revision), Position::after(0));
         while let Some(event) = self.events.forget(revision) {
+            if let Some(archive) = &mut self.archive {
+                let ordinal = if last.revision == event.revision() { last.ordinal } else { 0 };
+                archive.offer(&event, ordinal);
+                last = Position { revision: event.revision(), ordinal: ordinal.saturating_add(1) };
+            }
             event.replaced().into_iter().for_each(|before| self.uncount_past(before));
             if event.now.is_clear() {
                 self.uncount_past(&event.now);
@@ -313,27 +385,39 @@ impl KeyStore {
     /// Like [`trim`](Self::trim), after a command has `added` changes. If that drops a recent
     /// revision from `guard` on, it returns the store as it was before.
     pub(super) fn trim_guarding(&mut self, guard: Option<u64>, added: usize) -> Option<Self> {
-        let (least, mut before) = (self.events.len().saturating_sub(FORGET_MAX), None);
-        while self.exceeds_history_limits() && (self.events.len() > least || self.exceeds_ceiling())
-        {
+        let (mut steps, mut before) = (0, None);
+        while self.exceeds_history_limits() && (steps < FORGET_MAX || self.exceeds_ceiling()) {
+            if self.archive.as_mut().is_some_and(|archive| archive.shrink(self.limits)) {
+                continue;
+            }
             let oldest = self.events.oldest().map(HistoryEvent::revision);
             let Some(oldest) = oldest.filter(|oldest| *oldest < self.revision) else { break };
             let is_guarded = guard.is_some_and(|guard| oldest >= guard);
             if is_guarded && before.is_none() && self.events.len() <= RECENT_CHANGES + added {
                 before = Some(self.clone());
             }
-            self.compact(oldest);
+            let retained = self.events.len();
+            self.retire(oldest);
+            steps += retained - self.events.len();
         }
         before
     }
 
     fn exceeds_ceiling(&self) -> bool {
-        self.ceiling.is_some_and(|ceiling| self.live_bytes + self.past_bytes > ceiling.bytes)
+        self.ceiling.is_some_and(|ceiling| self.live_bytes + self.history_bytes() > ceiling.bytes)
     }
 
     fn exceeds_history_limits(&self) -> bool {
-        self.events.len() as u64 > self.limits.history_changes_max
-            || self.past_bytes > self.limits.history_bytes_max
+        self.history_changes() > self.limits.history_changes_max
+            || self.history_bytes() > self.limits.history_bytes_max
+    }
+
+    fn history_changes(&self) -> u64 {
+        (self.events.len() + self.archive.as_ref().map_or(0, Archive::len)) as u64
+    }
+
+    fn history_bytes(&self) -> u64 {
+        self.past_bytes + self.archive.as_ref().map_or(0, Archive::bytes)
     }
 
     /// Whether a write that adds `added` bytes and removes `removed` bytes is allowed: it must stay
@@ -354,8 +438,8 @@ impl KeyStore {
             first: self.first,
             keys: self.live.len() as u64,
             bytes: self.live_bytes,
-            history_changes: self.events.len() as u64,
-            history_bytes: self.past_bytes,
+            history_changes: self.history_changes(),
+            history_bytes: self.history_bytes(),
             limits: self.limits,
         }
     }
@@ -404,6 +488,7 @@ impl PartialEq for KeyStore {
         let changes = |event: &HistoryEvent| (event.now.clone(), event.replaced().cloned());
         self.state() == other.state()
             && (self.configured, self.ceiling) == (other.configured, other.ceiling)
+            && self.archive == other.archive
             && keys(self) == keys(other)
             && self.events.newest().map(changes).eq(other.events.newest().map(changes))
     }

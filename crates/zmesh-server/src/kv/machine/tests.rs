@@ -18,6 +18,7 @@ use crate::replica::{AppliedCommands, AppliedLogError, image_bytes};
 use model::Model;
 use steps::{Step, range, step};
 
+mod archive;
 mod capacity;
 mod costs;
 mod databases;
