@@ -1,4 +1,6 @@
 //! Compiles and runs the Rust code of the README and the guide as doctests.
+//!
+//! Programs that need a cluster are marked `no_run`; `tests/process/manual` runs those.
 
 macro_rules! pages {
     ($($name:ident: $path:literal,)+) => {

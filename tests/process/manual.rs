@@ -7,9 +7,14 @@
 //!   exit with 0. Lines below it, if any, are its standard output; `...` matches any text, and the
 //!   amount of white space is ignored.
 //! - A `toml` block whose first line is `# NAME.toml` is written to that file.
-//! - `rust` blocks are doctests, `python` and `js` blocks are run by the suites in `tests/python`,
-//!   and `text` blocks are diagrams. `shell` and `shell-session` blocks need several machines, and
-//!   are run by `tests/python/deploy`. Any other block fails the test.
+//! - `rust` blocks are doctests, and `rust,no_run` blocks need a cluster: see [`programs`].
+//!   `python` and `js` blocks are run by the suites in `tests/python`, and `text` blocks are
+//!   diagrams. `shell` and `shell-session` blocks need several machines, and are run by
+//!   `tests/python/deploy`. Any other block fails the test.
+
+mod compiler;
+mod programs;
+mod tutorial;
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -125,7 +130,8 @@ fn parse(text: &str) -> Result<Vec<Step>, String> {
         match language {
             "console" => steps.extend(parse_console(&block)?),
             "toml" => steps.extend(parse_file(&block)),
-            "js" | "python" | "rust" | "shell" | "shell-session" | "text" if !has_prompt => {}
+            "js" | "python" | "rust" | "rust,no_run" | "shell" | "shell-session" | "text"
+                if !has_prompt => {}
             _ => return Err(format!("{number}: no test runs this `{language}` block")),
         }
     }
@@ -219,10 +225,15 @@ impl Session {
         writeln!(stdin, "{script}").expect("bash reads its input");
     }
 
-    /// Runs the command of a line and returns its standard output.
-    fn run(&mut self, line: usize, command: &str) -> Result<String, String> {
+    /// Starts the command of a line.
+    fn enter(&mut self, line: usize, command: &str) {
         let files = format!(r#">"$CAPTURED/{line:04}.out" 2>"$CAPTURED/{line:04}.err""#);
         self.send(&format!("{{ {command}\n}} </dev/null {files}; echo $?"));
+    }
+
+    /// Runs the command of a line and returns its standard output.
+    fn run(&mut self, line: usize, command: &str) -> Result<String, String> {
+        self.enter(line, command);
         let code = self
             .exit_codes
             .recv_timeout(DEADLINE)
