@@ -5,6 +5,7 @@
 //! header, and that links in the documentation resolve.
 
 mod declarations;
+mod documents;
 mod hidden;
 mod imports;
 
@@ -267,24 +268,6 @@ fn names_say_what_is_in_a_file() {
         let stem = Path::new(&file).file_stem().unwrap().to_string_lossy().into_owned();
         assert!(!BANNED_NAMES.contains(&stem.as_str()), "{file}: the name says nothing");
         assert!(!text.contains("\n#[path"), "{file}: share code through zmesh-testkit");
-    }
-}
-
-#[test]
-fn links_in_the_documents_lead_somewhere() {
-    let mut documents = files("docs", ".md");
-    for name in ["README.md", "ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md"] {
-        documents.push((name.to_owned(), fs::read_to_string(root().join(name)).expect(name)));
-    }
-    for (document, text) in documents {
-        let folder = root().join(&document).parent().unwrap().to_path_buf();
-        for part in text.split("](").skip(1) {
-            let target = part.split([')', '#']).next().unwrap_or_default();
-            if target.is_empty() || target.starts_with("http") {
-                continue;
-            }
-            assert!(folder.join(target).exists(), "{document} links to {target}, which is missing");
-        }
     }
 }
 
