@@ -5,7 +5,9 @@ use zmesh_protocol::access::ledger::StoredPolicy;
 
 use crate::access::{self, Access, Change};
 pub use crate::join::replacements::{follow_replacements, replacement};
+use crate::log::groups::Job;
 pub use crate::mirror::MirrorRequest;
+use crate::node::Builder;
 use crate::publish::{PatternId, Subscribe, SubscribeError, Subscription};
 pub use crate::redis_clients::RedisClientsRequest;
 #[cfg(feature = "replica")]
@@ -16,6 +18,16 @@ pub use crate::status::replicas::redis_limited;
 /// Whether a leader is in contact with the client's own replica, or else with the client.
 pub fn has_leader(client: &crate::replica::Client) -> bool {
     client.has_leader()
+}
+
+/// The heartbeat settings and the request timeout that a builder has so far.
+pub fn timing(builder: &Builder) -> (crate::link::greeting::Heartbeat, std::time::Duration) {
+    builder.timing()
+}
+
+/// Like [`Job::lost`], for a job whose delivery is about to be taken.
+pub fn job_lost(job: &Job) -> impl Future<Output = ()> + Send + use<> {
+    job.lost_owned()
 }
 
 /// The account of a node's replicated state.

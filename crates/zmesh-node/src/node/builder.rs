@@ -346,6 +346,10 @@ impl Builder {
         self
     }
 
+    pub(crate) fn timing(&self) -> (Heartbeat, Duration) {
+        (self.heartbeat, self.request_timeout)
+    }
+
     /// Starts the bare node. Programs call [`start`](Self::start), which adds the built-in
     /// services.
     pub(crate) fn start_node(mut self) -> Result<Node, StartError> {

@@ -83,6 +83,11 @@ impl Job {
     pub async fn lost(&self) {
         self.lease.lost().await;
     }
+
+    pub(crate) fn lost_owned(&self) -> impl Future<Output = ()> + Send + use<> {
+        let lease = Arc::clone(&self.lease);
+        async move { lease.lost().await }
+    }
 }
 
 impl Deref for Job {
