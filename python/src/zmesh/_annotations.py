@@ -15,9 +15,10 @@ import uuid
 from decimal import Decimal
 from typing import Any, Callable, Literal, get_args, get_origin
 
-from ._hints import UNIONS, bare, field_types, is_record, resolved
+from ._hints import UNIONS, annotated, bare, is_record, metadata, resolved
+from ._limits import checked_fields, has_limits, limited_parts
 from ._matching import closest, is_sent_as
-from ._models import Models, input_paths
+from ._models import Models, input_paths, parses
 from ._payload import Raw
 
 Reader = Callable[[Any], Any]
@@ -49,7 +50,9 @@ def payload_annotation(handler: Callable[..., Any]) -> Any:
     while isinstance(function, functools.partial):
         function = function.func
     names = getattr(function, "__globals__", None) or vars(sys.modules[function.__module__])
-    return resolved(types.SimpleNamespace(__annotations__={"payload": annotation}), names)["payload"]
+    return resolved(types.SimpleNamespace(__annotations__={"payload": annotation}), names, extras=True)[
+        "payload"
+    ]
 
 
 def is_bytes(annotation: Any) -> bool:
@@ -66,8 +69,17 @@ def reader(annotation: Any) -> Reader:
     return _reader(annotation)
 
 
+def checked_reader(annotation: Any) -> Reader:
+    """Like `reader`, but also refuses limits in the fields of records, whose readers are looked up late."""
+    for part in limited_parts(annotation, []):
+        reader(part)
+    return reader(annotation)
+
+
 @functools.lru_cache(maxsize=1024)
 def _reader(annotation: Any) -> Reader:
+    if has_limits(annotation):
+        return _limited(bare(annotation), metadata(annotation))
     annotation = bare(annotation)
     origin, arguments = get_origin(annotation) or annotation, get_args(annotation)
     if annotation in (Any, object) or isinstance(annotation, typing.TypeVar):
@@ -90,9 +102,25 @@ def _reader(annotation: Any) -> Reader:
     raise TypeError(f"a payload cannot be read as {annotation!r}")
 
 
+def _limited(kind: Any, limits: tuple[Any, ...]) -> Reader:
+    """Reads a type as pydantic would read a field of that type."""
+    annotation = annotated(kind, limits)
+    try:
+        from pydantic import TypeAdapter
+
+        adapter = TypeAdapter(annotation)
+    except Exception as error:
+        raise TypeError(f"pydantic cannot enforce the limits of {annotation!r}: {error}") from None
+    read = functools.partial(Models(reader).read, annotation, adapter.validate_python, adapter.validate_json)
+    if isinstance(kind, type) and kind in _SCALARS and not parses(limits):
+        scalar = reader(kind)  # pydantic would also accept text for a number.
+        return lambda value: adapter.validate_python(scalar(value))
+    return read
+
+
 def _class(kind: Any) -> Reader:
     if hasattr(kind, "model_validate"):
-        return functools.partial(Models(reader).read, kind)
+        return functools.partial(Models(reader).read, kind, kind.model_validate, kind.model_validate_json)
     if issubclass(kind, enum.Enum):
         return _enum(kind)
     if kind not in _SCALARS:
@@ -131,7 +159,9 @@ def _one_of(choices: abc.Iterable[Any], value: Any, expected: object) -> Any:
 def _record(annotation: Any) -> Reader:
     """Reads a dataclass, a named tuple or a typed dictionary. Unknown fields are ignored."""
     kind: Any = get_origin(annotation) or annotation
-    hints = field_types(annotation)
+    hints = checked_fields(annotation)
+    # The readers of the fields are looked up late, since a type may contain itself.
+    reader_of = functools.cache(lambda name: reader(hints[name]))
     assigned = (
         [it.name for it in dataclasses.fields(kind) if not it.init] if dataclasses.is_dataclass(kind) else []
     )
@@ -143,8 +173,7 @@ def _record(annotation: Any) -> Reader:
         if type(value) is list and len(value) == len(hints):
             value = dict(zip(hints, value))
         _fitting(value, type(value) is dict, kind.__name__)
-        # The readers of the fields are looked up late, since a type may contain itself.
-        fields = {name: _at(name, reader(hint), value[name]) for name, hint in hints.items() if name in value}
+        fields = {name: _at(name, reader_of(name), value[name]) for name in hints if name in value}
         if missing := getattr(kind, "__required_keys__", frozenset[str]()) - fields.keys():
             raise ValueError(f"{kind.__name__} lacks {', '.join(sorted(missing))}")
         later = {name: fields.pop(name) for name in assigned if name in fields}
@@ -179,8 +208,10 @@ def _union(readers: list[Reader]) -> Reader:
 def _mapping(key_type: Any, value_type: Any) -> Reader:
     read_key, read_value = reader(key_type), reader(value_type)
 
+    has_numbers = bare(key_type) is int
+
     def key_of(key: Any) -> Any:
-        return read_key(int(key) if key_type is int and type(key) is str else key)  # JSON has only text keys.
+        return read_key(int(key) if has_numbers and type(key) is str else key)  # JSON has only text keys.
 
     def read(value: Any) -> Any:
         _fitting(value, type(value) is dict, "a map")

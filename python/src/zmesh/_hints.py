@@ -6,24 +6,44 @@ import dataclasses
 import sys
 import types
 import typing
+from collections.abc import Iterable
 from typing import Any, Union, get_args, get_origin
 
 UNIONS = (Union, getattr(types, "UnionType", Union))
+_QUALIFIERS = ("NotRequired", "ReadOnly", "Required")
 
 
-def resolved(annotated: Any, names: dict[str, Any] | None = None, *, extras: bool = False) -> dict[str, Any]:
+def resolved(owner: Any, names: dict[str, Any] | None = None, *, extras: bool = False) -> dict[str, Any]:
     """Evaluates the annotations of a class or a function. `extras` keeps `Annotated`."""
     try:
-        return typing.get_type_hints(annotated, names, include_extras=extras)
+        return typing.get_type_hints(owner, names, include_extras=extras)
     except NameError as error:
         raise TypeError(f"cannot resolve a payload's type: {error}; define it at module level") from None
 
 
 def bare(annotation: Any) -> Any:
-    """Returns the type behind `Annotated` and `NewType`."""
-    if get_origin(annotation) is typing.Annotated:
-        return bare(annotation.__origin__)
-    return bare(annotation.__supertype__) if hasattr(annotation, "__supertype__") else annotation
+    """Returns the type behind `Annotated`, `NewType` and the qualifiers of a typed dictionary."""
+    inner = _inner(annotation)
+    return annotation if inner is annotation else bare(inner)
+
+
+def metadata(annotation: Any) -> tuple[Any, ...]:
+    """Returns the metadata that `bare` removes, from the inside out."""
+    inner = _inner(annotation)
+    return () if inner is annotation else (*metadata(inner), *getattr(annotation, "__metadata__", ()))
+
+
+def annotated(kind: Any, items: Iterable[Any]) -> Any:
+    """Returns ``Annotated[kind, *items]``."""
+    form: Any = typing.Annotated
+    return form[(kind, *items)]
+
+
+def _inner(annotation: Any) -> Any:
+    origin = get_origin(annotation)
+    if origin is typing.Annotated or getattr(origin, "_name", None) in _QUALIFIERS:
+        return get_args(annotation)[0]
+    return getattr(annotation, "__supertype__", annotation)
 
 
 def is_record(kind: Any) -> bool:
@@ -53,13 +73,15 @@ def unquoted(hint: Any, owner: type) -> Any:
     if isinstance(hint, str):
         return owner if hint == owner.__name__ else getattr(sys.modules.get(owner.__module__), hint, Any)
     origin, arguments = get_origin(hint), get_args(hint)
-    if origin in (typing.Literal, typing.Annotated):
+    if origin is typing.Literal:
         return hint
+    if origin is typing.Annotated:
+        return annotated(unquoted(arguments[0], owner), arguments[1:])
     known = tuple(unquoted(it, owner) for it in arguments)
     if known == arguments:
         return hint
     generic: Any = Union if origin in UNIONS else origin
-    return generic[known]
+    return generic[known if len(known) > 1 else known[0]]
 
 
 def _own_names(kind: type) -> dict[str, Any]:

@@ -14,7 +14,7 @@ from collections import deque
 from datetime import timedelta
 from typing import Any, Callable, NamedTuple, get_args, get_origin
 
-from ._hints import UNIONS, bare, field_types, is_record, unquoted
+from ._hints import UNIONS, bare, field_types, is_record, metadata, unquoted
 from ._matching import closest
 from ._payload import beyond_json
 
@@ -40,24 +40,26 @@ class Models:
     def __init__(self, reader: Callable[[Any], Callable[[Any], Any]]) -> None:
         self._reader = reader
 
-    def read(self, kind: Any, payload: Any) -> Any:
-        """Returns the model. Raises `ValueError` if the payload does not fit."""
+    def read(
+        self, kind: Any, validate: Callable[[Any], Any], validate_json: Callable[[bytes], Any], payload: Any
+    ) -> Any:
+        """Returns what pydantic's validators make of it. Raises `ValueError` if the payload does not fit."""
         from pydantic_core import to_json
 
         try:
-            return kind.model_validate(self._restored(kind, payload, True))
+            return validate(self._restored(kind, payload, True))
         except ValueError:
             # A strict model makes some types, such as paths and dataclasses, only from JSON.
             if not beyond_json(payload):
                 with contextlib.suppress(ValueError):
-                    return kind.model_validate_json(to_json(self._restored(kind, payload, True)))
+                    return validate_json(to_json(self._restored(kind, payload, True)))
             raise
 
     def _restored(self, annotation: Any, value: Any, converts: bool) -> Any:
         """Renames fields, and converts values if `converts`. Leaves what does not fit to pydantic."""
         if value is None or annotation in (Any, bool, int, float, str):
             return value
-        converts = converts and not _parses(getattr(annotation, "__metadata__", ()))
+        converts = converts and not parses(metadata(annotation))
         annotation = bare(annotation)
         kind, arguments = get_origin(annotation) or annotation, get_args(annotation)
         if type(annotation).__name__ == "TypeAliasType":
@@ -149,7 +151,7 @@ def _layout(annotation: Any) -> tuple[dict[str, _Field], set[str]]:
         field.serialization_alias or name: _Field(
             input_paths(name, field) if by_alias else [(name,)],
             unquoted(field.annotation, kind),
-            bool(parsed & {"*", name}) or _parses([*field.metadata, field.discriminator]),
+            bool(parsed & {"*", name}) or parses([*field.metadata, field.discriminator]),
         )
         for name, field in declared.items()
     }
@@ -165,8 +167,9 @@ def _duration() -> Callable[[Any], Any]:
     return TypeAdapter(timedelta).validate_python
 
 
-def _parses(metadata: abc.Iterable[Any]) -> bool:
-    return any(type(it).__name__ in _PARSING for it in metadata)
+def parses(items: abc.Iterable[Any]) -> bool:
+    """Whether this metadata makes a field take its input as it arrived."""
+    return any(type(it).__name__ in _PARSING for it in items)
 
 
 def _is_collection(kind: Any) -> bool:
