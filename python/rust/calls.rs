@@ -7,7 +7,7 @@ use zmesh::RequestError;
 use zmesh::call::{Calling, Replies, Reply};
 
 use crate::convert::{Pairs, Seconds};
-use crate::handlers::{self, Job};
+use crate::handlers::{self, Within};
 use crate::messages::{self, explained};
 use crate::node::Node;
 use crate::operation::Operation;
@@ -30,7 +30,7 @@ impl Call {
         headers: Option<Pairs>,
         timeout: Option<Seconds>,
         idempotent: bool,
-        within: Option<&Job>,
+        within: Within<'_>,
     ) -> PyResult<Self> {
         let (format, bytes) = Value::new(payload).encode()?;
         let calling = messages::sender(node, headers)?.call_raw(subject, format, bytes);

@@ -6,6 +6,7 @@ use std::time::Duration;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyMapping;
+use zmesh::replica::session::IdempotencyKey;
 use zmesh::{ErrorCode, Headers};
 
 use crate::callback;
@@ -37,6 +38,19 @@ impl<'py> FromPyObject<'_, 'py> for Pairs {
     fn extract(object: Borrowed<'_, 'py, PyAny>) -> PyResult<Self> {
         let items = callback::run(object.py(), || object.cast::<PyMapping>()?.items())?;
         items.iter().map(|item| item.extract()).collect::<PyResult<_>>().map(Self)
+    }
+}
+
+/// An idempotency key, as the hashes of a write's name and of its content.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Once(pub(crate) IdempotencyKey);
+
+impl<'py> FromPyObject<'_, 'py> for Once {
+    type Error = PyErr;
+
+    fn extract(object: Borrowed<'_, 'py, PyAny>) -> PyResult<Self> {
+        let (name, content) = object.extract()?;
+        Ok(Self(IdempotencyKey::new(name, content)))
     }
 }
 

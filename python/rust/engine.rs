@@ -6,7 +6,8 @@
 //! background thread then stands by, and resumes once nobody has borrowed for [`STANDBY`].
 //!
 //! A forked child starts its own engine. It never uses or drops what it inherited: the locks may be
-//! held by threads that it lacks, and the sockets belong to the parent.
+//! held by threads that it lacks, and the sockets belong to the parent. A fork is detected by the
+//! process id, because servers such as uWSGI fork without running Python's hooks.
 
 use std::future::Future;
 use std::sync::OnceLock;
@@ -39,14 +40,14 @@ pub(crate) struct Engine {
     borrowers: AtomicUsize,
     /// Whether a loan has ended since the background thread last checked.
     was_borrowed: AtomicBool,
-    is_inherited: AtomicBool,
+    process: u32,
 }
 
 impl Engine {
     /// The engine of this process, started on first use.
     pub(crate) fn current(_: Python<'_>) -> PyResult<&'static Self> {
         let mut current = CURRENT.lock();
-        if let Some(engine) = *current {
+        if let Some(engine) = current.filter(|engine| engine.check().is_ok()) {
             return Ok(engine);
         }
         let engine: &Self = Box::leak(Box::new(Self {
@@ -56,7 +57,7 @@ impl Engine {
             is_standing_by: AtomicBool::new(false),
             borrowers: AtomicUsize::new(0),
             was_borrowed: AtomicBool::new(false),
-            is_inherited: AtomicBool::new(false),
+            process: std::process::id(),
         }));
         let started = thread::Builder::new().name("zmesh".to_owned()).spawn(|| engine.run())?;
         engine.thread.get_or_init(|| started.thread().clone());
@@ -91,13 +92,12 @@ impl Engine {
 
     /// Fails in a child process that inherited this engine.
     pub(crate) fn check(&self) -> Result<(), Failure> {
-        if self.is_inherited.load(Ordering::Relaxed) {
-            let message = "the node belongs to the parent process of a fork";
-            let failure = Failure::new(ErrorCode::ShuttingDown, message).retry(false);
-            Err(failure.next_step("create another node in this process"))
-        } else {
-            Ok(())
+        if self.process == std::process::id() {
+            return Ok(());
         }
+        let message = "this object belongs to the parent process of a fork";
+        let failure = Failure::new(ErrorCode::ShuttingDown, message).retry(false);
+        Err(failure.next_step("open it again in this process"))
     }
 
     fn run(&self) {
@@ -123,14 +123,6 @@ impl Drop for Loan<'_> {
     fn drop(&mut self) {
         self.0.was_borrowed.store(true, Ordering::SeqCst);
         self.0.borrowers.fetch_sub(1, Ordering::SeqCst);
-    }
-}
-
-/// Abandons the parent's engine. The package calls this in the child of every fork.
-#[pyfunction]
-pub(crate) fn forked() {
-    if let Some(engine) = CURRENT.lock().take() {
-        engine.is_inherited.store(true, Ordering::Relaxed);
     }
 }
 

@@ -6,7 +6,6 @@
 //! Invariant: every request is answered, also if Python drops its job.
 //! Invariant: the handler of a job that is refused with `BUSY` does not run.
 
-use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::pin;
 use std::sync::Arc;
@@ -33,11 +32,6 @@ use crate::payload::{Received, Value};
 
 /// How long a stream waits for a place, which a generator that is being closed may still have.
 const PLACE_WAIT: Duration = Duration::from_millis(100);
-
-thread_local! {
-    /// The end of the stream whose generator runs on this thread.
-    static STREAM_END: RefCell<Option<watch::Receiver<()>>> = const { RefCell::new(None) };
-}
 
 /// The jobs of one node that Python has yet to take.
 #[pyclass(frozen, module = "zmesh._native")]
@@ -239,8 +233,9 @@ struct Stream {
     _place: OwnedSemaphorePermit,
 }
 
-/// The sender's id, the subject, and the headers if there are any.
-type Origin = (String, String, Option<BTreeMap<String, String>>);
+/// The sender's id, the subject, the name and role of the sender's identity, and the headers if
+/// there are any.
+type Origin = (String, String, Option<(String, String)>, Option<BTreeMap<String, String>>);
 
 #[pymethods]
 impl Job {
@@ -254,7 +249,8 @@ impl Job {
             ))?;
         }
         let headers = (!peer.headers().is_empty()).then(|| convert::header_pairs(peer.headers()));
-        Ok((peer.id().to_string(), peer.subject().to_owned(), headers))
+        let identity = peer.identity().map(|it| (it.name().to_string(), it.role().to_string()));
+        Ok((peer.id().to_string(), peer.subject().to_owned(), identity, headers))
     }
 
     fn is_answered(&self) -> bool {
@@ -276,12 +272,6 @@ impl Job {
     fn time_left(&self) -> Option<f64> {
         let left = self.call().map_or(Some(Duration::ZERO), |it| it.peer.context().time_left());
         left.map(|left| left.as_secs_f64())
-    }
-
-    /// Dedicates this thread to the stream: see [`abandoned`].
-    fn own_thread(&self) -> PyResult<()> {
-        STREAM_END.set(Some(self.stream()?.ended.clone()));
-        Ok(())
     }
 
     fn payload(&self, as_value: bool) -> PyResult<Received> {
@@ -353,10 +343,10 @@ impl Job {
     }
 }
 
-/// Completes, with the exception that closes a generator, once the stream of this thread has ended.
-/// On other threads, it never completes.
-pub(crate) fn abandoned() -> impl Future<Output = PyErr> {
-    let ended = STREAM_END.try_with(|ended| ended.borrow().clone()).ok().flatten();
+/// Completes, with the exception that closes a generator, once the stream of this job has ended.
+/// Without one, it never completes.
+pub(crate) fn abandoned(job: Option<&Job>) -> impl Future<Output = PyErr> + use<> {
+    let ended = job.and_then(|job| job.stream().ok()).map(|stream| stream.ended.clone());
     async move {
         match ended {
             Some(mut ended) => drop(ended.changed().await),
@@ -366,11 +356,17 @@ pub(crate) fn abandoned() -> impl Future<Output = PyErr> {
     }
 }
 
-/// What a message inherits from the handler that sends it. A task that outlives its handler
-/// inherits nothing.
-pub(crate) fn context(within: Option<&Job>) -> Context {
-    let context = within.map(|job| job.read(|running| Some(running.call.peer.context())));
-    context.and_then(Result::ok).unwrap_or_default()
+/// The job of the handler that sends a message, and whether the message inherits its deadline.
+pub(crate) type Within<'py> = Option<(PyRef<'py, Job>, bool)>;
+
+/// What a message inherits from a handler. A task that outlives its handler inherits nothing.
+pub(crate) fn context(within: Within<'_>) -> Context {
+    let Some((job, inherits_deadline)) = within else { return Context::default() };
+    match job.call() {
+        Ok(call) if inherits_deadline => call.peer.context(),
+        Ok(call) => Context::new(None, call.peer.headers().clone()),
+        Err(_answered) => Context::default(),
+    }
 }
 
 /// Fails unless a program may handle, or subscribe to, the subjects of this pattern.

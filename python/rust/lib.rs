@@ -39,7 +39,6 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<wakeups::Wakeups>()?;
     module.add_function(wrap_pyfunction!(data::encoded, module)?)?;
     module.add_function(wrap_pyfunction!(callback::exiting, module)?)?;
-    module.add_function(wrap_pyfunction!(engine::forked, module)?)?;
     module.add_function(wrap_pyfunction!(events::events, module)?)?;
     module.add_function(wrap_pyfunction!(handlers::check_pattern, module)?)?;
     module.add_function(wrap_pyfunction!(messages::request, module)?)?;

@@ -11,7 +11,7 @@ use zmesh::log::{self, PAGE_ROWS_MAX, QueueOptions, ReadLimits, Refusal, Start, 
 use zmesh::replica::Acks;
 use zmesh::{Effect, ErrorCode};
 
-use crate::convert::Seconds;
+use crate::convert::{Once, Seconds};
 use crate::data::Unsigned;
 use crate::engine::Owned;
 use crate::error::Failure;
@@ -27,7 +27,7 @@ mod worker;
 
 use consumer::Consumer;
 pub(crate) use job::{Delivery, Job};
-use rows::{Backoff, GroupOptions, TopicOptions, queue_row, record, topic_row};
+use rows::{Backoff, GroupOptions, TopicOptions, queue_row, record, status_row, topic_row};
 pub(crate) use rows::{NewRecord, content};
 use worker::Worker;
 
@@ -78,13 +78,17 @@ impl Log {
         topic: &str,
         records: Vec<NewRecord>,
         expect: Option<Unsigned>,
+        once: Option<Once>,
         timeout: Option<Seconds>,
     ) -> PyResult<Operation> {
         let (records, acks) = (records.into_iter().map(|it| it.0).collect::<Vec<_>>(), self.acks);
         self.on_topic(topic, timeout, |topic| async move {
-            Ok(match expect {
-                Some(expect) => Some(topic.append_at(expect.0, &records).await?.first),
-                None => topic.append_with(&records, acks).await?.first,
+            Ok(match (once, expect.map(|it| it.0)) {
+                (Some(key), expect) => {
+                    Some(topic.append_once(key.0, expect, &records).await?.first)
+                }
+                (None, Some(expect)) => Some(topic.append_at(expect, &records).await?.first),
+                (None, None) => topic.append_with(&records, acks).await?.first,
             })
         })
     }
@@ -96,6 +100,7 @@ impl Log {
         record: NewRecord,
         time: Seconds,
         is_delay: bool,
+        once: Option<Once>,
         timeout: Option<Seconds>,
     ) -> PyResult<Operation> {
         let acks = self.acks;
@@ -106,6 +111,7 @@ impl Log {
                 Some(time) => append.deliver_at(time),
                 None => append.deliver_after(time.0),
             };
+            let scheduling = once.into_iter().fold(scheduling, |it, key| it.once(key.0));
             Ok(scheduling.acks(acks).await?.id)
         })
     }
@@ -298,6 +304,23 @@ impl Log {
         })
     }
 
+    fn group_status(
+        &self,
+        topic: &str,
+        group: String,
+        timeout: Option<Seconds>,
+    ) -> PyResult<Operation> {
+        self.on_topic(topic, timeout, |topic| async move {
+            Ok(status_row(topic.group(group).status().await?))
+        })
+    }
+
+    fn groups(&self, topic: &str, timeout: Option<Seconds>) -> PyResult<Operation> {
+        self.on_topic(topic, timeout, |topic| async move {
+            Ok(topic.groups().await?.into_iter().map(status_row).collect::<Vec<_>>())
+        })
+    }
+
     fn pause_group(
         &self,
         topic: &str,
@@ -468,6 +491,10 @@ fn unless_unknown<T>(result: Result<T, log::Error>) -> Result<Option<T>, log::Er
 
 /// Adds the classes of the log to the module.
 pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
+    module.add_function(wrap_pyfunction!(rows::group_options_data, module)?)?;
+    module.add_function(wrap_pyfunction!(rows::group_options_of, module)?)?;
+    module.add_function(wrap_pyfunction!(rows::topic_options_data, module)?)?;
+    module.add_function(wrap_pyfunction!(rows::topic_options_of, module)?)?;
     module.add_class::<Consumer>()?;
     module.add_class::<Delivery>()?;
     module.add_class::<worker::Loan>()?;

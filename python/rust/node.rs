@@ -1,13 +1,13 @@
 //! Shell: A node: its start and end, and what it knows of its peers.
 
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::time::{Duration, SystemTime};
 
 use pyo3::exceptions::{PyOSError, PyValueError};
 use pyo3::prelude::*;
-use zmesh::__private::MirrorRequest;
+use zmesh::__private::{MirrorRequest, timing};
 use zmesh::keys::{AllowList, KeyPair};
-use zmesh::link::greeting::Heartbeat;
 use zmesh::{Builder, ErrorCode, Event, FarView, NodeId, PeerView, StartError};
 
 use crate::convert::{Pairs, Seconds};
@@ -38,25 +38,31 @@ const REJECTIONS: [&str; 8] = [
 #[pyclass(frozen, module = "zmesh._native")]
 pub(crate) struct Node {
     pub(crate) inner: Owned<zmesh::Node>,
+    #[pyo3(get)]
+    id: String,
+    /// The default timeout, in seconds.
+    #[pyo3(get)]
+    timeout: f64,
 }
 
 /// The attributes of `zmesh._settings.Settings`.
 #[derive(FromPyObject)]
 struct Settings {
-    name: String,
+    name: Option<String>,
+    service: String,
+    variables: BTreeMap<String, OsString>,
     connect: Vec<String>,
     bind: Option<String>,
     advertise: Option<String>,
     uplinks: Vec<String>,
     labels: Pairs,
-    mesh: String,
+    cluster: Option<String>,
     secret: Option<Vec<u8>>,
     join_token: Option<String>,
-    allow: Option<String>,
-    insecure: bool,
-    timeout: Seconds,
-    ping_interval: Seconds,
-    silence: Seconds,
+    insecure: Option<bool>,
+    timeout: Option<Seconds>,
+    ping_interval: Option<Seconds>,
+    ghost_timeout: Option<Seconds>,
 }
 
 /// The fields of a `zmesh.Peer`.
@@ -71,14 +77,16 @@ pub(crate) struct Peer(
 #[pymethods]
 impl Node {
     #[new]
-    fn new(py: Python<'_>, settings: Settings) -> PyResult<Self> {
-        let (engine, builder) = (Engine::current(py)?, settings.builder()?);
+    fn new(py: Python<'_>, settings: Settings, allow: Option<&str>) -> PyResult<Self> {
+        let (engine, builder) = (Engine::current(py)?, settings.builder(allow)?);
+        let timeout = timing(&builder).1.as_secs_f64();
         let started = py.detach(|| {
             let _entered = engine.enter();
             builder.start()
         });
         engine.resume();
-        Ok(Self { inner: Owned::new(engine, started.map_err(not_started)?) })
+        let node = started.map_err(not_started)?;
+        Ok(Self { id: node.id().to_string(), timeout, inner: Owned::new(engine, node) })
     }
 
     fn address(&self) -> PyResult<Option<String>> {
@@ -214,15 +222,22 @@ impl Node {
 }
 
 impl Settings {
-    fn builder(self) -> PyResult<Builder> {
-        NodeId::new(&self.name)
-            .map_err(|error| invalid(format!("invalid node name {:?}: {error}", self.name)))?;
-        let (ping_interval, ghost_timeout) = (self.ping_interval.0, self.silence.0);
-        let mut builder = zmesh::Node::builder(self.name)
-            .cluster(self.mesh)
-            .heartbeat(Heartbeat { ping_interval, ghost_timeout, ..Heartbeat::default() })
-            .insecure(self.insecure)
-            .request_timeout(self.timeout.0);
+    /// Applies the arguments over what the library reads from the variables.
+    fn builder(mut self, allow: Option<&str>) -> PyResult<Builder> {
+        if let Some(name) = self.name {
+            NodeId::new(&name)
+                .map_err(|error| invalid(format!("invalid node name {name:?}: {error}")))?;
+            self.variables.insert("ZMESH_ID".to_owned(), name.into());
+        }
+        let lookup = |name: &str| self.variables.get(name).cloned();
+        let mut builder = zmesh::env::builder_from(&self.service, lookup).map_err(invalid)?;
+        let (mut heartbeat, timeout) = timing(&builder);
+        heartbeat.ping_interval = self.ping_interval.map_or(heartbeat.ping_interval, |it| it.0);
+        heartbeat.ghost_timeout = self.ghost_timeout.map_or(heartbeat.ghost_timeout, |it| it.0);
+        builder = builder.heartbeat(heartbeat);
+        builder = builder.request_timeout(self.timeout.map_or(timeout, |it| it.0));
+        builder = self.cluster.into_iter().fold(builder, Builder::cluster);
+        builder = self.insecure.into_iter().fold(builder, Builder::insecure);
         builder = self.connect.into_iter().fold(builder, Builder::connect);
         builder = self.bind.into_iter().fold(builder, Builder::bind);
         builder = self.advertise.into_iter().fold(builder, Builder::advertise);
@@ -234,7 +249,7 @@ impl Settings {
         if let Some(secret) = self.secret {
             builder = builder.keys(KeyPair::from_secret(&secret).map_err(invalid)?);
         }
-        if let Some(list) = self.allow {
+        if let Some(list) = allow {
             let list: AllowList = list.parse().map_err(invalid)?;
             builder = builder.allow(current(&list));
         }

@@ -81,7 +81,10 @@ impl<H> Owned<H> {
 #[pymethods]
 impl Operation {
     /// Blocks until the result is there, without the GIL. A signal handler that raises cancels it.
-    fn wait(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
+    ///
+    /// Only a thread that `runs_signals` takes the GIL in between. If another one were asking for
+    /// it during a fork in C, the child would wait forever to hand it over.
+    fn wait(&self, py: Python<'_>, runs_signals: bool) -> PyResult<Py<PyAny>> {
         let mut pending = self.take()?;
         let engine = pending.engine();
         let future = pending.get_mut()?;
@@ -95,26 +98,35 @@ impl Operation {
             engine.resume();
             return output(py);
         }
-        let briefly = async { tokio::time::timeout(LOAN, poll_fn(&mut poll)).await.ok() };
-        if let Some(output) = py.detach(|| engine.borrow(briefly)) {
-            return output(py);
-        }
+        let mut is_first = true;
+        let mut step = || {
+            if std::mem::take(&mut is_first) {
+                let briefly = async { tokio::time::timeout(LOAN, poll_fn(&mut poll)).await };
+                return engine.borrow(briefly).map_or(Poll::Pending, Poll::Ready);
+            }
+            let mut context = Context::from_waker(&waker);
+            let polled = poll(&mut context);
+            engine.resume();
+            if polled.is_ready() {
+                return polled;
+            }
+            thread::park_timeout(SIGNAL_INTERVAL);
+            poll(&mut context)
+        };
         loop {
-            py.check_signals()?;
-            engine.check()?;
             let polled = py.detach(|| {
-                let mut context = Context::from_waker(&waker);
-                let polled = poll(&mut context);
-                engine.resume();
-                if polled.is_ready() {
-                    return polled;
+                loop {
+                    let polled = step();
+                    if polled.is_ready() || runs_signals {
+                        return polled;
+                    }
                 }
-                thread::park_timeout(SIGNAL_INTERVAL);
-                poll(&mut context)
             });
             if let Poll::Ready(output) = polled {
                 return output(py);
             }
+            py.check_signals()?;
+            engine.check()?;
         }
     }
 

@@ -8,7 +8,7 @@ use tokio::sync::{Mutex, watch};
 
 use crate::convert::Seconds;
 use crate::engine::{Engine, Owned};
-use crate::handlers;
+use crate::handlers::{self, Job};
 use crate::operation::Operation;
 
 /// Something whose items are awaited one by one.
@@ -41,9 +41,10 @@ impl Source {
 #[pymethods]
 impl Source {
     /// Returns the next item; `None` at the end, once it is closed, and after the timeout.
-    fn next(&self, timeout: Option<Seconds>) -> PyResult<Operation> {
+    /// `stream` is the job whose generator is waiting: see [`handlers::abandoned`].
+    fn next(&self, timeout: Option<Seconds>, stream: Option<&Job>) -> PyResult<Operation> {
         let timeout = timeout.map_or(Duration::MAX, |seconds| seconds.0);
-        Ok(Arc::clone(self.0.get()?).next(self.0.engine(), timeout))
+        Ok(Arc::clone(self.0.get()?).next(self.0.engine(), timeout, stream))
     }
 
     fn close(&self) -> PyResult<Operation> {
@@ -58,13 +59,23 @@ struct Shared<I> {
 
 /// A [`Shared`] without its type, which a Python class cannot have as a parameter.
 trait Erased: Send + Sync {
-    fn next(self: Arc<Self>, engine: &'static Engine, timeout: Duration) -> Operation;
+    fn next(
+        self: Arc<Self>,
+        engine: &'static Engine,
+        timeout: Duration,
+        stream: Option<&Job>,
+    ) -> Operation;
     fn close(self: Arc<Self>, engine: &'static Engine) -> Operation;
 }
 
 impl<I: Items> Erased for Shared<I> {
-    fn next(self: Arc<Self>, engine: &'static Engine, timeout: Duration) -> Operation {
-        let abandoned = handlers::abandoned();
+    fn next(
+        self: Arc<Self>,
+        engine: &'static Engine,
+        timeout: Duration,
+        stream: Option<&Job>,
+    ) -> Operation {
+        let abandoned = handlers::abandoned(stream);
         Operation::new(engine, async move {
             let next = async {
                 let began = tokio::time::Instant::now();

@@ -9,7 +9,7 @@ use zmesh::ErrorCode;
 use zmesh::kv::{self, KeyRange, Kv, Revision};
 use zmesh::replica::Acks;
 
-use crate::convert::Seconds;
+use crate::convert::{Once, Seconds};
 use crate::data::{Data, Unsigned};
 use crate::engine::Owned;
 use crate::error::Failure;
@@ -57,6 +57,11 @@ impl Store {
         let acks = copies.map_or(Acks::Quorum, |copies| Acks::All { min_insync: copies.0 });
         let kv = node.inner.with(|node| Kv::new(node).with_timeout(timeout.0).with_acks(acks))?;
         Ok(Self { kv: Owned::new(node.inner.engine(), kv) })
+    }
+
+    /// Returns a client for one idempotent write.
+    fn once(&self, key: Once) -> PyResult<Self> {
+        Ok(Self { kv: Owned::new(self.kv.engine(), self.kv.get()?.once(key.0)) })
     }
 
     fn get(&self, key: Data, timeout: Option<Seconds>) -> PyResult<Operation> {
@@ -285,6 +290,9 @@ fn read_many(kv: &Kv, keys: Vec<Data>, at: Option<At>) -> kv::GetMany {
 
 /// Adds the classes of the store to the module.
 pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
+    module.add_function(wrap_pyfunction!(transaction::condition_data, module)?)?;
+    module.add_function(wrap_pyfunction!(transaction::operation_data, module)?)?;
+    module.add_function(wrap_pyfunction!(transaction::range_data, module)?)?;
     module.add_class::<Lease>()?;
     module.add_class::<Lock>()?;
     module.add_class::<outbox::Committed>()?;

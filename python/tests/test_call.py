@@ -277,3 +277,28 @@ def test_callable_object_streams(shop: zmesh.Node, web: zmesh.Node) -> None:
     shop.serve("object")(Count())
     shop.serve("partial")(functools.partial(Count()))
     assert list(web.stream("object", 2)) == list(web.stream("partial", 2)) == [0, 1]
+
+
+def test_declined_call_moves_on_and_a_refused_one_does_not(shop: zmesh.Node) -> None:
+    handled = []
+
+    def handler(name: str, sender: zmesh.Peer, wanted: str) -> str:
+        handled.append(name)
+        if wanted == "forbidden":
+            raise zmesh.HandlerError.refused("not for you")
+        if wanted != name:
+            raise zmesh.HandlerError.declined("not here")
+        return name
+
+    with zmesh.Node("other", bind=ANY_PORT) as other:
+        for node in (shop, other):
+            node.serve("find")(functools.partial(handler, node.id))
+        with zmesh.Node(connect=[shop.address, other.address], timeout=30) as web:
+            for name in ("shop", "other"):
+                web.wait_for(name)
+            assert [web.call("find", name) for name in ["shop", "other"] * 2] == ["shop", "other"] * 2
+            assert failure(web.call, "find", "nobody").code == "NO_HANDLER"
+            handled.clear()
+            refused = failure(web.call, "find", "forbidden")
+    assert (refused.code, refused.effect, len(handled)) == ("REFUSED", "none", 1)
+    assert "not for you" in str(refused)

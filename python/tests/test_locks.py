@@ -84,3 +84,33 @@ def test_cancellation_leaves_no_lock_behind(cluster: Cluster) -> None:
             await hold()
 
     asyncio.run(scenario())
+
+
+def test_threads_that_share_a_lock_object_wait_for_each_other(node: zmesh.Node) -> None:
+    lock = node.kv.lock(node.id, timeout=60)
+
+    def increment(_: int) -> None:
+        with lock:
+            node.kv.set(node.id, str(int(node.kv.get(node.id) or 0) + 1), lock=lock)
+
+    with ThreadPoolExecutor(4) as pool:
+        with lock:
+            done = pool.map(increment, range(8))
+            wait_until(lambda: node.kv.count(f"_lock/{node.id}/") == 5)
+            with pytest.raises(RuntimeError, match="already held"):
+                lock.acquire()
+        list(done)
+    assert node.kv.get(node.id) == b"8"
+
+
+def test_thread_that_lost_a_shared_lock_does_not_use_that_of_its_successor(node: zmesh.Node) -> None:
+    lock = node.kv.lock(node.id, timeout=60)
+    with ThreadPoolExecutor(1) as successor:
+        lock.acquire()
+        node.kv.clear(lock.key)
+        successor.submit(lock.acquire).result()
+        with pytest.raises(zmesh.LockLost):
+            node.kv.set(node.id, "stale", lock=lock)
+        with pytest.raises(zmesh.LockLost):
+            lock.release()
+        successor.submit(lock.release).result()

@@ -11,8 +11,10 @@ from decimal import Decimal
 from pathlib import Path
 from typing import Annotated, Any, Generic, Literal, NamedTuple, Optional, TypedDict, TypeVar, Union
 
+import numpy
 import pydantic
 import pytest
+from typing_extensions import assert_type
 
 import zmesh
 
@@ -326,3 +328,40 @@ def test_unusable_handler_is_refused_when_it_is_registered(shop: zmesh.Node) -> 
 def test_setting_of_the_wrong_type_is_refused(wrong: dict[str, Any]) -> None:
     with pytest.raises(TypeError):
         zmesh.Node(bind="tcp://127.0.0.1:0", **wrong)
+
+
+class Address(pydantic.BaseModel):
+    city: str = ""
+    street: str = ""
+
+
+class Patch(pydantic.BaseModel):
+    name: Optional[str] = None  # noqa: UP045
+    note: Optional[str] = None  # noqa: UP045
+    id: uuid.UUID = pydantic.Field(default_factory=uuid.uuid4)
+    address: Address = Address()
+
+
+def test_handler_knows_which_fields_were_set(shop: zmesh.Node) -> None:
+    """The other fields still have the caller's defaults, and receivers without the model get them too."""
+
+    @shop.serve("patch")
+    def update(sender: zmesh.Peer, patch: Patch) -> Any:
+        return [patch.model_dump(exclude_unset=True), patch.id, dict(sender.headers)]
+
+    patch = Patch(note=None, address=Address(city="Oslo"))
+    expected = [{"note": None, "address": {"city": "Oslo"}}, str(patch.id), {}]
+    assert shop.call("patch", patch) == shop.request(shop.id, "patch", patch) == expected
+    assert shop.call("echo", patch) == patch.model_dump(mode="json")
+
+
+def test_numbers_and_arrays_of_numpy_are_payloads(shop: zmesh.Node) -> None:
+    values = [numpy.int64(1), numpy.uint8(2), numpy.float32(0.5), numpy.bool_(True), numpy.arange(2)]
+    assert repr(shop.call("echo", values)) == "[1, 2, 0.5, True, [0, 1]]"
+
+
+def test_type_checkers_know_the_type_of_a_reply(shop: zmesh.Node) -> None:
+    """mypy checks this file."""
+    assert assert_type(shop.call("echo", into=Optional[Point]), Optional[Point]) is None
+    with shop.stream("echo", [1, 2], into=Point) as replies:
+        assert assert_type(next(replies), Point) == (1, 2)

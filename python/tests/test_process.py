@@ -98,10 +98,6 @@ parent.serve("echo")(lambda sender, value: value)
 address, (asked, ask), (rebound, rebind) = parent.address, os.pipe(), os.pipe()
 if os.fork() == 0:
     os.close(rebind)
-    try:
-        parent.request("parent", "echo")
-    except zmesh.Error as error:
-        print(error.code, error.effect)
     parent.close()
     del parent
     with zmesh.Node(connect=address, timeout=30) as own:
@@ -117,7 +113,7 @@ print(zmesh.Node("parent", bind=address).address == address)  # The child does n
 os.close(rebind)
 print(os.wait()[1])
 """
-    assert output_of(program) == "SHUTTING_DOWN none\nchild\nTrue\n0\n"
+    assert output_of(program) == "child\nTrue\n0\n"
 
 
 def test_threads_share_a_node_and_wait_without_the_gil(echo: zmesh.Node) -> None:

@@ -218,3 +218,38 @@ def test_feed_waits_for_its_deleted_topic(node: zmesh.Node) -> None:
     ]
     assert node.outbox.discard("changes", revision) == 1
     assert node.outbox.delete_feed("fed")
+
+
+def test_status_of_a_consumer_group_has_its_lag(node: zmesh.Node) -> None:
+    node.log.append_batch(node.id, ["a", "b", "c", "d", "e"])
+    with node.log.join(node.id, "g", prefetch=1) as consumer:
+        next(consumer).ack()
+        next(consumer).bury()
+        next(consumer).nack(600)
+        job = next(consumer)
+        status = node.log.group_status(node.id, "g")
+        assert status == zmesh.GroupStatus("g", consumer.options, 3, 1, 1, 1, 1)
+        assert node.log.groups(node.id) == [status] and not job.lost
+
+
+def test_job_of_a_consumer_is_lost_after_its_ack_timeout(node: zmesh.Node) -> None:
+    node.log.append(node.id, "a")
+    node.log.create_group(node.id, "g", zmesh.GroupOptions(ack_timeout=1))
+    with node.log.join(node.id, "g") as consumer:
+        job = next(consumer)
+        assert job.wait_lost(30) and job.lost
+
+
+def test_job_of_a_worker_is_lost_when_it_cannot_be_extended(node: zmesh.Node) -> None:
+    seen: queue.SimpleQueue[bool] = queue.SimpleQueue()
+
+    def handle(job: zmesh.Delivery) -> None:
+        seen.put(job.lost)
+        seen.put(job.wait_lost(30))
+
+    node.log.append(node.id, "a")
+    node.log.create_group(node.id, "g", zmesh.GroupOptions(ack_timeout=6))
+    with node.log.worker(node.id, "g", handle):
+        assert seen.get(timeout=30) is False
+        node.log.move_group(node.id, "g", "next")
+        assert seen.get(timeout=60) is True

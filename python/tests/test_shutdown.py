@@ -136,3 +136,25 @@ process.join()
         parent.on_tick("count")(lambda sender, value: came.put(value[0]))
         output_of(program, parent.address)
         assert [came.get(timeout=10) for _ in range(200)] == list(range(200))
+
+
+@unix
+@pytest.mark.parametrize(
+    "install",
+    [
+        "signal.signal(15, told); node.drain_on_signal()",
+        "signal.signal(15, functools.partial(told)); node.drain_on_signal(); node.drain_on_signal()",
+        "node.drain_on_signal(); ours = signal.signal(15, lambda *given: (ours(*given), told()))",
+    ],
+)
+def test_handler_of_the_program_runs_once_beside_the_drain(install: str) -> None:
+    program = f"""
+import functools, signal, zmesh
+node = zmesh.Node(bind="{ANY_PORT}")
+told = lambda *_: print("told", node.draining)
+{install}
+signal.raise_signal(15)
+node.wait_closed()
+signal.raise_signal(15)
+"""
+    assert output_of(program) == "told True\n" * 2

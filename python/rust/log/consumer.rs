@@ -118,7 +118,10 @@ impl Jobs {
             fetched = member.fetch(self.batch) => fetched,
         };
         match fetched {
-            Ok(fetched) => self.waiting.extend(fetched.into_iter().map(Job::new)),
+            Ok(fetched) => {
+                let ack_timeout = Some(member.options().ack_timeout);
+                self.waiting.extend(fetched.into_iter().map(|it| Job::new(it, ack_timeout)));
+            }
             Err(_) if self.membership.node.is_draining() => return Ok(false),
             Err(error) => return Err(error),
         }

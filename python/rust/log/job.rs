@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use pyo3::prelude::*;
 use tokio::sync::{Mutex, watch};
+use tokio::time::{Instant, timeout, timeout_at};
 use zmesh::ErrorCode;
 use zmesh::log::groups::{self, GroupError, TIMEOUT_MAX};
 use zmesh::log::{Claim, Stored};
@@ -28,15 +29,40 @@ pub(crate) struct Job {
     delivery: Mutex<Option<groups::Delivery>>,
     /// Whether Python has received it. If not, dropping it does not count as an attempt.
     is_seen: AtomicBool,
+    /// `None` for the job of a worker, which extends it and reports its loss.
+    ack_timeout: Option<Duration>,
+    /// When another consumer may receive the record, if that is known.
+    expires: watch::Sender<Option<Instant>>,
 }
 
 impl Job {
-    pub(super) fn new(delivery: groups::Delivery) -> Arc<Self> {
+    pub(super) fn new(delivery: groups::Delivery, ack_timeout: Option<Duration>) -> Arc<Self> {
         let (offset, timestamp, tries) = (delivery.offset, delivery.timestamp, delivery.tries);
         let stored = Stored { offset, timestamp, record: delivery.record.clone() };
         let record = record(stored, delivery.headers());
         let (claim, delivery) = (delivery.claim(), Some(delivery).into());
-        Arc::new(Self { record, tries, claim, delivery, is_seen: false.into() })
+        let expires = watch::Sender::new(ack_timeout.map(|time| Instant::now() + time));
+        let is_seen = false.into();
+        Arc::new(Self { record, tries, claim, delivery, is_seen, ack_timeout, expires })
+    }
+
+    pub(super) fn lose(&self) {
+        self.expires.send_replace(Some(Instant::now()));
+    }
+
+    fn is_lost(&self) -> bool {
+        self.expires.borrow().is_some_and(|expires| expires <= Instant::now())
+    }
+
+    async fn lost(&self) {
+        let mut changes = self.expires.subscribe();
+        while !self.is_lost() {
+            let expires = *changes.borrow_and_update();
+            match expires {
+                Some(expires) => drop(timeout_at(expires, changes.changed()).await),
+                None => drop(changes.changed().await),
+            }
+        }
     }
 
     pub(super) fn is_settled(&self) -> bool {
@@ -44,7 +70,14 @@ impl Job {
     }
 
     pub(super) async fn extend(&self) -> Result<(), GroupError> {
-        self.delivery.lock().await.as_ref().ok_or_else(|| self.stale())?.extend().await
+        let (sent, delivery) = (Instant::now(), self.delivery.lock().await);
+        let extended = delivery.as_ref().ok_or_else(|| self.stale())?.extend().await;
+        match (&extended, self.ack_timeout) {
+            (Ok(()), Some(time)) => drop(self.expires.send_replace(Some(sent + time))),
+            (Err(GroupError::Stale { .. }), _) => self.lose(),
+            _ => {}
+        }
+        extended
     }
 
     /// Takes the right to settle the record.
@@ -55,6 +88,7 @@ impl Job {
     /// Returns the record because its consumer leaves. That is no failure, so it skips the backoff.
     pub(super) async fn give_back(self: Arc<Self>) {
         if let Ok(delivery) = self.take().await {
+            self.lose();
             let _redelivered_anyway = delivery.nack(Duration::ZERO).await;
         }
     }
@@ -116,7 +150,7 @@ impl Drop for Seen {
             let (job, time, ending) =
                 (Arc::clone(job), membership.record_time, membership.ending());
             membership.node.spawn(async move {
-                if tokio::time::timeout(time, ending).await.is_ok() {
+                if timeout(time, ending).await.is_ok() {
                     job.give_back().await;
                 }
             });
@@ -157,6 +191,17 @@ impl Delivery {
     /// Whether a transaction has acknowledged it.
     fn is_processed(&self) -> PyResult<bool> {
         Ok(self.0.get()?.0.claim.is_processed())
+    }
+
+    /// A forked child has no job of its parent.
+    fn is_lost(&self) -> bool {
+        self.0.get().map_or(true, |seen| seen.0.is_lost() && !seen.0.claim.is_processed())
+    }
+
+    /// Returns whether the job was lost within `wait`.
+    fn lost(&self, wait: Option<Seconds>) -> PyResult<Operation> {
+        let (job, wait) = (self.job()?, wait.map_or(Duration::MAX, |wait| wait.0));
+        self.0.start(|_| async move { Ok(timeout(wait, job.lost()).await.is_ok()) })
     }
 
     /// Without a delay, the consumer group's backoff applies.

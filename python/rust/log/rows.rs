@@ -4,12 +4,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use bytes::BytesMut;
 use pyo3::prelude::*;
+use zmesh::__private::Wire;
 use zmesh::Headers;
 use zmesh::log::{self, Compaction, Stored, TopicView, WithHeaders, groups};
 
 use crate::convert::{Pairs, Seconds, header_pairs, headers};
-use crate::data::{Data, Key, Unsigned};
+use crate::data::{Data, Key, Unsigned, decoded, malformed};
 
 /// The fields of `zmesh.Record`.
 pub(super) type Record = (u64, Option<Key>, Data, f64, BTreeMap<String, String>);
@@ -73,9 +75,13 @@ pub(super) type TopicRow = (String, OptionsRow, u64, u64, u64, u32);
 type OptionsRow = (Option<u64>, Option<u64>, Option<u64>, u32, Option<u8>, u64, u64);
 
 pub(super) fn topic_row(name: String, view: &TopicView) -> TopicRow {
-    let log::TopicOptions { age, bytes, records, compaction, record_bytes_max } = view.options;
+    (name, options_row(view.options), view.first, view.next, view.bytes, view.cursors)
+}
+
+fn options_row(options: log::TopicOptions) -> OptionsRow {
+    let log::TopicOptions { age, bytes, records, compaction, record_bytes_max } = options;
     let Compaction { after, tombstones_for, .. } = compaction.unwrap_or_default();
-    let options = (
+    (
         age.map(|age| age.as_secs()),
         bytes,
         records,
@@ -83,8 +89,7 @@ pub(super) fn topic_row(name: String, view: &TopicView) -> TopicRow {
         compaction.map(|compaction| compaction.dirty_percent),
         after.as_secs(),
         tombstones_for.as_secs(),
-    );
-    (name, options, view.first, view.next, view.bytes, view.cursors)
+    )
 }
 
 /// A `zmesh.GroupOptions`. Times are rounded down to milliseconds.
@@ -129,6 +134,39 @@ pub(super) type GroupRow = (f64, f64, u32, u32, u32, u32);
 pub(super) fn group_row(it: &groups::GroupOptions) -> GroupRow {
     let (record_time, silence) = (it.ack_timeout.as_secs_f64(), it.session_timeout.as_secs_f64());
     (record_time, silence, it.tries_max, it.pending_max, it.member_pending_max, it.dead_max)
+}
+
+/// The fields of `zmesh.GroupStatus`, whose options are a tuple too.
+type StatusRow = (String, GroupRow, u64, u64, u64, u64, u64);
+
+pub(super) fn status_row(it: groups::GroupStatus) -> StatusRow {
+    (it.name, group_row(&it.options), it.lag, it.in_flight, it.delayed, it.dead, it.members)
+}
+
+/// Encodes the options as the protocol does.
+#[pyfunction]
+pub(super) fn group_options_data(options: GroupOptions) -> Data {
+    Data(options.0.to_bytes())
+}
+
+/// The inverse of [`group_options_data`].
+#[pyfunction]
+pub(super) fn group_options_of(data: Data) -> PyResult<GroupRow> {
+    Ok(group_row(&decoded(data)?))
+}
+
+/// Encodes the options as the protocol does.
+#[pyfunction]
+pub(super) fn topic_options_data(options: TopicOptions) -> Data {
+    let mut data = BytesMut::new();
+    options.0.put(&mut data);
+    Data(data.freeze())
+}
+
+/// The inverse of [`topic_options_data`].
+#[pyfunction]
+pub(super) fn topic_options_of(mut data: Data) -> PyResult<OptionsRow> {
+    Ok(options_row(log::TopicOptions::take(&mut data.0).map_err(malformed)?))
 }
 
 /// Rounds down to a multiple of `unit_nanos`, but keeps the duration that means no limit.

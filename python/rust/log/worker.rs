@@ -8,6 +8,7 @@ use std::sync::{Arc, Weak};
 use pyo3::prelude::*;
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::time::timeout;
+use zmesh::__private::job_lost;
 use zmesh::log::groups::{self, Group};
 
 use super::job::{Delivery, Job, Membership};
@@ -57,13 +58,21 @@ impl Worker {
             let (end, mut left) = watch::channel(false);
             let record_time = groups::TIMEOUT_MAX;
             let membership = Membership { node: node.clone(), record_time, left: left.clone() };
-            let job = Job::new(job.into_delivery());
+            let (lost, job) = (job_lost(&job), Job::new(job.into_delivery(), None));
             let recall = Recall { node: node.clone(), job: Arc::downgrade(&job) };
             let delivery = Delivery::new(engine, job, membership);
             drop(lend.send((delivery, Loan(Owned::new(engine, end)))));
             async move {
-                let _recall = recall;
-                drop(left.wait_for(|has_ended| *has_ended).await);
+                let report = async {
+                    lost.await;
+                    recall.job.upgrade().inspect(|job| job.lose());
+                    std::future::pending::<()>().await;
+                };
+                tokio::select! {
+                    () = report => {}
+                    _ = left.wait_for(|has_ended| *has_ended) => {}
+                }
+                drop(recall);
                 Ok(())
             }
         };

@@ -5,13 +5,14 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
+use zmesh::__private::Wire;
 use zmesh::kv::{self, Comparison, DeliveryTime, Field, KeyRange, Kv, OutboxTxn, StepResult};
 use zmesh::log::{Log, WithHeaders};
 
 use super::entry::{Entry, cluster_of};
 use super::outbox::Committed;
 use crate::convert::Seconds;
-use crate::data::{Data, Unsigned};
+use crate::data::{Data, Unsigned, decoded, malformed};
 use crate::engine::Engine;
 use crate::error::Failure;
 use crate::log::{Delivery, Job, NewRecord};
@@ -35,6 +36,7 @@ impl<'py> FromPyObject<'_, 'py> for Condition {
         let number = || operand.extract::<Unsigned>().map(|number| number.0);
         let field = match text("kind")?.as_str() {
             "absent" => return Ok(Self(kv::Condition::Absent { key })),
+            "encoded" => return Ok(Self(decoded(operand.extract()?)?)),
             "exists" => return Ok(Self(kv::Condition::Exists { key })),
             "held" => return Ok(Self(kv::Condition::Held { key, token: number()? })),
             "value" => {
@@ -106,6 +108,7 @@ impl<'py> FromPyObject<'_, 'py> for Operation {
             "add" => kv::Operation::Add { key, delta: operand.extract()? },
             "clear" => kv::Operation::Clear { key, wants_previous },
             "clear_all" => kv::Operation::ClearRange { range: KeyRange::prefix(key) },
+            "encoded" => decoded(operand.extract()?)?,
             "expire" => return Ok(Self { main: None, expiry: Some((key, ttl)), output: None }),
             "get" => kv::Operation::Get { key },
             "set" => {
@@ -119,9 +122,33 @@ impl<'py> FromPyObject<'_, 'py> for Operation {
     }
 }
 
+/// Encodes a condition as the protocol does.
+#[pyfunction]
+pub(super) fn condition_data(condition: Condition) -> PyResult<Data> {
+    data_of(&condition.0)
+}
+
+/// Encodes an operation as the protocol does, unless it has a TTL or concerns the log.
+#[pyfunction]
+pub(super) fn operation_data(operation: Operation) -> PyResult<Option<Data>> {
+    operation.main.filter(|_| operation.expiry.is_none()).as_ref().map(data_of).transpose()
+}
+
+/// Encodes the range of the keys with this prefix as the protocol does.
+#[pyfunction]
+pub(super) fn range_data(prefix: Data) -> PyResult<Data> {
+    data_of(&KeyRange::prefix(prefix.0))
+}
+
+fn data_of(value: &impl Wire<Error = kv::InvalidCommand>) -> PyResult<Data> {
+    value.check().map_err(malformed)?;
+    Ok(Data(value.to_bytes()))
+}
+
 /// The result of one operation.
 #[derive(IntoPyObject)]
 pub(super) enum Returned {
+    Entries(Vec<Entry>),
     Entry(Option<Entry>),
     Flag(bool),
     Number(i64),
@@ -167,8 +194,10 @@ pub(super) async fn run(
                 | StepResult::Got(entry)
                 | StepResult::Set { previous: entry },
             ) => Returned::Entry(Entry::typed(&kv, entry, revision).await),
-            // The package has no operation that lists.
-            Some(StepResult::Listed(_)) => Returned::Entry(None),
+            Some(StepResult::Listed(page)) => {
+                let entry = |it| Entry::new(it, kv::Attributes::default(), cluster_of(&kv));
+                Returned::Entries(page.entries.into_iter().map(entry).collect())
+            }
         });
     }
     let committed = committed.map(|committed| Committed::new(engine, committed));

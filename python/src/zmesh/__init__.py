@@ -3,7 +3,7 @@
 >>> import zmesh
 >>> with zmesh.Node(connect="tcp://127.0.0.1:7700") as node:
 ...     total = node.call("math.sum", [1, 2, 3])
-...     node.store.set("total", str(total))
+...     node.kv.set("total", str(total))
 
 `zmesh.aio` provides the same API for asyncio.
 """
@@ -11,25 +11,25 @@
 from . import txn
 from ._documents import DocumentChange, View
 from ._entries import Change, Entry, Outcome, Revision
-from ._group import Backoff, DeadLetter, GroupOptions
+from ._group import Backoff, DeadLetter, GroupOptions, GroupStatus
 from ._mirrors import Mirror, Promotion
 from ._outbox import Backlog, Feed, PendingRecord
 from ._payload import Raw
-from ._peers import Event, Peer
+from ._peers import Event, Identity, Peer
 from ._records import QueueHolder, QueueStatus, Record, ScheduledRecord, Topic, TopicOptions
 from ._subscription import Publication
 from ._sync import (
+    Consumer,
     Delivery,
     Document,
     Documents,
+    Kv,
     Lease,
     Lock,
     Log,
-    Member,
     Node,
     Outbox,
     Replies,
-    Store,
     Subscription,
     Watch,
     Worker,
@@ -46,11 +46,15 @@ from .errors import (
 )
 from .keys import Keys
 
+Member = Consumer
+Store = Kv
+
 __all__ = [
     "Backlog",
     "Backoff",
     "Change",
     "Conflict",
+    "Consumer",
     "DeadLetter",
     "DeadlineExceeded",
     "Delivery",
@@ -63,8 +67,11 @@ __all__ = [
     "Feed",
     "Gone",
     "GroupOptions",
+    "GroupStatus",
     "HandlerError",
+    "Identity",
     "Keys",
+    "Kv",
     "Lease",
     "Lock",
     "LockLost",

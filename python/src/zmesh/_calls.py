@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from . import _native, _process
+from . import _native
 from ._annotations import Reader
 from ._stream import Stream
 from .errors import error_of
@@ -31,7 +31,8 @@ class Replies(Stream[T]):
 
     def __init__(self, node: Node, source: _native.Source[tuple[Any]], read: Reader) -> None:
         super().__init__(None)
-        self._node, self._runtime, self._source, self._read = node, node._runtime, source, read
+        self._connection, self._runtime = node._connection, node._runtime
+        self._source, self._read = source, read
 
     async def __aenter__(self) -> Replies[T]:
         return self
@@ -41,7 +42,7 @@ class Replies(Stream[T]):
 
     async def close(self) -> None:
         """Cancels the handler, unless it has finished, and ends iteration."""
-        if self._source and _process.is_open(self._node._native):
+        if self._source and self._connection.is_open:
             await self._runtime.wait(self._source.close())
 
     def _item(self, row: Any) -> T:

@@ -50,7 +50,10 @@ class Documents:
 
     def __init__(self, node: Node) -> None:
         self._node, self._runtime = node, node._runtime
-        self._native = _native.Documents(node.store._native)
+
+    @property
+    def _native(self) -> _native.Documents:
+        return self._node._connection.documents
 
     async def open(self, name: str, *, timeout: float | None = None) -> Document:
         """Returns a local copy of a document, which need not exist. The copy stays in sync with all others.

@@ -7,29 +7,113 @@ import weakref
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
+from . import _deprecated, _native
 from ._records import Record
 from ._stream import Stream
 from .errors import Error
 
 if TYPE_CHECKING:
-    from . import _native
     from ._log import Log
     from ._runtime import Runtime
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, init=False)
 class GroupOptions:
-    """The options of a consumer group."""
+    """The options of a consumer group. Each has the name that it has in Rust, and that of its field.
+
+    >>> zmesh.GroupOptions(ack_timeout=60, tries_max=3).ack_timeout
+    60
+    """
 
     record_time: float = 30.0
-    """Seconds within which a record must be settled; after that it is redelivered to another consumer."""
     silence: float = 15.0
-    """Seconds of silence after which a consumer is considered lost."""
     tries: int = 5
-    """Number of delivery attempts after which a record becomes a dead letter."""
     pending: int = 4096
     pending_of_member: int = 256
     dead_letters: int = 4096
+
+    def __init__(
+        self,
+        record_time: float = record_time,
+        silence: float = silence,
+        tries: int = tries,
+        pending: int = pending,
+        pending_of_member: int = pending_of_member,
+        dead_letters: int = dead_letters,
+        *,
+        ack_timeout: float | None = None,
+        session_timeout: float | None = None,
+        tries_max: int | None = None,
+        pending_max: int | None = None,
+        member_pending_max: int | None = None,
+        dead_max: int | None = None,
+    ) -> None:
+        vars(self).update(
+            record_time=record_time if ack_timeout is None else ack_timeout,
+            silence=silence if session_timeout is None else session_timeout,
+            tries=tries if tries_max is None else tries_max,
+            pending=pending if pending_max is None else pending_max,
+            pending_of_member=pending_of_member if member_pending_max is None else member_pending_max,
+            dead_letters=dead_letters if dead_max is None else dead_max,
+        )
+
+    @property
+    def ack_timeout(self) -> float:
+        """Seconds within which a record must be settled; after that it is redelivered to another consumer."""
+        return self.record_time
+
+    @property
+    def session_timeout(self) -> float:
+        """Seconds of silence after which a consumer is considered lost."""
+        return self.silence
+
+    @property
+    def tries_max(self) -> int:
+        """Number of delivery attempts after which a record becomes a dead letter."""
+        return self.tries
+
+    @property
+    def pending_max(self) -> int:
+        """The most records that are in flight or wait for a redelivery."""
+        return self.pending
+
+    @property
+    def member_pending_max(self) -> int:
+        """The most records that are in flight at one consumer."""
+        return self.pending_of_member
+
+    @property
+    def dead_max(self) -> int:
+        """Number of dead letters that do not count as pending."""
+        return self.dead_letters
+
+    def encode(self) -> bytes:
+        """Deprecated: returns the options as the protocol encodes them."""
+        _deprecated.warn("GroupOptions.encode")
+        return _native.group_options_data(self)
+
+    @classmethod
+    def decode(cls, fields: bytes) -> GroupOptions:
+        """Deprecated: reads what `encode` returns."""
+        _deprecated.warn("GroupOptions.decode")
+        return cls(*_native.group_options_of(_deprecated.taken(fields, 32)))
+
+
+@dataclass(frozen=True)
+class GroupStatus:
+    """The progress of a consumer group; see :meth:`Log.group_status`."""
+
+    name: str
+    options: GroupOptions
+    lag: int
+    """The number of records of the topic that are neither acknowledged nor dead letters."""
+    in_flight: int
+    """How many of those are assigned to consumers."""
+    delayed: int
+    """How many of those wait for a retry."""
+    dead: int
+    """The number of dead letters."""
+    consumers: int
 
 
 GROUP_DEFAULTS = GroupOptions()
@@ -58,7 +142,7 @@ class DeadLetter:
 
 
 class Delivery:
-    """A record that this consumer must settle within :attr:`GroupOptions.record_time`.
+    """A record that this consumer must settle within :attr:`GroupOptions.ack_timeout`.
 
     As a context manager, it acknowledges the record on exit, or schedules a retry after an exception.
     """
@@ -77,6 +161,14 @@ class Delivery:
         return self._native.is_processed()
 
     @property
+    def lost(self) -> bool:
+        """Whether another consumer may have received the unsettled record. The work on it should stop.
+
+        A worker loses a job when it cannot extend it, and a consumer when its ack timeout passes.
+        """
+        return not self._has_verdict and self._native.is_lost()
+
+    @property
     def _settled(self) -> bool:
         return self._has_verdict or self.processed
 
@@ -87,25 +179,32 @@ class Delivery:
         if self._settled:
             return
         if error is None:
-            await self.done()
+            await self.ack()
         else:
             with contextlib.suppress(Error):  # The record is redelivered when it times out.
                 await self.retry()
 
-    async def done(self) -> None:
+    async def ack(self) -> None:
         """Acknowledges the record. Raises :class:`LockLost` if it was redelivered to another consumer.
 
-        >>> await job.done()
+        >>> await job.ack()
         """
         if not self.processed:
             await self._settle(self._native.ack())
 
     async def retry(self, after: float | None = None) -> None:
-        """Reports a failure. The record is redelivered in ``after`` seconds, or after the backoff.
+        """Reports a failure. The record is redelivered after the backoff, or else like with `nack`.
 
-        >>> await job.retry(after=60)
+        >>> await job.retry()
         """
         await self._settle(self._native.nack(after))
+
+    async def nack(self, after: float) -> None:
+        """Reports a failure. The record is redelivered in ``after`` seconds.
+
+        >>> await job.nack(after=60)
+        """
+        await self.retry(after)
 
     async def bury(self) -> None:
         """Makes the record a dead letter, which is not retried.
@@ -114,19 +213,29 @@ class Delivery:
         """
         await self._settle(self._native.bury())
 
-    async def more_time(self) -> None:
-        """Extends the time to settle the record by restarting :attr:`GroupOptions.record_time`.
+    async def extend(self) -> None:
+        """Extends the time to settle the record by restarting :attr:`GroupOptions.ack_timeout`.
 
-        >>> await job.more_time()
+        >>> await job.extend()
         """
         await self._runtime.wait(self._native.extend())
+
+    async def wait_lost(self, timeout: float | None = None) -> bool:
+        """Waits until the job is `lost`. Returns False if it is not lost after ``timeout``.
+
+        >>> await job.wait_lost(timeout=0.1)
+        False
+        """
+        return self.lost or (await self._runtime.wait(self._native.lost(timeout)) and self.lost)
+
+    done, more_time = ack, extend
 
     async def _settle(self, verdict: _native.Operation[None]) -> None:
         self._has_verdict = True
         await self._runtime.wait(verdict)
 
 
-class Member(Stream[Delivery]):
+class Consumer(Stream[Delivery]):
     """A consumer in a consumer group; see :meth:`Log.join`."""
 
     def __init__(self, log: Log, topic: str, group: str, prefetch: int, timeout: float | None) -> None:
@@ -139,14 +248,14 @@ class Member(Stream[Delivery]):
         self.options = GROUP_DEFAULTS
         """The options of the consumer group."""
 
-    async def __aenter__(self) -> Member:
+    async def __aenter__(self) -> Consumer:
         if self._native:
             raise RuntimeError(f"this consumer has already joined {self._group}")
         self._place = self._log._claim_name(self._topic, self._group, self)
         try:
             self._native = await self._runtime.wait(self._log._native.join(*self._place, self._prefetch))
         except BaseException:
-            del self._log._members[self._place]
+            self._log._free_name(self._place)
             raise
         self._source, self.options = self._native.jobs(), GroupOptions(*self._native.options)
         return self
@@ -157,10 +266,10 @@ class Member(Stream[Delivery]):
             try:
                 await self._runtime.wait(native.leave(self._log._node.timeout))
             finally:
-                del self._log._members[self._place]
+                self._log._free_name(self._place)
 
     async def _open(self) -> _native.Source[Any]:
-        raise RuntimeError("use the consumer as a context manager: `with log.join(...) as member`")
+        raise RuntimeError("use the consumer as a context manager: `with log.join(...) as consumer`")
 
     def _item(self, row: _native.Delivery) -> Delivery:
         delivery = Delivery(self._runtime, row)

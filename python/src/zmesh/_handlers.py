@@ -12,17 +12,20 @@ import functools
 import inspect
 import itertools
 import logging
+import sys
 import threading
 from collections.abc import Coroutine, Iterator
-from contextvars import ContextVar
+from contextvars import ContextVar, copy_context
 from dataclasses import dataclass, replace
-from typing import Any, Callable
+from typing import Any, Callable, NamedTuple
 
 from . import _native
-from ._annotations import Reader, is_bytes, payload_annotation, reader
-from ._peers import Peer
-from ._runtime import Loop
+from ._annotations import Reader, checked_reader, is_bytes, payload_annotation
+from ._payload import UNSET_HEADER, mark_unset
+from ._peers import Identity, Peer
+from ._runtime import Loop, Runtime, Threads, start_thread, wait
 from ._settings import AllowList
+from ._stream import streaming
 from .errors import Error, HandlerError, error_of, number_of
 
 _LOG = logging.getLogger("zmesh")
@@ -35,8 +38,25 @@ _NEEDS_ASYNCIO = "an `async` handler requires a zmesh.aio.Node"
 
 Handler = Callable[..., Any]
 
-current: ContextVar[_native.Job | None] = ContextVar("zmesh_job", default=None)
-"""The message whose handler is running."""
+
+class Handling(NamedTuple):
+    """A message, and the thread or task that runs its handler."""
+
+    job: _native.Job
+    runtime: Runtime
+    caller: object
+
+    def is_in_handler(self) -> bool:
+        """Whether the calling code is the handler itself, and not a task that it has spawned."""
+        return self.runtime.caller() == self.caller
+
+
+current: ContextVar[Handling | None] = ContextVar("zmesh_handling", default=None)
+"""Each message has its own context, which the tasks that its handler spawns copy."""
+
+
+def _enter(job: _native.Job, runtime: Runtime) -> None:
+    current.set(Handling(job, runtime, runtime.caller()))
 
 
 @dataclass
@@ -49,10 +69,14 @@ class _Entry:
     """Whether raw bytes are read as JSON."""
     is_tick: bool = False
     is_stream: bool = False
+    concurrency: int | None = None
+    """None for ordered messages."""
 
 
 class Handlers:
     """The handlers of one node. Subclasses decide where they run."""
+
+    _runtime: Runtime
 
     def __init__(self, node: _native.Node, allow: AllowList | None) -> None:
         self._node, self._allow = node, allow
@@ -61,28 +85,29 @@ class Handlers:
         self._entries: dict[int, _Entry] = {}
         self._ticks: dict[str, _Entry] = {}
         self._requests: dict[str, _Entry] = {}
-        self._senders: tuple[int, dict[tuple[str, str], Peer]] = (-1, {})
+        self._senders: tuple[int, dict[tuple[object, ...], Peer]] = (-1, {})
 
     def serve(self, pattern: str, function: Handler, concurrency: int) -> None:
         """Registers a handler of concurrent requests, whose payload has the annotated type."""
         annotation = payload_annotation(function)
         is_stream = any(map(_is_generator, _layers(function)))
-        entry = _Entry(pattern, function, reader(annotation), not is_bytes(annotation), is_stream=is_stream)
-        register = self._streams.on_stream if is_stream else self._jobs.on_request
-        self._add(entry, lambda key: register(self._node, pattern, key, concurrency))
+        read, as_value = checked_reader(annotation), not is_bytes(annotation)
+        self._add(_Entry(pattern, function, read, as_value, is_stream=is_stream, concurrency=concurrency))
 
     def on(self, pattern: str, function: Handler, *, is_tick: bool) -> None:
         """Registers a handler of ordered messages, or replaces the one with this pattern."""
-        entry, known = _Entry(pattern, function, is_tick=is_tick), self._ticks if is_tick else self._requests
+        known = self._ticks if is_tick else self._requests
         if pattern in known:
             self._check(function)
             known[pattern].function = function
-            return
-        if is_tick:
-            self._add(entry, lambda key: self._jobs.on_tick(self._node, pattern, key))
         else:
-            self._add(entry, lambda key: self._jobs.on_request(self._node, pattern, key, None))
-        known[pattern] = entry
+            self._add(_Entry(pattern, function, is_tick=is_tick))
+
+    def adopt(self, inherited: Handlers) -> None:
+        """Registers the handlers that the parent of a fork had, unless they are tied to its event loop."""
+        if not self._runtime.is_async:
+            for entry in inherited._entries.values():
+                self._add(entry)
 
     def close(self) -> None:
         """Refuses the messages whose handlers have not started."""
@@ -91,20 +116,36 @@ class Handlers:
 
     def is_caller(self) -> bool:
         """Whether the calling code runs in one of these handlers, which has yet to finish."""
-        job = current.get()
-        return job is not None and job.handler in self._entries and not job.is_answered()
+        handling = current.get()
+        return (
+            handling is not None and handling.job.handler in self._entries and not handling.job.is_answered()
+        )
 
     def _check(self, function: Handler) -> None:
         if not callable(function):
             raise TypeError(f"a handler must be callable, not {type(function).__name__}")
 
-    def _add(self, entry: _Entry, register: Callable[[int], None]) -> None:
+    def _add(self, entry: _Entry) -> None:
         self._check(entry.function)
-        with self._lock:
-            key = next(_KEYS)
-            self._entries[key] = entry
-            register(key)
-            self._start(entry)
+        key = next(_KEYS)
+        self._entries[key] = entry
+        try:
+            self._register(key, entry)
+        except BaseException:
+            del self._entries[key]
+            raise
+        self._start(entry)
+
+    def _register(self, key: int, entry: _Entry) -> None:
+        if entry.concurrency:
+            register = self._streams.on_stream if entry.is_stream else self._jobs.on_request
+            register(self._node, entry.pattern, key, entry.concurrency)
+        elif entry.is_tick:
+            self._jobs.on_tick(self._node, entry.pattern, key)
+            self._ticks[entry.pattern] = entry
+        else:
+            self._jobs.on_request(self._node, entry.pattern, key, None)
+            self._requests[entry.pattern] = entry
 
     def _start(self, entry: _Entry) -> None:
         """Starts to take the jobs of a new handler."""
@@ -115,10 +156,17 @@ class Handlers:
         raise NotImplementedError
 
     def _run(self, job: _native.Job) -> None:
+        """Runs a handler in a context of its own, so that its variables reach no other message."""
+        copy_context().run(self._handle, job)
+
+    def _handle(self, job: _native.Job) -> None:
         entry = self._entries[job.handler]
         try:
-            sender = self._sender(*job.start())
+            name, subject, identity, headers = job.start()
+            unset = headers.pop(UNSET_HEADER, "") if headers else ""
+            sender = self._sender(name, subject, identity, headers)
             payload = self._payload(job, entry)
+            mark_unset(payload, unset)
         except Error as error:
             job.fail(number_of(error.code), error.args[0])
             return
@@ -127,7 +175,7 @@ class Handlers:
             return
         if not entry.is_tick:
             sender = sender._of(job)
-        token = current.set(job)
+        _enter(job, self._runtime)
         try:
             result = entry.function(sender, payload)
             if entry.is_stream or hasattr(result, "__await__"):
@@ -136,19 +184,18 @@ class Handlers:
                 job.reply(None if entry.is_tick else result)
         except BaseException as error:
             _fail(job, entry, error)
-        finally:
-            current.reset(token)
 
-    def _sender(self, name: str, subject: str, headers: dict[str, str] | None) -> Peer:
+    def _sender(self, name: str, subject: str, identity: Any, headers: dict[str, str] | None) -> Peer:
         if self._allow and not self._allow.admits(self._node, name):
             raise error_of("REFUSED", f"the key of {name} is no longer allowed")
         revision, senders = self._senders
         if revision != (now := self._node.peers_revision()) or len(senders) > _SENDERS_MAX:
             self._senders = now, (senders := {})
-        sender = senders.get((name, subject))
+        sender = senders.get((name, subject, identity))
         if sender is None:
             fields = self._node.peer(name) or (name, 0, None, {})
-            sender = senders[name, subject] = Peer(*fields, subject=subject)
+            sender = Peer(*fields, subject=subject, identity=identity and Identity(*identity))
+            senders[name, subject, identity] = sender
         return replace(sender, headers=headers) if headers else sender
 
     def _payload(self, job: _native.Job, entry: _Entry) -> Any:
@@ -190,6 +237,7 @@ def _is_generator(function: Handler) -> bool:
 
 
 async def _send_all(job: _native.Job, values: Any) -> None:
+    _enter(job, Loop())
     if inspect.isgenerator(values):
         with contextlib.closing(values):
             for value in values:
@@ -234,10 +282,13 @@ class Pool(Handlers):
     A stream may wait indefinitely, so it has a thread of its own instead of a worker.
     """
 
+    _runtime = Threads()
+
     def __init__(self, node: _native.Node, allow: AllowList | None, workers: int) -> None:
         super().__init__(node, allow)
-        self._workers, self._started, self._busy = workers, 0, 0
-        self._streams, self._has_streams = _native.Jobs(node), False
+        self._workers, self._started, self._busy = workers, 1, 0
+        self._streams = _native.Jobs(node)
+        self._running: set[Callable[[], None]] = set()
 
     def _check(self, function: Handler) -> None:
         super()._check(function)
@@ -246,22 +297,23 @@ class Pool(Handlers):
                 raise TypeError(_NEEDS_ASYNCIO)
 
     def _start(self, entry: _Entry) -> None:
-        if entry.is_stream and not self._has_streams:
-            self._has_streams = True
-            threading.Thread(target=self._start_streams, name="zmesh streams", daemon=True).start()
-        elif not entry.is_stream and not self._started:
-            self._add_worker()
-
-    def _add_worker(self) -> None:
-        self._started += 1
-        threading.Thread(target=self._work, name="zmesh handler", daemon=True).start()
+        work = self._start_streams if entry.is_stream else self._work
+        with self._lock:
+            if work in self._running:
+                return
+            self._running.add(work)
+        if "uwsgi" in sys.modules and not getattr(sys.modules["uwsgi"], "has_threads", False):
+            _LOG.warning("handlers run on threads: start uWSGI with --enable-threads")
+        start_thread("handler", work)
 
     def _work(self) -> None:
-        while jobs := self._jobs.take(1).wait():
+        while jobs := wait(self._jobs.take(1)):
             with self._lock:
                 self._busy += 1
-                if self._busy == self._started < self._workers:
-                    self._add_worker()
+                needs_another = self._busy == self._started < self._workers
+                self._started += needs_another
+            if needs_another:
+                start_thread("handler", self._work)
             try:
                 self._run(jobs.pop())
             except (KeyboardInterrupt, GeneratorExit):
@@ -270,17 +322,15 @@ class Pool(Handlers):
                 self._busy -= 1
 
     def _start_streams(self) -> None:
-        while jobs := self._streams.take(_BATCH).wait():
+        while jobs := wait(self._streams.take(_BATCH)):
             for job in jobs:
                 try:
-                    threading.Thread(
-                        target=self._stream, args=(job,), name="zmesh stream", daemon=True
-                    ).start()
+                    start_thread("stream", functools.partial(self._stream, job))
                 except RuntimeError as error:
                     job.fail(number_of("BUSY"), f"there is no thread for another stream: {error}")
 
     def _stream(self, job: _native.Job) -> None:
-        job.own_thread()
+        streaming.set(job)
         with contextlib.suppress(GeneratorExit):  # The caller has left.
             self._run(job)
 
@@ -289,7 +339,7 @@ class Pool(Handlers):
             if not inspect.isgenerator(result):
                 raise TypeError(_NEEDS_ASYNCIO)
             for value in result:
-                if not job.send(value).wait():
+                if not wait(job.send(value)):
                     break
         job.reply(None)
 
@@ -297,20 +347,27 @@ class Pool(Handlers):
 class Tasks(Handlers):
     """Runs handlers on the event loop in which the node was created. They end with that loop."""
 
-    def __init__(self, node: _native.Node, allow: AllowList | None, loop: asyncio.AbstractEventLoop) -> None:
+    _runtime = Loop()
+
+    def __init__(self, node: _native.Node, allow: AllowList | None) -> None:
         super().__init__(node, allow)
-        self._loop, self._has_started = loop, False
+        self._has_started = False
+        with contextlib.suppress(RuntimeError):  # A forked child may reconnect before it starts its loop.
+            self._loop = asyncio.get_running_loop()
         self._tasks: set[asyncio.Task[None]] = set()
 
     def _check(self, function: Handler) -> None:
         super()._check(function)
+        if not hasattr(self, "_loop"):
+            self._loop = asyncio.get_running_loop()
         if self._loop.is_closed():
             raise RuntimeError("the event loop in which this node was created is closed")
 
     def _start(self, entry: _Entry) -> None:
-        if self._has_started:
-            return
-        self._has_started = True
+        with self._lock:
+            if self._has_started:
+                return
+            self._has_started = True
         try:
             is_on_loop = asyncio.get_running_loop() is self._loop
         except RuntimeError:
@@ -339,6 +396,7 @@ class Tasks(Handlers):
         self._spawn(self._finish(job, entry, result))
 
     async def _finish(self, job: _native.Job, entry: _Entry, result: Any) -> None:
+        _enter(job, self._runtime)
         try:
             value = await (self._stream(job, result) if entry.is_stream else result)
             job.reply(None if entry.is_tick else value)

@@ -3,25 +3,15 @@
 from __future__ import annotations
 
 import contextlib
+import os
 from typing import TYPE_CHECKING
 
 from . import _native
-from ._entries import Revision, Text
+from ._entries import Revision
 from .errors import Error, LockLost, error_of
 
 if TYPE_CHECKING:
-    from ._store import Store
-
-_HELD: dict[Lease | Lock, _native.Lease | _native.Lock] = {}
-"""Leases and locks last until they are ended or their node is closed, even if nothing refers to them."""
-
-
-def release_all(store: Store) -> None:
-    """Starts to release the leases and locks of one node, whose stop then waits for that."""
-    for holder, held in _HELD.copy().items():
-        if holder._store is store:
-            _HELD.pop(holder, None)
-            (held.release() if isinstance(held, _native.Lock) else held.revoke(None)).cancel()
+    from ._store import Kv
 
 
 def _unless_failed(error: BaseException | None) -> contextlib.AbstractContextManager[None]:
@@ -30,12 +20,12 @@ def _unless_failed(error: BaseException | None) -> contextlib.AbstractContextMan
 
 
 class Lease:
-    """A lease that is kept alive in the background; see :meth:`Store.lease`."""
+    """A lease that is kept alive in the background; see :meth:`Kv.lease`."""
 
     id: Revision
     """The lease id."""
 
-    def __init__(self, store: Store, ttl: float, timeout: float | None) -> None:
+    def __init__(self, store: Kv, ttl: float, timeout: float | None) -> None:
         self._store, self._ttl, self._timeout = store, ttl, timeout
         self._native: _native.Lease | None = None
 
@@ -45,40 +35,56 @@ class Lease:
         return self._native is not None and self._native.is_alive()
 
     async def __aenter__(self) -> Lease:
-        store = self._store
-        granted = await store._runtime.wait(store._native.lease(self._ttl, self._timeout))
-        self._native = _HELD[self] = granted
+        connection = self._store._node._connection
+        granted = await self._store._runtime.wait(connection.kv.lease(self._ttl, self._timeout))
+        connection.held.add(granted)
+        self._native = granted
         self.id = Revision(*granted.id)
         return self
 
     async def __aexit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
         with _unless_failed(error):
-            await self.end()
+            await self.revoke()
 
-    async def end(self, *, timeout: float | None = None) -> None:
+    async def revoke(self, *, timeout: float | None = None) -> None:
         """Revokes the lease and deletes its keys. Raises :class:`LockLost` if it has already ended.
 
-        >>> await lease.end()
+        >>> await lease.revoke()
         """
         if self._native is None:
-            raise RuntimeError("use the lease as a context manager: `with store.lease() as lease`")
-        _HELD.pop(self, None)
-        await self._store._runtime.wait(self._native.revoke(timeout))
+            raise RuntimeError("use the lease as a context manager: `with kv.lease() as lease`")
+        revoked = self._native.revoke(timeout)
+        self._store._node._connection.held.discard(self._native)
+        await self._store._runtime.wait(revoked)
+
+    end = revoke
 
 
 class Lock:
-    """A distributed lock; see :meth:`Store.lock` and :meth:`Store.elect`."""
+    """A distributed lock; see :meth:`Kv.lock` and :meth:`Kv.elect`.
 
-    key: str
-    """The store key that represents this holder."""
-    token: Revision
-    """The fencing token, which increases with each holder."""
+    Threads and tasks may share the object. They then wait for each other, and each sees its own token.
+    """
 
-    def __init__(self, store: Store, lock_name: str, value: Text, ttl: float, timeout: float | None) -> None:
+    def __init__(
+        self, store: Kv, lock_name: str, value: bytes | None, ttl: float, timeout: float | None
+    ) -> None:
         self.name = lock_name
-        self._store, self._value, self._ttl = store, _native.encoded(value), ttl
+        self._store, self._value, self._ttl = store, value, ttl
         self._timeout = store._node.timeout if timeout is None else timeout
-        self._native: _native.Lock | None = None
+        self._holds: dict[tuple[int, object], _native.Lock] = {}
+        """The acquisitions that are not released, by process and caller. All but the last are lost."""
+        self._latest: _native.Lock | None = None
+
+    @property
+    def key(self) -> str:
+        """The store key that represents this holder."""
+        return self._acquired().key
+
+    @property
+    def token(self) -> Revision:
+        """The fencing token, which increases with each holder."""
+        return Revision(*self._acquired().token)
 
     @property
     def held(self) -> bool:
@@ -88,7 +94,8 @@ class Lock:
     @property
     def time_left(self) -> float:
         """Seconds for which the lock is held even without another renewal, unless it is broken."""
-        return self._native.time_left() if self._native else 0.0
+        held = self._own()
+        return held.time_left() if held else 0.0
 
     async def __aenter__(self) -> Lock:
         await self.acquire()
@@ -103,16 +110,17 @@ class Lock:
 
         >>> await lock.acquire()
         """
-        if self._native:
+        caller, connection = self._caller(), self._store._node._connection
+        if caller in self._holds:
             raise RuntimeError(f"the lock {self.name} is already held")
-        store = self._store
-        held = await store._runtime.wait(store._native.lock(self.name, self._value, self._ttl, self._timeout))
+        value = connection.node.id if self._value is None else self._value
+        held = await self._store._runtime.wait(connection.kv.lock(self.name, value, self._ttl, self._timeout))
         if held is None:
             text = f"another client holds the lock {self.name}, or the store has not answered in time"
             step = "increase the timeout, or try again later"
             raise error_of("REQUEST_TIMEOUT", text, effect="none", next_step=step)
-        self.key, self.token = held.key, Revision(*held.token)
-        self._native = _HELD[self] = held
+        connection.held.add(held)
+        self._latest = self._holds[caller] = held
 
     async def wait_lost(self, timeout: float | None = None) -> bool:
         """Waits until the lock is lost or released. Returns False if it is still held after ``timeout``.
@@ -120,18 +128,34 @@ class Lock:
         >>> await lock.wait_lost(timeout=0.1)
         False
         """
-        return self._native is None or await self._store._runtime.wait(self._native.ended(timeout))
+        held = self._own()
+        return not held or not held.time_left() or await self._store._runtime.wait(held.ended(timeout))
 
     async def release(self) -> None:
         """Releases the lock. Raises :class:`LockLost` if it was already lost.
 
         >>> await lock.release()
         """
-        held, self._native = self._native, None
-        if held is None:
+        held = self._own()
+        holders = [caller for caller, it in self._holds.copy().items() if it is held]
+        if held is None or not holders:
             raise RuntimeError(f"the lock {self.name} is not held")
-        _HELD.pop(self, None)
+        released = held.release()
+        self._holds.pop(holders[0], None)
+        self._store._node._connection.held.discard(held)
         try:
-            await self._store._runtime.wait(held.release())
+            await self._store._runtime.wait(released)
         except LockLost as error:
             raise error_of("LOCK_LOST", f"the lock {self.name} was lost before it was released") from error
+
+    def _caller(self) -> tuple[int, object]:
+        return os.getpid(), self._store._runtime.caller()
+
+    def _own(self) -> _native.Lock | None:
+        """The caller's acquisition, or else the latest: one thread may acquire what another releases."""
+        return self._holds.get(self._caller(), self._latest)
+
+    def _acquired(self) -> _native.Lock:
+        if held := self._own():
+            return held
+        raise AttributeError(f"the lock {self.name} has not been acquired")

@@ -5,11 +5,13 @@ from __future__ import annotations
 import itertools
 import time
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Any, Callable, Literal
+from typing import TYPE_CHECKING, Any, Callable, Literal, Optional
 
 from . import _native
 from ._entries import Text
-from ._group import GROUP_DEFAULTS, Backoff, DeadLetter, GroupOptions, Member
+from ._group import GROUP_DEFAULTS, Backoff, Consumer, DeadLetter, GroupOptions, GroupStatus
+from ._idempotency import IdempotencyKey, once
+from ._native import encoded
 from ._records import Item, QueueHolder, QueueStatus, Record, ScheduledRecord, Topic, TopicOptions
 from ._stream import Stream
 from ._worker import Worker
@@ -20,12 +22,16 @@ if TYPE_CHECKING:
 _LEAVE_TIMEOUT = 1.0
 """Seconds that closing a node spends on leaving consumer groups."""
 _TOPIC_DEFAULTS = TopicOptions()
+_Row = tuple[Optional[Text], Text, Optional[Mapping[str, str]]]
 
 
 class Log:
     """The ordered, durable log. An acknowledged record is on disk on a majority of members.
 
     An unanswered append is retried and deduplicated. All methods accept a ``timeout`` in seconds.
+
+    A record with an ``idempotency_key`` is appended to its topic once, even if another process repeats it
+    within ten minutes. Such an append waits for a majority, whatever the node's ``copies``.
 
     >>> await node.log.append("jobs", "one")
     0
@@ -35,9 +41,10 @@ class Log:
 
     def __init__(self, node: Node) -> None:
         self._node, self._runtime = node, node._runtime
-        self._native = _native.Log(node._native, node.timeout, node.copies)
-        self._members: dict[tuple[str, str, str], Member | Worker] = {}
-        """The consumers that have joined, by topic, consumer group and name."""
+
+    @property
+    def _native(self) -> _native.Log:
+        return self._node._connection.log
 
     # Records
 
@@ -49,6 +56,7 @@ class Log:
         key: Text | None = None,
         headers: Mapping[str, str] | None = None,
         expect: int | None = None,
+        idempotency_key: IdempotencyKey | None = None,
         timeout: float | None = None,
     ) -> int:
         """Appends a record and returns its offset. Creates the topic if it does not exist.
@@ -59,28 +67,42 @@ class Log:
         >>> await log.append("jobs", "one", key="customer-7")
         0
         """
-        return await self._runtime.wait(self._native.append(topic, [(key, value, headers)], expect, timeout))
+        return await self._append(topic, [(key, value, headers)], expect, idempotency_key, timeout)
 
-    async def extend(
+    async def append_batch(
         self,
         topic: str,
         records: Iterable[Item],
         *,
         expect: int | None = None,
+        idempotency_key: IdempotencyKey | None = None,
         timeout: float | None = None,
     ) -> range:
         """Appends several records atomically and returns their offsets.
 
         :param records: values, (key, value) pairs or (key, value, headers) triples; up to 8 MiB in total
 
-        >>> await log.extend("jobs", ["two", ("customer-7", "three")])
+        >>> await log.append_batch("jobs", ["two", ("customer-7", "three")])
         range(1, 3)
         """
         if isinstance(records, (str, bytes, bytearray, memoryview, Mapping)):
             raise TypeError(f"records must be a list of records, not {type(records).__name__}; see `append`")
         rows = [_row(record) for record in records]
-        first = await self._runtime.wait(self._native.append(topic, rows, expect, timeout))
+        first = await self._append(topic, rows, expect, idempotency_key, timeout)
         return range(first, first + len(rows))
+
+    extend = append_batch
+
+    async def _append(
+        self,
+        topic: str,
+        rows: list[_Row],
+        expect: int | None,
+        key: IdempotencyKey | None,
+        timeout: float | None,
+    ) -> int:
+        hashes = None if key is None else once(key, topic, ["append", [*map(_content, rows)], expect])
+        return await self._runtime.wait(self._native.append(topic, rows, expect, hashes, timeout))
 
     async def read(
         self, topic: str, offset: int | None = None, *, limit: int = 1_000, timeout: float | None = None
@@ -124,6 +146,7 @@ class Log:
         at: float | None = None,
         key: Text | None = None,
         headers: Mapping[str, str] | None = None,
+        idempotency_key: IdempotencyKey | None = None,
         timeout: float | None = None,
     ) -> int:
         """Appends a record later, exactly once and never early. Returns an id, which is not its offset.
@@ -137,8 +160,12 @@ class Log:
         when = at if after is None else after
         if when is None or None not in (after, at):
             raise TypeError("give either `after` or `at`")
-        record = key, value, headers
-        return await self._runtime.wait(self._native.schedule(topic, record, when, at is None, timeout))
+        record, hashes = (key, value, headers), None
+        if idempotency_key is not None:
+            hashes = once(idempotency_key, topic, ["schedule", _content(record), float(when), at is None])
+        return await self._runtime.wait(
+            self._native.schedule(topic, record, when, at is None, hashes, timeout)
+        )
 
     async def cancel(self, topic: str, id: int, *, timeout: float | None = None) -> bool:
         """Cancels a scheduled record. Returns whether it was still pending.
@@ -302,12 +329,28 @@ class Log:
             blocks its key until it is retried or dropped
         :param update: if it exists with other options or another backoff, change them while its consumers run
 
-        >>> await log.create_group("jobs", "mailers", zmesh.GroupOptions(tries=3), start="next")
+        >>> await log.create_group("jobs", "mailers", zmesh.GroupOptions(tries_max=3), start="next")
         """
         offset = None if start == "first" or start == "next" else start
         settings = options, backoff, bool(ordered_by_key), bool(update)
         operation = self._native.create_group(topic, group, settings, offset, start == "next", timeout)
         await self._runtime.wait(operation)
+
+    async def group_status(self, topic: str, group: str, *, timeout: float | None = None) -> GroupStatus:
+        """Returns how far a consumer group lags behind its topic, and what it is working on.
+
+        >>> (await log.group_status("jobs", "mailers")).lag
+        3
+        """
+        return _status(await self._runtime.wait(self._native.group_status(topic, group, timeout)))
+
+    async def groups(self, topic: str, *, timeout: float | None = None) -> list[GroupStatus]:
+        """Returns the status of each consumer group of a topic.
+
+        >>> {group.name: group.lag for group in await log.groups("jobs")}
+        {'mailers': 3}
+        """
+        return [_status(row) for row in await self._runtime.wait(self._native.groups(topic, timeout))]
 
     async def pause_group(self, topic: str, group: str, *, timeout: float | None = None) -> None:
         """Stops deliveries until `resume_group`. Consumers can still settle the records that they have.
@@ -340,7 +383,7 @@ class Log:
         """
         await self._runtime.wait(self._native.delete_group(topic, group, timeout))
 
-    def join(self, topic: str, group: str, *, prefetch: int = 16, timeout: float | None = None) -> Member:
+    def join(self, topic: str, group: str, *, prefetch: int = 16, timeout: float | None = None) -> Consumer:
         """Returns a context manager that joins a consumer group, whose consumers share a topic's records.
 
         A record is delivered to one consumer at a time. If it is not settled in time, or the consumer dies,
@@ -350,12 +393,12 @@ class Log:
         :param prefetch: number of records to fetch per request
         :param timeout: stop iterating after this many seconds without a record
 
-        >>> async with log.join("jobs", "mailers") as member:
-        ...     async for job in member:
+        >>> async with log.join("jobs", "mailers") as consumer:
+        ...     async for job in consumer:
         ...         async with job:  # acknowledged on exit; retried after an exception
         ...             print(job.record.text, job.tries)
         """
-        return Member(self, topic, group, prefetch, timeout)
+        return Consumer(self, topic, group, prefetch, timeout)
 
     def worker(
         self, topic: str, group: str, handler: Callable[[Any], object], *, concurrency: int = 1
@@ -364,8 +407,8 @@ class Log:
 
         A job is acknowledged when its handler returns, and retried with the backoff after an exception,
         unless the handler has settled it. Its time is extended while the handler runs. Leaving the block
-        drains the worker, and so does a drain of the node. :attr:`GroupOptions.pending_of_member` also limits
-        the concurrency.
+        drains the worker, and so does a drain of the node. :attr:`GroupOptions.member_pending_max` also
+        limits the concurrency.
 
         >>> async def send(job): print(job.record.text)
         >>> async with log.worker("jobs", "mailers", send, concurrency=8) as worker:
@@ -397,7 +440,7 @@ class Log:
     ) -> None:
         """Requeues dead letters for delivery, and ignores other offsets, so it is safe to repeat.
 
-        Raises ``GROUP_FULL`` if some do not fit within :attr:`GroupOptions.pending`.
+        Raises ``GROUP_FULL`` if some do not fit within :attr:`GroupOptions.pending_max`.
 
         >>> await log.retry_dead_letters("jobs", "mailers", [7])
         """
@@ -412,16 +455,19 @@ class Log:
         """
         await self._runtime.wait(self._native.settle_dead_letters(topic, group, [*offsets], False, timeout))
 
-    def _claim_name(self, topic: str, group: str, consumer: Member | Worker) -> tuple[str, str, str]:
+    def _claim_name(self, topic: str, group: str, consumer: Consumer | Worker) -> tuple[str, str, str]:
         """Takes the first name that no other consumer of this node has: a namesake would be replaced."""
-        node = self._node.id
+        node, joined = self._node.id, self._node._connection.consumers
         names = itertools.chain([node], (f"{node}.{number}" for number in itertools.count(2)))
         places = ((topic, group, name) for name in names)
-        return next(place for place in places if self._members.setdefault(place, consumer) is consumer)
+        return next(place for place in places if joined.setdefault(place, consumer) is consumer)
+
+    def _free_name(self, place: tuple[str, str, str]) -> None:
+        self._node._latest.consumers.pop(place, None)
 
     async def _leave_all(self) -> None:
         """Makes every consumer leave, so that its records are redelivered immediately."""
-        joined = [member._native for member in list(self._members.values()) if member._native]
+        joined = [it._native for it in list(self._node._connection.consumers.values()) if it._native]
         deadline = time.monotonic() + _LEAVE_TIMEOUT
         for consumer in joined:
             consumer.leave(0).cancel()
@@ -446,10 +492,19 @@ class Tail(Stream[Record]):
         return Record(*row)
 
 
-def _row(record: Item) -> tuple[Text | None, Text, Mapping[str, str] | None]:
+def _row(record: Item) -> _Row:
     if not isinstance(record, tuple):
         return None, record, None
     return (*record, None) if len(record) == 2 else record
+
+
+def _content(row: _Row) -> object:
+    key, value, headers = row
+    return encoded(key or b""), encoded(value), dict(headers or {})
+
+
+def _status(row: _native._StatusRow) -> GroupStatus:
+    return GroupStatus(row[0], GroupOptions(*row[1]), *row[2:])
 
 
 def _topic(row: _native._TopicRow) -> Topic:

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import functools
 import logging
-import secrets
 import signal
-import threading
 import time
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Callable, TypeVar
@@ -14,27 +13,31 @@ from typing import TYPE_CHECKING, Any, Callable, TypeVar
 from . import _native, _process, _signals
 from ._annotations import is_bytes, reader
 from ._calls import Replies, converted
+from ._connection import Connection
 from ._documents import Documents
 from ._handlers import Handler, Handlers, Tasks, current
-from ._locks import release_all
 from ._log import Log
 from ._mirrors import Mirror, Promotion, mirrors_of, promotion_of
 from ._outbox import Outbox
+from ._payload import with_unset
 from ._peers import Events, Peer, To
-from ._runtime import Loop, Runtime
-from ._settings import Allow, AllowList, Settings, token_from_environment
-from ._store import Store
+from ._runtime import Loop, Runtime, start_thread, wait
+from ._settings import Allow, AllowList, Settings
+from ._store import Kv
 from ._subscription import OnSlow, Options, Subscription
 from .errors import DeadlineExceeded, Unreachable, error_of
 from .keys import Keys
 
-DEFAULT_ADDRESSES = ("tcp://127.0.0.1:7700", "tcp://127.0.0.1:7701", "tcp://127.0.0.1:7702")
-_STARTING = 1.0
-"""Seconds after the start during which messages wait for the first links."""
+UNCONVERTED: Any = None
+"""The default of ``into``. Type checkers would take a plain None for the type of the reply."""
 
 H = TypeVar("H", bound=Handler)
 if TYPE_CHECKING:
     import typing_extensions
+    from typing_extensions import TypeForm
+
+    from ._native import Job
+    from ._native import Node as _NativeNode
 
     R = typing_extensions.TypeVar("R", default=Any)
 else:
@@ -47,6 +50,9 @@ class Node:
     ``connect`` lists the addresses of one or more nodes; the rest are discovered through them. With ``bind``,
     other nodes can also connect to this one. Links are established and kept up in the background.
 
+    An argument that is not given comes from the same ``ZMESH_*`` variables as in Rust, such as
+    ``ZMESH_CONNECT``. In a forked child, the node reconnects under a new name when it is first used.
+
     :param name: the node id, unique in the mesh; random by default
     :param connect: addresses such as ``tcp://10.0.0.1:7700``, followed by ``#KEY`` if that node uses keys.
         Without it, ``bind`` and ``uplinks``, defaults to ports 7700 to 7702 on localhost
@@ -54,20 +60,22 @@ class Node:
     :param advertise: address that other nodes should dial, if it differs from ``bind``
     :param uplinks: addresses of hubs in another site, through which the two sites reach each other
     :param labels: labels to announce to peers, such as ``{"role": "math"}``
-    :param mesh: name of the mesh; nodes of other meshes are refused
-    :param join_token: a token from `zmesh token create`, all that a secure cluster needs. Defaults to
-        ``ZMESH_JOIN_TOKEN`` or the file ``ZMESH_JOIN_TOKEN_FILE``, unless the links are to be clear text
+    :param cluster: name of the mesh, ``zmesh`` by default; nodes of other meshes are refused
+    :param join_token: a token from `zmesh token create`, all that a secure cluster needs
     :param keys: this node's key pair; required to connect to nodes that use keys
     :param allow: the allow-list: a file of `zmesh key allow`, or a mapping from node ids to hexadecimal
         public keys, each optionally after a role (``"peer 8f..."``). Changes apply while the node runs
     :param insecure: without keys, listen where other machines can connect, and dial them, in clear text
-    :param timeout: default timeout of operations, in seconds
+    :param timeout: default timeout of operations: 5 seconds
     :param copies: acknowledge a write once it is on disk on all in-sync members, and on at least this many.
         By default, a majority is enough
     :param workers: number of handler threads, besides one for each stream; with asyncio, handlers run on
         the event loop instead
-    :param ping_interval: seconds between heartbeats; at most a third of the other nodes' ghost timeout
-    :param silence: the ghost timeout: seconds of silence after which a peer is considered lost
+    :param ping_interval: seconds between heartbeats, 1 by default; at most a third of the other nodes'
+        ghost timeout
+    :param ghost_timeout: seconds of silence after which a peer is considered lost, 10 by default
+    :param mesh: another name for ``cluster``
+    :param silence: another name for ``ghost_timeout``
 
     >>> async with zmesh.aio.Node("adder", bind="tcp://127.0.0.1:0") as adder:
     ...     @adder.serve("math.sum")
@@ -88,55 +96,46 @@ class Node:
         advertise: str | None = None,
         uplinks: str | Iterable[str] = (),
         labels: Mapping[str, str] | None = None,
-        mesh: str = "zmesh",
+        cluster: str | None = None,
         join_token: str | None = None,
         keys: Keys | None = None,
         allow: Allow | None = None,
-        insecure: bool = False,
-        timeout: float = 5.0,
+        insecure: bool | None = None,
+        timeout: float | None = None,
         copies: int | None = None,
         workers: int = 8,
-        ping_interval: float = 1.0,
-        silence: float = 10.0,
+        ping_interval: float | None = None,
+        ghost_timeout: float | None = None,
+        mesh: str | None = None,
+        silence: float | None = None,
     ) -> None:
-        addresses, hubs = _addresses(connect), _addresses(uplinks)
-        if join_token is None and not insecure and all("#" in it for it in addresses + hubs):
-            join_token = token_from_environment()
-        if not (addresses or bind or hubs or join_token):
-            addresses = list(DEFAULT_ADDRESSES)
         if workers < 1:
             raise ValueError(f"workers must be at least 1, not {workers}")
-        self.id = name or f"py-{secrets.token_hex(8)}"
-        """The node id, unique in the mesh."""
-        self.timeout, self.copies = timeout, copies
-        self._runtime = self._new_runtime()
-        self._allow = AllowList(allow, addresses) if bind and allow is not None else None
+        self._runtime, self._workers = self._new_runtime(), workers
         settings = Settings(
-            name=self.id,
-            connect=addresses,
+            name=name or None,
+            connect=_addresses(connect),
             bind=bind,
             advertise=advertise,
-            uplinks=hubs,
-            labels=labels or {},
-            mesh=mesh,
+            uplinks=_addresses(uplinks),
+            labels={**(labels or {})},
+            cluster=mesh if cluster is None else cluster,
             secret=keys.secret if keys else None,
             join_token=join_token,
-            allow=self._allow.text() if self._allow else None,
+            allow=allow,
             insecure=insecure,
             timeout=timeout,
+            copies=copies,
             ping_interval=ping_interval,
-            silence=silence,
+            ghost_timeout=silence if ghost_timeout is None else ghost_timeout,
         )
-        self._native = _native.Node(settings)
-        _process.opened(self._native, bind)
-        if self._allow:
-            self._allow.follow(self._native)
-        self._handlers = self._new_handlers(workers)
-        self._starting_until = time.monotonic() + _STARTING if addresses or hubs or join_token else 0.0
-        self._has_first_links = self._is_draining = False
-        self._relay: str | None = None if bind or hubs else ""
-        self.store = Store(self)
+        self._latest = self._open(settings.with_environment())
+        """The connection of this process, or that of its parent until the node is used."""
+        self.timeout, self.copies = self._latest.node.timeout if timeout is None else timeout, copies
+        self.kv = Kv(self)
         """The key-value store."""
+        self.store = self.kv
+        """Another name for `kv`."""
         self.log = Log(self)
         """The ordered, durable log."""
         self.outbox = Outbox(self)
@@ -151,13 +150,40 @@ class Node:
             raise RuntimeError("create a zmesh.aio.Node inside a coroutine, or use zmesh.Node") from None
         return Loop()
 
-    def _new_handlers(self, workers: int) -> Handlers:
-        return Tasks(self._native, self._allow, asyncio.get_running_loop())
+    def _new_handlers(self, node: _NativeNode, allow: AllowList | None) -> Handlers:
+        return Tasks(node, allow)
+
+    def _open(self, settings: Settings) -> Connection:
+        _process.abandon_inherited()
+        connection = Connection(settings, self._new_handlers)
+        _process.opened(connection)
+        return connection
+
+    @property
+    def _connection(self) -> Connection:
+        """The connection of this process. If the parent had closed the node, it stays closed."""
+        if self._latest.is_inherited:
+            with _process.lock():
+                parent = self._latest
+                if parent.is_inherited and not (parent.is_closed or parent.is_draining):
+                    child = self._open(parent.settings.for_child(parent.node.id, parent.address))
+                    child.succeed(parent)
+                    self._latest = child
+        return self._latest
+
+    @property
+    def _native(self) -> _NativeNode:
+        return self._connection.node
+
+    @property
+    def id(self) -> str:
+        """The node id, unique in the mesh."""
+        return self._native.id
 
     @property
     def address(self) -> str:
         """The address that other nodes can dial, including the public key if the node uses keys."""
-        address = self._native.address()
+        address = self._connection.address
         if address is None:
             raise error_of("INVALID_ADDRESS", "this node is not listening: start it with `bind`")
         return address
@@ -171,23 +197,25 @@ class Node:
     @property
     def draining(self) -> bool:
         """Whether a drain has started. A loop that does its own work, or an endless stream, should end."""
-        return self._is_draining
+        return self._latest.is_draining
 
     async def close(self) -> None:
         """Leaves the mesh. In-flight requests fail with an error, unless a `drain` is completing them."""
-        is_draining = self._native in _process.DRAINING
+        connection = self._latest
+        is_draining = connection.is_open and connection.awaits_drain
         if is_draining and self._waits_for_caller():
             return
         try:
             if is_draining:
                 await self.wait_closed()
         finally:
-            if _process.is_open(self._native):
-                self._handlers.close()
+            if connection.is_open:
+                connection.handlers.close()
                 await self.log._leave_all()
-                release_all(self.store)
-                await self._runtime.wait(self._native.stop())
-                self._forget()
+                connection.release_all()
+                await self._runtime.wait(connection.node.stop())
+                _process.closed(connection)
+            connection.is_closed = True
 
     async def drain(self, timeout: float = 20.0) -> int:
         """Sends new calls to other nodes, completes the work that this one holds, and closes it.
@@ -200,63 +228,39 @@ class Node:
         >>> await zmesh.aio.Node(bind="tcp://127.0.0.1:0").drain()
         0
         """
-        if not _process.is_open(self._native) or self._waits_for_caller():
-            self._drain_in_background(timeout)
+        connection = self._latest
+        if not connection.is_open:
+            await self.close()
+            return 0
+        if self._waits_for_caller():
+            _drain_in_background(connection, timeout)
             return 0
         try:
-            unfinished = await self._runtime.wait(self._start_drain(timeout))
+            unfinished = await self._runtime.wait(_start_drain(connection, timeout))
         except BaseException:
-            _process.DRAINING.discard(self._native)  # Whoever interrupts it does not want `close` to wait.
+            connection.awaits_drain = False  # Whoever interrupts it does not want `close` to wait.
             raise
-        self._forget()
+        _process.closed(connection)
         return unfinished
 
     def drain_on_signal(self, *signals: int, timeout: float = 20.0) -> None:
         """Starts a `drain` in the background at the first of these signals: by default, SIGTERM or SIGINT.
 
         The program continues, and its consumers' loops end after the job in progress. `wait_closed`, `close`
-        and the exit of the interpreter wait for the drain. If the signal is repeated, it has its earlier
-        effect. Call this from the main thread.
+        and the exit of the interpreter wait for the drain. A handler that the program has installed for the
+        signal runs too. If the signal is repeated, it has its earlier effect. Call this from the main thread.
 
         >>> node.drain_on_signal(timeout=20)
         """
         if not timeout >= 0:
             raise ValueError(f"timeout must be at least 0, not {timeout}")
         numbers = signals or (signal.SIGTERM, signal.SIGINT)
-        _signals.drain_on(numbers, lambda: self._drain_in_background(timeout))
+        _signals.drain_on(numbers, functools.partial(_drain_in_background, self._connection, timeout))
 
     def _waits_for_caller(self) -> bool:
         """Whether a drain may be waiting for work that cannot continue until this call returns."""
-        has_job = any(member._waits_for_caller() for member in list(self.log._members.values()))
-        return has_job or self._handlers.is_caller() or _signals.is_in_handler()
-
-    def _start_drain(self, timeout: float) -> _native.Operation[int]:
-        drain = self._native.drain(timeout)
-        self._is_draining = True
-        _process.DRAINING.add(self._native)
-        return drain
-
-    def _drain_in_background(self, timeout: float) -> bool:
-        """Returns false if the node is closed."""
-
-        def finish(drain: _native.Operation[int]) -> None:
-            if unfinished := drain.wait():
-                logging.getLogger("zmesh").warning("the drain of %s left %d unfinished", self.id, unfinished)
-            self._forget()
-
-        if not _process.is_open(self._native):
-            return False
-        drain = self._start_drain(timeout)
-        threading.Thread(target=finish, args=(drain,), name="zmesh drain", daemon=True).start()
-        return True
-
-    def _forget(self) -> None:
-        """Frees what the interpreter holds for a node that has stopped."""
-        self._handlers.close()
-        if self._allow:
-            self._allow.close()
-        release_all(self.store)
-        _process.closed(self._native)
+        has_job = any(it._waits_for_caller() for it in list(self._latest.consumers.values()))
+        return has_job or self._latest.handlers.is_caller() or _signals.is_in_handler()
 
     async def wait_closed(self) -> None:
         """Waits until the node is closed, for a program that has nothing to do but handle messages.
@@ -275,7 +279,7 @@ class Node:
         subject: str,
         payload: Any = None,
         *,
-        into: type[R] | None = None,
+        into: TypeForm[R] = UNCONVERTED,
         headers: Mapping[str, str] | None = None,
         timeout: float | None = None,
         idempotent: bool = False,
@@ -283,7 +287,8 @@ class Node:
         """Sends a request to a node that serves the subject, and returns its reply.
 
         The call goes to another node only if it had no effect, and fails immediately with ``NO_HANDLER`` if
-        nobody serves the subject. In a handler, it inherits the deadline and the trace context.
+        nobody serves the subject. In a handler, it inherits the deadline and the trace context. In a task
+        that a handler has spawned, the deadline does not shorten its timeout.
 
         :param payload: `None`, a number, text, bytes, a collection, a dataclass, a pydantic model, a date or
             time, a `Decimal`, `UUID` or `Enum`; or :class:`Raw` bytes, which are sent unchanged
@@ -293,10 +298,10 @@ class Node:
         >>> await node.call("math.sum", [1, 2, 3], into=int)
         6
         """
-        read, within = into and reader(into), current.get()
-        timeout = self._timeout(timeout, within)
-        call = _native.Call(self._native, subject, payload, headers, timeout, idempotent, within)
-        reply: R = await self._runtime.wait(call.reply(self._native, not is_bytes(into)))
+        read, node = None if into is None else reader(into), self._native
+        timeout, within = self._inherit(timeout)
+        call = _native.Call(node, subject, payload, with_unset(headers, payload), timeout, idempotent, within)
+        reply: R = await self._runtime.wait(call.reply(node, not is_bytes(into)))
         return converted(reply, read) if read else reply
 
     def stream(
@@ -304,7 +309,7 @@ class Node:
         subject: str,
         payload: Any = None,
         *,
-        into: type[R] | None = None,
+        into: TypeForm[R] = UNCONVERTED,
         headers: Mapping[str, str] | None = None,
         timeout: float | None = None,
     ) -> Replies[R]:
@@ -315,18 +320,19 @@ class Node:
         ...         print(reply)
         6
         """
-        read, within = reader(into or Any), current.get()
-        timeout = self._timeout(timeout, within)
-        call = _native.Call(self._native, subject, payload, headers, timeout, False, within)
-        return Replies(self, call.replies(self._native, not is_bytes(into)), read)
+        read, node = reader(Any if into is None else into), self._native
+        timeout, within = self._inherit(timeout)
+        call = _native.Call(node, subject, payload, with_unset(headers, payload), timeout, False, within)
+        return Replies(self, call.replies(node, not is_bytes(into)), read)
 
     def serve(self, pattern: str, *, concurrency: int = 1024) -> Callable[[H], H]:
         """Registers a handler for `call` and `request`. ``*`` in a pattern matches one word, ``>`` the rest.
 
         The handler receives the sender and the payload, and returns the reply. The payload is converted to
-        the parameter's annotation; if it does not fit, the caller gets ``INVALID_PAYLOAD``. Raise
-        :class:`HandlerError` to reply with an application error code; any other exception is reported as
-        ``HANDLER_ERROR``. A generator yields the replies of a `stream`, and is closed if the caller leaves.
+        the parameter's annotation; if it does not fit, or exceeds a limit in `Annotated`, the caller gets
+        ``INVALID_PAYLOAD``. Raise :class:`HandlerError` to refuse or decline the request, or to reply with an
+        application error code; any other exception is reported as ``HANDLER_ERROR``. A generator yields the
+        replies of a `stream`, and is closed if the caller leaves.
 
         :param concurrency: how many requests are handled concurrently; more are queued. A blocking node
             also needs one of its ``workers`` for each. Streams need no worker, and more are refused with
@@ -338,7 +344,9 @@ class Node:
         """
         if concurrency < 1:
             raise ValueError(f"concurrency must be at least 1, not {concurrency}")
-        return _decorator(pattern, lambda handler: self._handlers.serve(pattern, handler, concurrency))
+        return _decorator(
+            pattern, lambda handler: self._connection.handlers.serve(pattern, handler, concurrency)
+        )
 
     async def announced(self) -> None:
         """Waits until the nodes that already call this one know its handlers, at most one second.
@@ -347,9 +355,16 @@ class Node:
         """
         await self._runtime.wait(self._native.announced())
 
-    def _timeout(self, given: float | None, within: _native.Job | None) -> float | None:
-        """Within a handler, the default is left to the library, which applies the inherited deadline."""
-        return self.timeout if given is None and within is None else given
+    def _inherit(self, timeout: float | None) -> tuple[float | None, tuple[Job, bool] | None]:
+        """Returns the timeout of a call, the job of its handler, and whether that job's deadline applies."""
+        handling = current.get()
+        if handling is None:
+            return self.timeout if timeout is None else timeout, None
+        if handling.is_in_handler():
+            return timeout, (handling.job, True)
+        # The handler may be waiting for this task, as in `gather`, or may be about to reply without it.
+        longest = max(self.timeout, handling.job.time_left() or 0)
+        return longest if timeout is None else timeout, (handling.job, False)
 
     # Messages to chosen nodes
 
@@ -378,9 +393,9 @@ class Node:
         6
         """
         timeout = self.timeout if timeout is None else timeout
-        if self._starting_until:
+        if self._connection.starting_until:
             timeout = max(0, timeout - await self._joined(to, timeout))
-        request = _native.request(self._native, to, subject, payload, headers, timeout)
+        request = _native.request(self._native, to, subject, payload, with_unset(headers, payload), timeout)
         return await self._runtime.wait(request)
 
     async def tick(
@@ -390,7 +405,7 @@ class Node:
 
         >>> await node.tick("cache", "cache.flush")
         """
-        if self._starting_until:
+        if self._connection.starting_until:
             await self._joined(to, self.timeout)
         _native.tick(self._native, to, subject, payload, headers)
 
@@ -421,7 +436,9 @@ class Node:
         ... async def total(sender, numbers):
         ...     return sum(numbers)
         """
-        return _decorator(subject, lambda handler: self._handlers.on(subject, handler, is_tick=False))
+        return _decorator(
+            subject, lambda handler: self._connection.handlers.on(subject, handler, is_tick=False)
+        )
 
     def on_tick(self, subject: str) -> Callable[[H], H]:
         """Registers a handler for one-way messages, which are ordered like those of `on_request`.
@@ -430,18 +447,21 @@ class Node:
         ... async def record(sender, value):
         ...     print(sender.id, value)
         """
-        return _decorator(subject, lambda handler: self._handlers.on(subject, handler, is_tick=True))
+        return _decorator(
+            subject, lambda handler: self._connection.handlers.on(subject, handler, is_tick=True)
+        )
 
     async def _joined(self, to: To, timeout: float) -> float:
         """Waits for a destination while the node is starting, and returns the time that this took."""
-        began = time.monotonic()
-        if began >= self._starting_until:
-            self._starting_until = 0.0
+        connection, began = self._connection, time.monotonic()
+        left = connection.starting_until - began
+        if left <= 0:
+            connection.starting_until = 0.0
         elif not isinstance(to, Peer):
             try:
-                await self.wait_for(to, timeout=min(timeout, self._starting_until - began))
+                await self.wait_for(to, timeout=min(timeout, left))
             except Unreachable:
-                if timeout <= self._starting_until - began:
+                if timeout <= left:
                     raise
         return time.monotonic() - began
 
@@ -464,7 +484,7 @@ class Node:
         2
         """
         await self._started()
-        via = None if self._relay is None else self._relaying_peer()
+        via = None if self._connection.relay is None else self._relaying_peer()
         timeout = self.timeout if timeout is None else timeout
         try:
             return await self._runtime.wait(
@@ -472,8 +492,8 @@ class Node:
             )
         except DeadlineExceeded:
             # A frozen peer stays connected until the ghost timeout.
-            if via and via == self._relay:
-                self._relay = self._able_peer(besides=via) or via
+            if via and via == self._connection.relay:
+                self._connection.relay = self._able_peer(besides=via) or via
             raise
 
     def subscribe(
@@ -506,9 +526,10 @@ class Node:
 
     def _relaying_peer(self) -> str:
         """Returns the relay peer, or "". It stays the same while it responds, to preserve order."""
-        if not self._relay or self._native.peer(self._relay) is None:
-            self._relay = self._able_peer()
-        return self._relay
+        connection = self._connection
+        if not connection.relay or connection.node.peer(connection.relay) is None:
+            connection.relay = self._able_peer()
+        return connection.relay
 
     def _able_peer(self, besides: str = "") -> str:
         able = (it.id for it in self.peers() if "_publish" in it.labels and "_draining" not in it.labels)
@@ -516,9 +537,12 @@ class Node:
 
     async def _started(self) -> None:
         """Waits for the first links, so that the first messages reach their subscribers."""
-        if not self._has_first_links:
-            await self._runtime.wait(self._native.first_links(self._starting_until - time.monotonic()))
-            self._has_first_links = True
+        connection = self._connection
+        if not connection.has_first_links:
+            await self._runtime.wait(
+                connection.node.first_links(connection.starting_until - time.monotonic())
+            )
+            connection.has_first_links = True
 
     # Mirrors
 
@@ -581,6 +605,28 @@ class Node:
     async def counters(self) -> dict[str, int]:
         """Returns the number of dropped, refused and lost messages, for each cause that has occurred."""
         return self._native.counters()
+
+
+def _start_drain(connection: Connection, timeout: float) -> _native.Operation[int]:
+    drain = connection.node.drain(timeout)
+    connection.is_draining = connection.awaits_drain = True
+    return drain
+
+
+def _drain_in_background(connection: Connection, timeout: float) -> bool:
+    """Returns false if the node is closed, or belongs to another process."""
+    if not connection.is_open:
+        return False
+    drain = _start_drain(connection, timeout)
+
+    def finish() -> None:
+        if unfinished := wait(drain):
+            message = "the drain of %s left %d unfinished"
+            logging.getLogger("zmesh").warning(message, connection.node.id, unfinished)
+        _process.closed(connection)
+
+    start_thread("drain", finish)
+    return True
 
 
 def _addresses(given: str | Iterable[str]) -> list[str]:

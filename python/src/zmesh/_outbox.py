@@ -54,21 +54,24 @@ class Outbox:
 
     Each reaches its topic exactly once and in order, a moment after the keys have changed.
 
-    >>> outcome = await node.store.transact([txn.set("order/7", "paid"), txn.append("jobs", "ship 7")])
+    >>> outcome = await node.kv.transact([txn.set("order/7", "paid"), txn.append("jobs", "ship 7")])
     >>> await node.outbox.offsets(outcome)
     {'jobs': range(3, 4)}
     """
 
     def __init__(self, node: Node) -> None:
-        self._runtime = node._runtime
-        self._native = _native.Outbox(node.store._native, node.log._native)
+        self._node, self._runtime = node, node._runtime
+
+    @property
+    def _native(self) -> _native.Outbox:
+        return self._node._connection.outbox
 
     async def offsets(self, outcome: Outcome) -> dict[str, range]:
         """Waits until the records of a transaction are in their topics, and returns their offsets.
 
         After the transaction's timeout it raises ``NOT_RELAYED``; the transaction stays committed.
 
-        >>> await node.outbox.offsets(await store.transact([txn.append("jobs", "four")]))
+        >>> await node.outbox.offsets(await kv.transact([txn.append("jobs", "four")]))
         {'jobs': range(3, 4)}
         """
         rows = await self._runtime.wait(outcome._committed.offsets()) if outcome._committed else []

@@ -6,11 +6,18 @@ import dataclasses
 import datetime
 import enum
 import math
+import numbers
 import uuid
 from collections import deque
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from decimal import Decimal
 from typing import Any
+
+UNSET_HEADER = "zmesh-unset"
+"""Lists the unset fields of a pydantic model. The payload has their defaults, for any receiver."""
+_UNSET_BYTES_MAX = 4_096
+"""Half of the limit for all headers of a message."""
+_UNSET_DEPTH_MAX = 16
 
 
 class Raw(bytes):
@@ -47,7 +54,44 @@ def plain(value: Any) -> Any:
         return value.tobytes()
     if hasattr(type(value), "model_dump"):
         return _dumped(value)
+    if isinstance(value, numbers.Integral):
+        return int(value)
+    if getattr(getattr(value, "dtype", None), "kind", None) in ("b", "f", "i", "u"):
+        return value.tolist()  # A number or an array of numpy.
     raise TypeError(f"a value of type {type(value).__name__} cannot be a payload")
+
+
+def with_unset(headers: Mapping[str, str] | None, payload: Any) -> Mapping[str, str] | None:
+    """Adds `UNSET_HEADER` to the headers of a request, if its payload is a model that needs it."""
+    if not _is_model(payload):
+        return headers
+    paths = ",".join(_unset(payload, _UNSET_DEPTH_MAX))
+    return (
+        {**(headers or {}), UNSET_HEADER: paths} if 0 < len(paths.encode()) <= _UNSET_BYTES_MAX else headers
+    )
+
+
+def mark_unset(payload: Any, paths: str) -> None:
+    """Applies `UNSET_HEADER` to a model that was read."""
+    for path in paths.split(",") if paths else ():
+        *outer, name = path.split(".")
+        model = payload
+        for step in outer:
+            model = vars(model).get(step) if _is_model(model) else None
+        if _is_model(model):
+            model.model_fields_set.discard(name)
+
+
+def _is_model(value: Any) -> bool:
+    return hasattr(type(value), "model_fields_set")
+
+
+def _unset(model: Any, depth: int) -> Iterator[str]:
+    for name in type(model).model_fields:
+        if name not in model.model_fields_set:
+            yield name
+        if depth and _is_model(inner := vars(model).get(name)):
+            yield from (f"{name}.{path}" for path in _unset(inner, depth - 1))
 
 
 def _dumped(model: Any) -> Any:

@@ -15,6 +15,15 @@ if TYPE_CHECKING:
 
 
 @dataclass(frozen=True)
+class Identity:
+    """Who has authenticated with a key or a token."""
+
+    name: str
+    """The name that access rules refer to."""
+    role: Literal["client", "admin", "peer"]
+
+
+@dataclass(frozen=True)
 class Peer:
     """A node that has joined."""
 
@@ -30,6 +39,11 @@ class Peer:
     """In a handler: the headers of the current message, keyed by lowercase name."""
     subject: str = field(default="", compare=False)
     """In a handler: the subject of the current message."""
+    identity: Identity | None = field(default=None, compare=False)
+    """In a handler: the owner of the sender's key, or for whom a gateway has sent the message.
+
+    Unlike `id`, the sender cannot choose it. It is None if this node has no keys, or is the sender.
+    """
 
     @property
     def cancelled(self) -> bool:

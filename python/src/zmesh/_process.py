@@ -2,48 +2,49 @@
 
 from __future__ import annotations
 
+import _socket
 import atexit
 import contextlib
 import functools
 import os
-import socket
 import sys
 import threading
 from urllib.parse import urlsplit
 
 from . import _native
+from ._connection import Connection
+from ._runtime import wait
 
-_OPEN: dict[_native.Node, str | None] = {}
-"""The open nodes, with the addresses on which they listen. A node runs even if nothing refers to it."""
-DRAINING: set[_native.Node] = set()
-"""The nodes whose drain must complete before they are closed, or the process exits."""
+_OPEN: dict[Connection, None] = {}
+"""The open nodes, oldest first. A node runs even if nothing refers to it."""
+_LOCKS: dict[int, threading.RLock] = {}
 
 
-def opened(node: _native.Node, bind: str | None) -> None:
+def opened(connection: Connection) -> None:
     """Keeps a node running until it is closed or the interpreter exits."""
-    if bind and bind.endswith(":0"):
-        bind = f"{bind[:-2]}:{(node.address() or '').partition('#')[0].rpartition(':')[2]}"
-    _OPEN[node] = bind
+    _OPEN[connection] = None
     _stop_with_child(os.getpid())
 
 
-def is_open(node: _native.Node) -> bool:
-    """Whether the node belongs to this process, and has not been closed."""
-    return node in _OPEN
+def closed(connection: Connection) -> None:
+    """Forgets a node that has stopped."""
+    connection.free()
+    _OPEN.pop(connection, None)
 
 
-def closed(node: _native.Node) -> None:
-    """Forgets a node."""
-    _OPEN.pop(node, None)
-    DRAINING.discard(node)
+def lock() -> threading.RLock:
+    """Returns a lock of this process. An inherited one may be held by a thread that the fork left behind."""
+    return _LOCKS.setdefault(os.getpid(), threading.RLock())
 
 
 def _stop_all() -> None:
     """Completes the drains in progress. The other nodes then send what is queued, and a goodbye."""
-    for node in list(DRAINING):
-        node.stopped().wait()
-    for node in list(_OPEN):
-        node.stop().wait()
+    own = [it for it in list(_OPEN) if it.is_open]
+    for connection in own:
+        if connection.awaits_drain:
+            wait(connection.node.stopped())
+    for connection in own:
+        wait(connection.node.stop())
 
 
 @functools.cache
@@ -88,29 +89,32 @@ class _Exit:
             _native.exiting()
 
 
-def _abandon_all() -> None:
-    """Leaves the nodes to the parent, and frees their ports for its successor."""
-    _native.forked()
-    bound = {
-        (it.hostname, it.port) for it in map(urlsplit, filter(None, _OPEN.values())) if it.scheme == "tcp"
-    }
-    _OPEN.clear()
-    DRAINING.clear()
+def abandon_inherited() -> None:
+    """Leaves the parent's nodes to it, and frees their ports for its successor.
+
+    A fork in C runs no hook, so this is also called before a node is opened.
+    """
+    bound = set()
+    for connection in [it for it in list(_OPEN) if it.is_inherited]:
+        _OPEN.pop(connection, None)
+        bind = urlsplit(connection.settings.listens_on or "")
+        if bind.scheme == "tcp":
+            bound.add((bind.hostname, bind.port or urlsplit(connection.address or "").port))
     if bound:
-        timeout = socket.getdefaulttimeout()
-        socket.setdefaulttimeout(None)  # Otherwise, inspecting a socket would make it non-blocking.
+        timeout = _socket.getdefaulttimeout()
+        _socket.setdefaulttimeout(None)  # Otherwise, inspecting a socket would make it non-blocking.
         with contextlib.suppress(OSError):
             for descriptor in map(int, os.listdir("/dev/fd")):
                 _close_if_bound(descriptor, bound)
-        socket.setdefaulttimeout(timeout)
+        _socket.setdefaulttimeout(timeout)
 
 
 def _close_if_bound(descriptor: int, bound: set[tuple[str | None, int | None]]) -> None:
     try:
-        found = socket.socket(fileno=descriptor)
+        found = _socket.socket(fileno=descriptor)  # The class that gevent substitutes would modify it.
     except OSError:
         return
-    if found.family in (socket.AF_INET, socket.AF_INET6) and found.type == socket.SOCK_STREAM:
+    if found.family in (_socket.AF_INET, _socket.AF_INET6) and found.type == _socket.SOCK_STREAM:
         host, port = found.getsockname()[:2]
         if any((name, port) in bound for name in (host, "*", "0.0.0.0", "::", "localhost")):
             found.close()
@@ -119,4 +123,4 @@ def _close_if_bound(descriptor: int, bound: set[tuple[str | None, int | None]]) 
 
 atexit.register(_Exit())
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_abandon_all)
+    os.register_at_fork(after_in_child=abandon_inherited)

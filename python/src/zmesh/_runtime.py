@@ -7,17 +7,22 @@ suspending, and `run` returns its result like a plain function.
 
 from __future__ import annotations
 
+import _thread
 import asyncio
 import contextlib
+import contextvars
 import inspect
 import itertools
+import os
 import re
 import threading
 import weakref
 from collections.abc import Coroutine
 from typing import TYPE_CHECKING, Any, Callable, Protocol, TypeVar
 
+from . import _greenlets
 from ._native import Operation, Wakeups
+from .errors import Error
 
 if TYPE_CHECKING:
     from typing_extensions import Concatenate, ParamSpec
@@ -39,10 +44,10 @@ class Runtime(Protocol):
         """Identifies the thread or task that a wait would suspend."""
 
     def spawn(self, coroutine: Coroutine[Any, Any, None]) -> object:
-        """Runs a coroutine in a new thread or task, and returns that."""
+        """Runs a coroutine in a new thread or task, for as long as the result is referenced."""
 
     async def isolate(self, coroutine: Coroutine[Any, Any, None]) -> None:
-        """Runs a coroutine to its end. If it cancels itself, the caller continues."""
+        """Runs a coroutine in a copy of the context. If it cancels itself, the caller continues."""
 
 
 def run(coroutine: Coroutine[Any, Any, T]) -> T:
@@ -56,6 +61,31 @@ def run(coroutine: Coroutine[Any, Any, T]) -> T:
     raise RuntimeError("an `async` function cannot be used here: use zmesh.aio")
 
 
+def wait(operation: Operation[T]) -> T:
+    """Blocks this thread or greenlet until the operation is complete."""
+    if wait_read := _greenlets.reader():
+        return _greenlets.wait(operation, wait_read)
+    return operation.wait(threading.get_ident() == threading.main_thread().ident)
+
+
+def start_thread(name: str, work: Callable[[], object]) -> None:
+    """Starts a thread, or a greenlet in its place, that does not delay the exit of the process."""
+    process = os.getpid()
+
+    def run_work() -> None:
+        try:
+            work()
+        except Error:
+            if os.getpid() == process:  # A fork copies greenlets, and those copies end.
+                raise
+
+    if _greenlets.library():
+        # A `Thread` would switch greenlets, which a signal handler cannot do, and would fail in a fork.
+        _thread.start_new_thread(run_work, ())
+    else:
+        threading.Thread(target=run_work, name=f"zmesh {name}", daemon=True).start()
+
+
 class Threads:
     """The runtime of the blocking API."""
 
@@ -63,21 +93,20 @@ class Threads:
 
     async def wait(self, operation: Operation[T]) -> T:
         """Blocks this thread."""
-        return operation.wait()
+        return wait(operation)
 
     def caller(self) -> object:
         """Returns this thread's id."""
         return threading.get_ident()
 
     def spawn(self, coroutine: Coroutine[Any, Any, None]) -> object:
-        """Starts a thread that does not delay the exit of the process."""
-        thread = threading.Thread(target=run, args=(coroutine,), daemon=True)
-        thread.start()
-        return thread
+        """Starts a thread."""
+        start_thread("worker", lambda: run(coroutine))
+        return coroutine
 
     async def isolate(self, coroutine: Coroutine[Any, Any, None]) -> None:
         """Runs it on this thread, which cannot be cancelled."""
-        await coroutine
+        contextvars.copy_context().run(run, coroutine)
 
 
 class Loop:
@@ -104,8 +133,11 @@ class Loop:
         return result  # type: ignore[return-value]
 
     def caller(self) -> object:
-        """Returns this task."""
-        return asyncio.current_task()
+        """Returns this task, or None outside of one."""
+        try:
+            return asyncio.current_task()
+        except RuntimeError:
+            return None
 
     def spawn(self, coroutine: Coroutine[Any, Any, None]) -> object:
         """Starts a task."""

@@ -7,14 +7,16 @@ import os
 import threading
 import time
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Union
 
 from . import _native
+from ._runtime import start_thread
 
 Allow = Union[Mapping[str, str], str, "os.PathLike[str]"]
 
+DEFAULT_ADDRESSES = ("tcp://127.0.0.1:7700", "tcp://127.0.0.1:7701", "tcp://127.0.0.1:7702")
 _CHECK_INTERVAL = 0.1
 _EXPIRY_INTERVAL = 1.0
 """How often an unchanged list is applied again, since its keys may expire."""
@@ -22,32 +24,97 @@ _EXPIRY_INTERVAL = 1.0
 
 @dataclass(frozen=True)
 class Settings:
-    """What the extension module needs to start a node. `Node` documents the fields."""
+    """What the extension module needs to start a node. `Node` documents the arguments among the fields."""
 
-    name: str
+    name: str | None
     connect: list[str]
     bind: str | None
     advertise: str | None
     uplinks: list[str]
     labels: Mapping[str, str]
-    mesh: str
+    cluster: str | None
     secret: bytes | None = field(repr=False)
     join_token: str | None = field(repr=False)
-    allow: str | None
-    insecure: bool
-    timeout: float
-    ping_interval: float
-    silence: float
+    allow: Allow | None
+    insecure: bool | None
+    timeout: float | None
+    copies: int | None
+    ping_interval: float | None
+    ghost_timeout: float | None
+    service: str = "py"
+    """The beginning of a generated name."""
+    variables: Mapping[str, str] = field(default_factory=dict, repr=False)
+    """The environment variables for the library to read."""
+
+    @property
+    def listens_on(self) -> str | None:
+        """The address to bind."""
+        return self.bind or self.variables.get("ZMESH_BIND")
+
+    @property
+    def has_uplinks(self) -> bool:
+        """Whether the node links its site to a hub."""
+        return bool(self.uplinks) or self._has("UPLINKS")
+
+    @property
+    def dials(self) -> bool:
+        """Whether the node has an address to dial."""
+        has_variable = self._has("CONNECT PEERS JOIN_TOKEN JOIN_TOKEN_FILE")
+        return bool(self.connect or self.join_token) or self.has_uplinks or has_variable
+
+    def with_environment(self) -> Settings:
+        """Adds the variables that no argument replaces or contradicts, and then the defaults."""
+        is_clear_text = self.insecure or any("#" not in it for it in self.connect + self.uplinks)
+        has_token = self.join_token is not None
+        is_replaced = {
+            "ADVERTISE": self.advertise,
+            "ALLOW_LIST": self.allow is not None,
+            "ALLOW_LIST KEY_FILE": self.secret or (is_clear_text and not has_token),
+            "BIND": self.bind,
+            "CLUSTER": self.cluster or has_token,
+            "CONNECT PEERS": self.connect or has_token,
+            "INSECURE": self.insecure is not None or self.secret or has_token,
+            "JOIN_TOKEN JOIN_TOKEN_FILE": is_clear_text or has_token,
+            "UPLINKS": self.uplinks,
+        }
+        found = {
+            name: it.strip() for name, it in os.environ.items() if name.startswith("ZMESH_") and it.strip()
+        }
+        if "ZMESH_PRESET" not in found:
+            found.setdefault("ZMESH_PING_INTERVAL", "1s")
+        replaced = " ".join(names for names, it in is_replaced.items() if it)
+        settings = replace(self, variables=_without(found, replaced))
+        if settings._has("JOIN_TOKEN JOIN_TOKEN_FILE"):
+            settings = replace(settings, cluster=None)  # A token is valid only for the cluster that it names.
+        return (
+            settings
+            if settings.dials or settings.listens_on
+            else replace(settings, connect=[*DEFAULT_ADDRESSES])
+        )
+
+    def for_child(self, parent: str, address: str | None) -> Settings:
+        """Returns the settings for a forked child of the node ``parent``, which listens on ``address``."""
+        is_advertised = self.advertise or self._has("ADVERTISE")
+        has_own_port = (self.listens_on or "").endswith(":0") and not is_advertised
+        # A node does not dial its own key.
+        connect = [*self.connect, address] if address and "#" not in address else self.connect
+        variables = _without(self.variables, "ID" if has_own_port else "ID BIND ADVERTISE")
+        child = replace(self, name=None, service=parent, connect=connect, variables=variables)
+        return child if has_own_port else replace(child, bind=None, advertise=None)
+
+    def allow_list(self) -> AllowList | None:
+        """Reads the allow-list argument of a node that listens."""
+        if self.allow is None or not self.listens_on:
+            return None
+        listed = ",".join(self.variables.get(name, "") for name in ("ZMESH_CONNECT", "ZMESH_PEERS"))
+        return AllowList(self.allow, [*self.connect, *listed.replace(",", " ").split()])
+
+    def _has(self, names: str) -> bool:
+        return any(f"ZMESH_{name}" in self.variables for name in names.split())
 
 
-def token_from_environment() -> str | None:
-    """Returns the join token in ``ZMESH_JOIN_TOKEN``, or in the file ``ZMESH_JOIN_TOKEN_FILE``."""
-    token, file = (os.environ.get(name, "").strip() for name in ("ZMESH_JOIN_TOKEN", "ZMESH_JOIN_TOKEN_FILE"))
-    if token or not file:
-        return token or None
-    if "zmj_" in file:  # An error about the file would show the token.
-        raise ValueError("ZMESH_JOIN_TOKEN_FILE must be the name of a file, but is a join token")
-    return Path(file).read_text("utf-8-sig")
+def _without(variables: Mapping[str, str], names: str) -> dict[str, str]:
+    return {name: it for name, it in variables.items() if name.removeprefix("ZMESH_") not in names.split()}
 
 
 class AllowList:
@@ -77,7 +144,7 @@ class AllowList:
             while not self._is_closed.wait(_CHECK_INTERVAL):
                 self._apply(node)
 
-        threading.Thread(target=check, name="zmesh allow-list", daemon=True).start()
+        start_thread("allow-list", check)
 
     def admits(self, node: _native.Node, sender: str) -> bool:
         """Whether a sender may still be served: a change of the mapping takes effect immediately."""

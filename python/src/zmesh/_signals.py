@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import inspect
+import logging
 import signal
+import sys
 from collections.abc import Iterable
 from typing import Any, Callable
 
@@ -15,20 +17,35 @@ class _Handler:
     """Drains nodes at the first signal, and leaves later signals to the handler that it replaced."""
 
     def __init__(self, replaced: Any) -> None:
-        self.replaced = signal.SIG_DFL if replaced is None else replaced
+        self.replaced = replaced
         self.drains: list[Drain] = []
 
-    def __call__(self, number: int, _frame: object) -> None:
-        signal.signal(number, self.replaced)
+    def __call__(self, number: int, frame: object) -> None:
+        is_installed = signal.getsignal(number) is self  # Otherwise, a later handler passes the signal on.
+        if is_installed:
+            signal.signal(number, self.replaced)
         started = [drain() for drain in self.drains]
-        if not any(started):
+        if _is_of_program(self.replaced):
+            self.replaced(number, frame)
+        elif is_installed and not any(started):
             signal.raise_signal(number)
+
+
+def _is_of_program(handler: Any) -> bool:
+    """The defaults of Python and of `asyncio.run` would interrupt the work that the drain completes."""
+    module = getattr(getattr(handler, "func", handler), "__module__", None)
+    return callable(handler) and handler is not signal.default_int_handler and module != "asyncio.runners"
 
 
 def drain_on(numbers: Iterable[int], drain: Drain) -> None:
     """Adds a node to those that the signals drain."""
     for number in numbers:
         installed = signal.getsignal(number)
+        # Python can neither call nor restore a handler in C, and does not see those of uWSGI.
+        if installed is None or "uwsgi" in sys.modules:
+            message = "signal %d is left to the host program: call `drain` in its shutdown hook"
+            logging.getLogger("zmesh").warning(message, number)
+            continue
         handler = installed if isinstance(installed, _Handler) else _Handler(installed)
         handler.drains.append(drain)
         signal.signal(number, handler)

@@ -1,45 +1,66 @@
-"""`zmesh.aio.Store`: the key-value store, its watches, leases and locks."""
+"""`zmesh.aio.Kv`: the key-value store, its watches, leases and locks."""
 
 from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import AsyncIterator, Iterable, Mapping
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from . import _native, txn
 from ._entries import Change, Entry, Outcome, Revision, Text, entry_of
+from ._idempotency import IdempotencyKey, once
 from ._locks import Lease, Lock
+from ._native import encoded
 from ._stream import Stream
 from .errors import error_of
 
 if TYPE_CHECKING:
+    from ._native import Store as NativeStore
     from ._node import Node
     from ._runtime import Runtime
 
 _Key = TypeVar("_Key", bound=Text)
 
 
-class Store:
+class Kv:
     """The linearizable key-value store: a read sees every write acknowledged before it.
 
     Keys are text. Values are bytes; text is stored as UTF-8, and any other type is a `TypeError`. An
     unanswered write is retried and deduplicated. All methods accept a ``timeout`` in seconds.
 
-    >>> await node.store.set("colour", "green")
+    A write with an ``idempotency_key`` is applied once, even if another process repeats it within ten
+    minutes, and returns the first result. Reusing the key for other content raises ``SERIAL_MISMATCH``.
+
+    >>> await node.kv.set("colour", "green")
     5
-    >>> await node.store.get("colour")
+    >>> await node.kv.get("colour")
     b'green'
     """
 
     def __init__(self, node: Node) -> None:
         self._node, self._runtime = node, node._runtime
-        self._native = _native.Store(node._native, node.timeout, node.copies)
+
+    @property
+    def _native(self) -> NativeStore:
+        return self._node._connection.kv
+
+    def _writer(
+        self, when: Sequence[txn.Condition], key: IdempotencyKey | None, content: object
+    ) -> NativeStore:
+        """Returns the client for a write. A lock is no part of its content: a retry may hold another."""
+        connection = self._node._connection
+        if any(it.kind == "held" and it.key in connection.inherited_locks for it in when):
+            raise error_of("LOCK_LOST", "the lock belongs to the parent process of a fork")
+        if key is None:
+            return connection.kv
+        conditions = [(it.kind, it.key, it.how, it.operand) for it in when if it.kind != "held"]
+        return connection.kv.once(once(key, "", [conditions, content]))
 
     async def get(self, key: Text, *, timeout: float | None = None) -> bytes | None:
         """Returns the value of a key, or None if the key does not exist. A collection is ``WRONG_TYPE``.
 
-        >>> await store.get("colour")
+        >>> await kv.get("colour")
         b'green'
         """
         return await self._runtime.wait(self._native.get(key, timeout))
@@ -51,7 +72,7 @@ class Store:
 
         A collection has no value, and raises an error with the code ``WRONG_TYPE``.
 
-        >>> (await store.entry("colour")).revision
+        >>> (await kv.entry("colour")).revision
         5
         """
         entry = await self.describe(key, revision=revision, timeout=timeout)
@@ -64,7 +85,7 @@ class Store:
     ) -> Entry | None:
         """Like :meth:`entry`, for a key of any type. The value of a collection is a description.
 
-        >>> entry = await store.describe("colour")
+        >>> entry = await kv.describe("colour")
         >>> entry.kind, entry.ttl
         ('string', None)
         """
@@ -80,6 +101,7 @@ class Store:
         if_revision: int | None = None,
         lease: txn.HeldLease | None = None,
         lock: txn.HeldLock | None = None,
+        idempotency_key: IdempotencyKey | None = None,
         timeout: float | None = None,
     ) -> Revision:
         """Sets a key, and returns the revision of the change. The write replaces the key's type and expiry.
@@ -90,14 +112,14 @@ class Store:
         :param lease: delete the key when this lease ends
         :param lock: write only while this lock is held; raises :class:`LockLost` otherwise
 
-        >>> entry = await store.entry("colour")
-        >>> await store.set("colour", "blue", if_revision=entry.revision)
+        >>> entry = await kv.entry("colour")
+        >>> await kv.set("colour", "blue", if_revision=entry.revision)
         6
         """
-        if ttl is None and if_revision is None and lease is None and lock is None:
+        if ttl is None and if_revision is None and lease is None and lock is None and idempotency_key is None:
             return Revision(*await self._runtime.wait(self._native.set(key, value, timeout)))
-        outcome = await self._if(txn.set(key, value, lease=lease, ttl=ttl), key, if_revision, lock, timeout)
-        return outcome.revision
+        write = txn.set(key, value, lease=lease, ttl=ttl)
+        return (await self._if(write, if_revision, lock, idempotency_key, timeout)).revision
 
     async def clear(
         self,
@@ -105,14 +127,15 @@ class Store:
         *,
         if_revision: int | None = None,
         lock: txn.HeldLock | None = None,
+        idempotency_key: IdempotencyKey | None = None,
         timeout: float | None = None,
     ) -> bool:
         """Deletes a key, and returns whether it existed. The conditions work as in :meth:`set`.
 
-        >>> await store.clear("colour")
+        >>> await kv.clear("colour")
         True
         """
-        outcome = await self._if(txn.clear(key), key, if_revision, lock, timeout)
+        outcome = await self._if(txn.clear(key), if_revision, lock, idempotency_key, timeout)
         return bool(outcome.results[0])
 
     async def get_many(
@@ -122,7 +145,7 @@ class Store:
 
         All keys are read at one revision: the latest, or ``revision``. A collection is ``WRONG_TYPE``.
 
-        >>> await store.get_many(["colour", "missing"])
+        >>> await kv.get_many(["colour", "missing"])
         [b'green', None]
         """
         return await self._runtime.wait(self._native.get_many(_listed(keys), revision, timeout))
@@ -132,7 +155,7 @@ class Store:
     ) -> list[Entry | None]:
         """Like :meth:`get_many`, but returns entries of any type, as :meth:`describe` does.
 
-        >>> [entry and entry.revision for entry in await store.describe_many(["colour", "missing"])]
+        >>> [entry and entry.revision for entry in await kv.describe_many(["colour", "missing"])]
         [5, None]
         """
         rows = await self._runtime.wait(self._native.describe_many(_listed(keys), revision, timeout))
@@ -145,6 +168,7 @@ class Store:
         ttl: float | None = None,
         lease: txn.HeldLease | None = None,
         lock: txn.HeldLock | None = None,
+        idempotency_key: IdempotencyKey | None = None,
         timeout: float | None = None,
     ) -> Revision:
         """Sets up to 128 keys atomically, and returns the revision of the change.
@@ -152,34 +176,57 @@ class Store:
         ``items`` is a mapping, or pairs of which the last one for a key wins. The options work as in
         :meth:`set`, and apply to all keys. ``ttl`` and ``lock`` each lower the limit by one key.
 
-        >>> await store.set_many({"colour": "blue", "size": "large"})
+        >>> await kv.set_many({"colour": "blue", "size": "large"})
         6
         """
         pairs: list[tuple[Text, Text]] = [*(items.items() if isinstance(items, Mapping) else items)]
         ttl = None if ttl is None else txn._checked(ttl)
         lease_id, held = None if lease is None else lease.id, txn.held(lock) if lock else None
         bound = _bound(item.cluster for item in (lease_id, held) if item is not None)
-        operation = self._native.set_many(pairs, ttl, lease_id, held, bound, timeout)
+        content = idempotency_key is None or [
+            "set",
+            sorted({encoded(k): encoded(v) for k, v in pairs}.items()),
+            ttl,
+        ]
+        writer = self._writer([held] if held else [], idempotency_key, content)
+        operation = writer.set_many(pairs, ttl, lease_id, held, bound, timeout)
         return Revision(*await self._runtime.wait(operation))
 
     async def clear_many(
-        self, keys: Iterable[Text], *, lock: txn.HeldLock | None = None, timeout: float | None = None
+        self,
+        keys: Iterable[Text],
+        *,
+        lock: txn.HeldLock | None = None,
+        idempotency_key: IdempotencyKey | None = None,
+        timeout: float | None = None,
     ) -> int:
         """Deletes up to 128 keys atomically, or 127 with a ``lock``, and returns how many of them existed.
 
-        >>> await store.clear_many(["colour", "missing"])
+        >>> await kv.clear_many(["colour", "missing"])
         1
         """
         held, bound = (txn.held(lock), lock.token) if lock else (None, None)
-        return await self._runtime.wait(self._native.clear_many(_listed(keys), held, bound, timeout))
+        listed = sorted(map(encoded, _listed(keys)))
+        writer = self._writer([held] if held else [], idempotency_key, ["clear", listed])
+        return await self._runtime.wait(writer.clear_many(listed, held, bound, timeout))
 
-    async def add(self, key: Text, amount: int = 1, *, timeout: float | None = None) -> int:
+    async def add(
+        self,
+        key: Text,
+        amount: int = 1,
+        *,
+        idempotency_key: IdempotencyKey | None = None,
+        timeout: float | None = None,
+    ) -> int:
         """Adds to a counter and returns the new value. A missing key counts as 0.
 
-        >>> await store.add("visits")
+        >>> await kv.add("visits")
         1
         """
-        return int((await self.transact([txn.add(key, amount)], timeout=timeout)).results[0])
+        outcome = await self.transact(
+            [txn.add(key, amount)], idempotency_key=idempotency_key, timeout=timeout
+        )
+        return int(outcome.results[0])
 
     async def expire(
         self,
@@ -188,16 +235,18 @@ class Store:
         *,
         if_revision: int | None = None,
         lock: txn.HeldLock | None = None,
+        idempotency_key: IdempotencyKey | None = None,
         timeout: float | None = None,
     ) -> bool:
         """Makes a key of any type expire after ``ttl`` seconds, and returns whether it exists.
 
         The conditions work as in :meth:`set`.
 
-        >>> await store.expire("colour", 3600)
+        >>> await kv.expire("colour", 3600)
         True
         """
-        return bool((await self._if(txn.expire(key, ttl), key, if_revision, lock, timeout)).results[0])
+        outcome = await self._if(txn.expire(key, ttl), if_revision, lock, idempotency_key, timeout)
+        return bool(outcome.results[0])
 
     async def persist(
         self,
@@ -205,27 +254,29 @@ class Store:
         *,
         if_revision: int | None = None,
         lock: txn.HeldLock | None = None,
+        idempotency_key: IdempotencyKey | None = None,
         timeout: float | None = None,
     ) -> bool:
         """Removes a key's expiry, and returns whether the key exists. The conditions work as in :meth:`set`.
 
-        >>> await store.persist("colour")
+        >>> await kv.persist("colour")
         True
         """
-        return bool((await self._if(txn.persist(key), key, if_revision, lock, timeout)).results[0])
+        outcome = await self._if(txn.persist(key), if_revision, lock, idempotency_key, timeout)
+        return bool(outcome.results[0])
 
     async def _if(
         self,
         do: txn.Operation,
-        key: Text,
         revision: int | None,
         lock: txn.HeldLock | None,
+        idempotency_key: IdempotencyKey | None,
         timeout: float | None,
     ) -> Outcome:
         when = [txn.held(lock)] if lock else []
         if revision is not None:
-            when.append(txn.compare(key, "revision", "==", revision))
-        outcome = await self.transact([do], when=when, timeout=timeout)
+            when.append(txn.compare(do.key, "revision", "==", revision))
+        outcome = await self.transact([do], when=when, idempotency_key=idempotency_key, timeout=timeout)
         if not outcome:
             raise error_of("CAS_FAILED", f"{do.key.decode(errors='replace')} is not at revision {revision}")
         return outcome
@@ -236,12 +287,13 @@ class Store:
         *,
         when: Iterable[txn.Condition] = (),
         otherwise: Iterable[txn.Operation] = (),
+        idempotency_key: IdempotencyKey | None = None,
         timeout: float | None = None,
     ) -> Outcome:
         """Atomically runs ``do`` if all conditions in ``when`` hold, and ``otherwise`` if not.
 
         >>> from zmesh import txn
-        >>> outcome = await store.transact(
+        >>> outcome = await kv.transact(
         ...     [txn.set("colour", "blue"), txn.add("changes")],
         ...     when=[txn.compare("colour", "value", "==", "green")],
         ...     otherwise=[txn.get("colour")],
@@ -251,10 +303,11 @@ class Store:
         """
         when, do, otherwise = tuple(when), tuple(do), tuple(otherwise)
         bound = _bound([item.cluster for item in when] + [item.cluster for item in do + otherwise])
-        log = self._node.log._native
-        operation = self._native.transact(log, when, do, otherwise, bound, timeout)
+        content = idempotency_key is None or [[_content(it) for it in branch] for branch in (do, otherwise)]
+        writer = self._writer(when, idempotency_key, content)
+        operation = writer.transact(self._node.log._native, when, do, otherwise, bound, timeout)
         revision, failed, rows, committed = await self._runtime.wait(operation)
-        results = [entry_of(row) if isinstance(row, tuple) else row for row in rows]
+        results = [_result(row) for row in rows]
         was_processed = committed is not None and committed.was_processed
         return Outcome(failed is None, Revision(*revision), results, failed, was_processed, committed)
 
@@ -272,7 +325,7 @@ class Store:
 
         A collection is one entry; see :attr:`Entry.kind`.
 
-        >>> async for entry in store.list("user/"):
+        >>> async for entry in kv.list("user/"):
         ...     print(entry.key, entry.text)
         """
         pages = self._native.list(prefix, limit, bool(reverse), bool(keys_only), revision, timeout)
@@ -281,7 +334,7 @@ class Store:
     async def count(self, prefix: Text = "", *, timeout: float | None = None) -> int:
         """Returns the number of keys with this prefix. A collection counts as one key.
 
-        >>> await store.count("user/")
+        >>> await kv.count("user/")
         2
         """
         return await self._runtime.wait(self._native.count(prefix, timeout))
@@ -304,12 +357,12 @@ class Store:
             history
         :param timeout: stop iterating after this many seconds without a change
 
-        >>> async with store.watch("user/") as changes:
+        >>> async with kv.watch("user/") as changes:
         ...     async for change in changes:
         ...         print(change.revision, change.key, change.value)
         """
-        only = None if key is None else _native.encoded(key)
-        return Watch(self, _native.encoded(prefix), only, after, bool(previous), timeout)
+        only = None if key is None else encoded(key)
+        return Watch(self, encoded(prefix), only, after, bool(previous), timeout)
 
     def lease(self, ttl: float = 10.0, *, timeout: float | None = None) -> Lease:
         """Returns a lease as a context manager. Keys attached to the lease are deleted when it ends.
@@ -318,8 +371,8 @@ class Store:
 
         :param ttl: seconds after which the lease expires if this program dies
 
-        >>> async with store.lease(ttl=10) as lease:
-        ...     await store.set("workers/7", "here", lease=lease)
+        >>> async with kv.lease(ttl=10) as lease:
+        ...     await kv.set("workers/7", "here", lease=lease)
         """
         return Lease(self, ttl, timeout)
 
@@ -332,10 +385,10 @@ class Store:
         :param ttl: seconds after which the lock is released if this program dies
         :param timeout: seconds to wait for the lock; 0 only tries, and `math.inf` waits indefinitely
 
-        >>> async with store.lock("nightly", timeout=60) as lock:
-        ...     await store.set("last-run", "today", lock=lock)
+        >>> async with kv.lock("nightly", timeout=60) as lock:
+        ...     await kv.set("last-run", "today", lock=lock)
         """
-        return Lock(self, lock_name, self._node.id, ttl, timeout)
+        return Lock(self, lock_name, None, ttl, timeout)
 
     def elect(self, election: str, value: Text, *, ttl: float = 10.0, timeout: float | None = None) -> Lock:
         """Returns a candidacy as a context manager, which is entered when this program is elected.
@@ -344,17 +397,17 @@ class Store:
 
         :param timeout: seconds to wait until elected; indefinitely by default
 
-        >>> async with store.elect("scheduler", "10.0.0.7:8080") as term:
-        ...     await store.set("schedule", "hourly", lock=term)
+        >>> async with kv.elect("scheduler", "10.0.0.7:8080") as term:
+        ...     await kv.set("schedule", "hourly", lock=term)
         """
-        return Lock(self, election, value, ttl, math.inf if timeout is None else timeout)
+        return Lock(self, election, encoded(value), ttl, math.inf if timeout is None else timeout)
 
     async def elected(self, election: str, *, timeout: float | None = None) -> Entry | None:
         """Returns the entry of an election's winner or a lock's holder, or None if there is none.
 
         Its `value` is what the winner published, and its `created` is the fencing token.
 
-        >>> await store.elected("scheduler")
+        >>> await kv.elected("scheduler")
         """
         row = await self._runtime.wait(self._native.elected(election, timeout))
         return row and entry_of(row)
@@ -366,6 +419,17 @@ def _listed(keys: Iterable[Text]) -> list[Text]:
     return list(keys)
 
 
+def _content(it: txn.Operation) -> object:
+    """What makes two operations the same write. A retry may have another lease, and another delivery."""
+    return it.kind, it.key, it.operand, it.previous, it.ttl, None if it.kind == "ack" else it.subject
+
+
+def _result(row: Any) -> Any:
+    if isinstance(row, list):
+        return [entry_of(it) for it in row]
+    return entry_of(row) if isinstance(row, tuple) else row
+
+
 def _bound(clusters: Iterable[str | None]) -> Revision | None:
     """Returns a revision of the one cluster that the arguments of a write belong to, if any."""
     bound = [Revision(0, cluster) for cluster in set(clusters) if cluster]
@@ -375,11 +439,11 @@ def _bound(clusters: Iterable[str | None]) -> Revision | None:
 
 
 class Watch(Stream[Change]):
-    """An iterator over changes to keys; see :meth:`Store.watch`."""
+    """An iterator over changes to keys; see :meth:`Kv.watch`."""
 
     def __init__(
         self,
-        store: Store,
+        store: Kv,
         prefix: bytes,
         key: bytes | None,
         after: int | None,

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 if TYPE_CHECKING:
-    from ._native import Source
+    from ._native import Job, Source
     from ._runtime import Runtime
 
 T = TypeVar("T")
 S = TypeVar("S")
+
+streaming: ContextVar[Job | None] = ContextVar("zmesh_stream", default=None)
+"""The job of the blocking generator that is running. Its iterations end when its caller leaves."""
 
 
 class Stream(Generic[T]):
@@ -26,7 +30,7 @@ class Stream(Generic[T]):
 
     async def __anext__(self) -> T:
         source = self._source or await self._begin()
-        row = await self._runtime.wait(source.next(self._timeout))
+        row = await self._runtime.wait(source.next(self._timeout, streaming.get()))
         if row is None:
             raise StopAsyncIteration
         return self._item(row)

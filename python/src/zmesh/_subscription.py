@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Literal, get_args
 
-from . import _native, _process
+from . import _native
 from ._stream import Stream
 
 if TYPE_CHECKING:
@@ -57,7 +57,7 @@ class Subscription(Stream[Publication]):
             raise ValueError(f"on_slow must be one of {get_args(OnSlow)}, not {options.on_slow!r}")
         super().__init__(timeout)
         self._node, self._runtime, self._options = node, node._runtime, options
-        self._is_closed, self._missed = False, 0
+        self._is_closed, self._missed, self._connection = False, 0, node._connection
 
     @property
     def missed(self) -> int:
@@ -74,7 +74,7 @@ class Subscription(Stream[Publication]):
     async def close(self) -> None:
         """Closes the subscription and ends iteration."""
         self._is_closed = True
-        if self._source and _process.is_open(self._node._native):
+        if self._source and self._connection.is_open:
             await self._runtime.wait(self._source.close())
 
     async def __anext__(self) -> Publication:
@@ -84,7 +84,8 @@ class Subscription(Stream[Publication]):
 
     async def _open(self) -> _native.Source[Any]:
         await self._node._started()
-        source = await self._runtime.wait(_native.subscribe(self._node._native, self._options))
+        self._connection = self._node._connection
+        source = await self._runtime.wait(_native.subscribe(self._connection.node, self._options))
         if self._is_closed:  # By another task, meanwhile.
             await self._runtime.wait(source.close())
         return source

@@ -7,18 +7,23 @@ Each class wraps its asyncio counterpart as ``_inner``, whose coroutines block i
 from __future__ import annotations
 
 import inspect
-from collections.abc import AsyncIterator, Coroutine
-from typing import Any, Callable, Generic, Protocol, TypeVar
+from collections.abc import AsyncIterator, Coroutine, Mapping
+from typing import TYPE_CHECKING, Any, Callable, Generic, Protocol, TypeVar
 
-from . import aio
+from . import _native, aio
 from ._documents import DocumentChange
 from ._entries import Change, Entry, Revision
 from ._group import GroupOptions
 from ._handlers import Handlers, Pool
+from ._node import UNCONVERTED, R
 from ._peers import Event
 from ._records import Record
 from ._runtime import Runtime, Threads, arguments_of, blocking, direct, plain, run, wrapping
+from ._settings import AllowList
 from ._subscription import Publication
+
+if TYPE_CHECKING:
+    from typing_extensions import TypeForm
 
 T = TypeVar("T")
 S = TypeVar("S")
@@ -104,8 +109,8 @@ class _Node(aio.Node):
     def _new_runtime(self) -> Runtime:
         return Threads()
 
-    def _new_handlers(self, workers: int) -> Handlers:
-        return Pool(self._native, self._allow, workers)
+    def _new_handlers(self, node: _native.Node, allow: AllowList | None) -> Handlers:
+        return Pool(node, allow, self._workers)
 
 
 class Node(_Entered[aio.Node]):
@@ -114,8 +119,10 @@ class Node(_Entered[aio.Node]):
     @arguments_of(aio.Node.__init__)
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         self._inner = _Node(*args, **kwargs)
-        self.store = Store(self._inner.store)
+        self.kv = Kv(self._inner.kv)
         """The key-value store."""
+        self.store = self.kv
+        """Another name for `kv`."""
         self.log = Log(self._inner.log)
         """The ordered, durable log."""
         self.outbox = Outbox(self._inner.outbox)
@@ -139,7 +146,6 @@ class Node(_Entered[aio.Node]):
         return self._inner.draining
 
     announced = blocking(aio.Node.announced)
-    call = blocking(aio.Node.call)
     close = blocking(aio.Node.close)
     counters = blocking(aio.Node.counters)
     drain = blocking(aio.Node.drain)
@@ -152,7 +158,6 @@ class Node(_Entered[aio.Node]):
     reachable = direct(aio.Node.reachable)
     request = blocking(aio.Node.request)
     serve = direct(aio.Node.serve)
-    stream = wrapping(aio.Node.stream, Replies[Any])
     subscribe = wrapping(aio.Node.subscribe, Subscription)
     tick = blocking(aio.Node.tick)
     tick_all = blocking(aio.Node.tick_all)
@@ -160,6 +165,37 @@ class Node(_Entered[aio.Node]):
     wait_for = blocking(aio.Node.wait_for)
     mirrors = blocking(aio.Node.mirrors)
     promote_mirrors = blocking(aio.Node.promote_mirrors)
+
+    # Type checkers cannot infer a reply's type through `blocking`.
+
+    def call(
+        self,
+        subject: str,
+        payload: Any = None,
+        *,
+        into: TypeForm[R] = UNCONVERTED,
+        headers: Mapping[str, str] | None = None,
+        timeout: float | None = None,
+        idempotent: bool = False,
+    ) -> R:
+        return run(
+            self._inner.call(
+                subject, payload, into=into, headers=headers, timeout=timeout, idempotent=idempotent
+            )
+        )
+
+    def stream(
+        self,
+        subject: str,
+        payload: Any = None,
+        *,
+        into: TypeForm[R] = UNCONVERTED,
+        headers: Mapping[str, str] | None = None,
+        timeout: float | None = None,
+    ) -> Replies[R]:
+        return Replies(self._inner.stream(subject, payload, into=into, headers=headers, timeout=timeout))
+
+    call.__doc__, stream.__doc__ = plain(aio.Node.call.__doc__), plain(aio.Node.stream.__doc__)
 
 
 class Watch(_Entered[aio.Watch]):
@@ -190,7 +226,7 @@ class Lease(_Entered[aio.Lease]):
         """Whether the lease is guaranteed to be alive, according to the local clock."""
         return self._inner.alive
 
-    end = blocking(aio.Lease.end)
+    revoke = end = blocking(aio.Lease.revoke)
 
 
 class Lock(_Entered[aio.Lock]):
@@ -221,29 +257,29 @@ class Lock(_Entered[aio.Lock]):
     wait_lost = blocking(aio.Lock.wait_lost)
 
 
-class Store(_Counterpart[aio.Store]):
-    __doc__ = plain(aio.Store.__doc__)
+class Kv(_Counterpart[aio.Kv]):
+    __doc__ = plain(aio.Kv.__doc__)
 
-    add = blocking(aio.Store.add)
-    clear = blocking(aio.Store.clear)
-    clear_many = blocking(aio.Store.clear_many)
-    count = blocking(aio.Store.count)
-    describe = blocking(aio.Store.describe)
-    describe_many = blocking(aio.Store.describe_many)
-    elect = wrapping(aio.Store.elect, Lock)
-    elected = blocking(aio.Store.elected)
-    entry = blocking(aio.Store.entry)
-    expire = blocking(aio.Store.expire)
-    get = blocking(aio.Store.get)
-    get_many = blocking(aio.Store.get_many)
-    lease = wrapping(aio.Store.lease, Lease)
-    list = wrapping(aio.Store.list, Steps[Entry])
-    lock = wrapping(aio.Store.lock, Lock)
-    persist = blocking(aio.Store.persist)
-    set = blocking(aio.Store.set)
-    set_many = blocking(aio.Store.set_many)
-    transact = blocking(aio.Store.transact)
-    watch = wrapping(aio.Store.watch, Watch)
+    add = blocking(aio.Kv.add)
+    clear = blocking(aio.Kv.clear)
+    clear_many = blocking(aio.Kv.clear_many)
+    count = blocking(aio.Kv.count)
+    describe = blocking(aio.Kv.describe)
+    describe_many = blocking(aio.Kv.describe_many)
+    elect = wrapping(aio.Kv.elect, Lock)
+    elected = blocking(aio.Kv.elected)
+    entry = blocking(aio.Kv.entry)
+    expire = blocking(aio.Kv.expire)
+    get = blocking(aio.Kv.get)
+    get_many = blocking(aio.Kv.get_many)
+    lease = wrapping(aio.Kv.lease, Lease)
+    list = wrapping(aio.Kv.list, Steps[Entry])
+    lock = wrapping(aio.Kv.lock, Lock)
+    persist = blocking(aio.Kv.persist)
+    set = blocking(aio.Kv.set)
+    set_many = blocking(aio.Kv.set_many)
+    transact = blocking(aio.Kv.transact)
+    watch = wrapping(aio.Kv.watch, Watch)
 
 
 class Delivery(_Entered[aio.Delivery]):
@@ -264,16 +300,23 @@ class Delivery(_Entered[aio.Delivery]):
         """Whether a transaction has acknowledged the record, or found that another one had."""
         return self._inner.processed
 
+    @property
+    def lost(self) -> bool:
+        """Whether another consumer may have received the unsettled record. The work on it should stop."""
+        return self._inner.lost
+
+    ack = done = blocking(aio.Delivery.ack)
     bury = blocking(aio.Delivery.bury)
-    done = blocking(aio.Delivery.done)
-    more_time = blocking(aio.Delivery.more_time)
+    extend = more_time = blocking(aio.Delivery.extend)
+    nack = blocking(aio.Delivery.nack)
     retry = blocking(aio.Delivery.retry)
+    wait_lost = blocking(aio.Delivery.wait_lost)
 
 
-class Member(_Entered[aio.Member]):
-    __doc__ = plain(aio.Member.__doc__)
+class Consumer(_Entered[aio.Consumer]):
+    __doc__ = plain(aio.Consumer.__doc__)
 
-    def __init__(self, inner: aio.Member) -> None:
+    def __init__(self, inner: aio.Consumer) -> None:
         super().__init__(inner)
         self._steps = Steps(inner)
 
@@ -282,7 +325,7 @@ class Member(_Entered[aio.Member]):
         """The options of the consumer group."""
         return self._inner.options
 
-    def __iter__(self) -> Member:
+    def __iter__(self) -> Consumer:
         return self
 
     def __next__(self) -> Delivery:
@@ -314,6 +357,7 @@ class Log(_Counterpart[aio.Log]):
     __doc__ = plain(aio.Log.__doc__)
 
     append = blocking(aio.Log.append)
+    append_batch = extend = blocking(aio.Log.append_batch)
     cancel = blocking(aio.Log.cancel)
     clear_cursor = blocking(aio.Log.clear_cursor)
     configure = blocking(aio.Log.configure)
@@ -326,8 +370,9 @@ class Log(_Counterpart[aio.Log]):
     delete = blocking(aio.Log.delete)
     delete_group = blocking(aio.Log.delete_group)
     drop_dead_letters = blocking(aio.Log.drop_dead_letters)
-    extend = blocking(aio.Log.extend)
-    join = wrapping(aio.Log.join, Member)
+    group_status = blocking(aio.Log.group_status)
+    groups = blocking(aio.Log.groups)
+    join = wrapping(aio.Log.join, Consumer)
     move_group = blocking(aio.Log.move_group)
     pause_group = blocking(aio.Log.pause_group)
     resume_group = blocking(aio.Log.resume_group)

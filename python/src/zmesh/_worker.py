@@ -42,7 +42,7 @@ class Worker:
         try:
             native = await self._runtime.wait(self._log._native.worker(*self._place, self._concurrency))
         except BaseException:
-            del self._log._members[self._place]
+            self._log._free_name(self._place)
             raise
         self._native = native
         self._servers = [self._runtime.spawn(self._serve(native)) for _ in range(self._concurrency)]
@@ -57,7 +57,7 @@ class Worker:
         finally:
             self._started().leave(0).cancel()
             self._native = None
-            del self._log._members[self._place]
+            self._log._free_name(self._place)
 
     async def wait(self) -> None:
         """Waits until the worker or its node has drained. Raises the error that ended it, if any."""

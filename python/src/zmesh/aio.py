@@ -8,20 +8,25 @@ It has the same names as `zmesh`, with coroutines instead of blocking functions:
 
 from ._calls import Replies
 from ._documents import Document, DocumentChanges, Documents
-from ._group import Delivery, Member
+from ._group import Consumer, Delivery
 from ._locks import Lease, Lock
 from ._log import Log, Tail
 from ._node import Node
 from ._outbox import Outbox
-from ._store import Store, Watch
+from ._store import Kv, Watch
 from ._subscription import Subscription
 from ._worker import Worker
 
+Member = Consumer
+Store = Kv
+
 __all__ = [
+    "Consumer",
     "Delivery",
     "Document",
     "DocumentChanges",
     "Documents",
+    "Kv",
     "Lease",
     "Lock",
     "Log",

@@ -14,9 +14,10 @@ no handler for math.sum (NO_HANDLER, nothing was done): register a handler there
 
 from __future__ import annotations
 
-from typing import Any, Literal, NamedTuple
+from typing import Any, Literal, NamedTuple, TypeVar
 
 Effect = Literal["none", "unknown", "applied"]
+_E = TypeVar("_E", bound=Exception)
 
 
 class Error(Exception):
@@ -58,7 +59,7 @@ class Error(Exception):
         return _restored, (type(self), self.args, self.__dict__)
 
 
-def _restored(kind: type[Error], args: tuple[Any, ...], state: dict[str, Any]) -> Error:
+def _restored(kind: type[_E], args: tuple[Any, ...], state: dict[str, Any]) -> _E:
     error = kind.__new__(kind, *args)
     error.__dict__.update(state)
     return error
@@ -101,8 +102,30 @@ class HandlerError(Exception):
         super().__init__(message)
         self.code = code
 
+    @classmethod
+    def refused(cls, message: str) -> HandlerError:
+        """Refuses a request for which the handler has changed nothing. The caller gets ``REFUSED``.
+
+        >>> raise HandlerError.refused("only billing may refund")
+        Traceback (most recent call last):
+        zmesh.errors.HandlerError: only billing may refund
+        """
+        return _restored(cls, (message,), {"code": number_of("REFUSED")})
+
+    @classmethod
+    def declined(cls, message: str) -> HandlerError:
+        """Leaves a call, for which the handler has changed nothing, to another node that serves the subject.
+
+        If every node declines, the caller gets ``NO_HANDLER``.
+
+        >>> raise HandlerError.declined("another shard has this account")
+        Traceback (most recent call last):
+        zmesh.errors.HandlerError: another shard has this account
+        """
+        return _restored(cls, (message,), {"code": number_of("NO_HANDLER")})
+
     def __reduce__(self) -> tuple[Any, ...]:
-        return type(self), (self.code, self.args[0])
+        return _restored, (type(self), self.args, self.__dict__)
 
 
 class _Code(NamedTuple):
@@ -127,7 +150,12 @@ CODES: dict[str, _Code] = {
     "INVALID_ENVELOPE": _Code(7, "none", False, "update the client, or report this"),
     "INVALID_SUBJECT": _Code(8, "none", False, "use dot-separated words, without a leading '_'"),
     "SHUTTING_DOWN": _Code(9, "none", True, "try another node, or retry after this one restarts"),
-    "REFUSED": _Code(10, "none", False, "ask an administrator for the access rule or role that it needs"),
+    "REFUSED": _Code(
+        10,
+        "none",
+        False,
+        "correct the call, or ask an administrator for the access rule or role that it needs",
+    ),
     "NODE_NOT_FOUND": _Code(
         11, "none", True, "check the node id and addresses, and that the node is running", Unreachable
     ),

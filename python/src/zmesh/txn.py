@@ -1,7 +1,7 @@
-"""Conditions and operations for transactions; see :meth:`zmesh.Store.transact`.
+"""Conditions and operations for transactions; see :meth:`zmesh.Kv.transact`.
 
 >>> from zmesh import txn
->>> store.transact(
+>>> kv.transact(
 ...     [txn.set("colour", "blue"), txn.add("changes", 1)],
 ...     when=[txn.compare("colour", "value", "==", "green")],
 ...     otherwise=[txn.get("colour")],
@@ -16,6 +16,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Literal, Protocol, get_args
 
+from . import _deprecated, _native
 from ._entries import Revision, Text
 from ._native import encoded
 
@@ -47,7 +48,7 @@ Number = Literal["created", "lease", "revision", "version"]
 Comparison = Literal["==", "!=", "<", ">"]
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, init=False)
 class Condition:
     """A condition of a transaction."""
 
@@ -58,8 +59,29 @@ class Condition:
     cluster: str | None = None
     """The cluster that its revision or token belongs to, if known."""
 
+    def __init__(
+        self,
+        kind: str | bytes = "",
+        key: Any = b"",
+        how: Comparison = "==",
+        operand: int | bytes = 0,
+        cluster: str | None = None,
+        *,
+        data: bytes | None = None,
+    ) -> None:
+        vars(self).update(kind=kind, key=key, how=how, operand=operand, cluster=cluster)
+        if data is not None or not isinstance(kind, str):
+            _deprecated.warn("Condition(data, cluster)")
+            vars(self).update(kind="encoded", key=b"", operand=data or kind, cluster=cluster or key or None)
 
-@dataclass(frozen=True)
+    @property
+    def data(self) -> bytes:
+        """Deprecated: the condition as the protocol encodes it."""
+        _deprecated.warn("Condition.data")
+        return _native.condition_data(self)
+
+
+@dataclass(frozen=True, init=False)
 class Operation:
     """An operation of a transaction."""
 
@@ -73,6 +95,34 @@ class Operation:
     """The cluster that its lease belongs to."""
     subject: object = None
     """The delivery to acknowledge, or the topic and the record to append."""
+
+    def __init__(
+        self,
+        kind: str | bytes = "",
+        key: Any = b"",
+        operand: int | bytes = 0,
+        previous: bool = False,
+        ttl: float | None = None,
+        lease: int | None = None,
+        cluster: str | None = None,
+        subject: object = None,
+        *,
+        data: bytes | None = None,
+    ) -> None:
+        vars(self).update(kind=kind, key=key, operand=operand, previous=previous)
+        vars(self).update(ttl=ttl, lease=lease, cluster=cluster, subject=subject)
+        if data is not None or not isinstance(kind, str):
+            _deprecated.warn("Operation(data, cluster)")
+            vars(self).update(kind="encoded", key=b"", operand=data or kind, cluster=cluster or key or None)
+
+    @property
+    def data(self) -> bytes:
+        """Deprecated: the operation as the protocol encodes it."""
+        _deprecated.warn("Operation.data")
+        data = _native.operation_data(self)
+        if data is None:
+            raise AttributeError("an operation on a TTL or on the log has no `data`")
+        return data
 
 
 def _checked(ttl: float) -> float:
@@ -192,3 +242,9 @@ def ack(job: _sync.Delivery | aio.Delivery) -> Operation:
     """
     delivery: Any = getattr(job, "_inner", job)
     return Operation("ack", b"", subject=delivery._native)
+
+
+def range_of(prefix: Text) -> bytes:
+    """Deprecated: returns the range of the keys with this prefix, as the protocol encodes it."""
+    _deprecated.warn("txn.range_of")
+    return _native.range_data(prefix)
