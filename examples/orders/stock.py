@@ -1,13 +1,12 @@
 """The stock, on a Python node."""
 
 import asyncio
-import os
 
 import zmesh.aio
 
 
 async def main() -> None:
-    node = zmesh.aio.Node(bind="tcp://127.0.0.1:0", connect=os.environ["ZMESH_PEERS"].split(","))
+    node = zmesh.aio.Node(bind="tcp://127.0.0.1:0")  # It connects to ZMESH_PEERS.
 
     @node.serve("stock.level")
     async def level(sender: zmesh.Peer, item: str) -> int:

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import contextlib
 import io
+import os
 import re
 import subprocess
 import sys
 from pathlib import Path
 from typing import Any
 
+import pytest
 from conftest import Cluster
 
 import zmesh
@@ -47,9 +49,14 @@ def test_api_and_error_examples_run(cluster: Cluster, node: zmesh.Node) -> None:
     assert run(PROGRAMS[2], cluster, node=node) == ""
 
 
-def test_guide_runs_as_one_program() -> None:
-    program = "\n".join(blocks(Path(__file__).parents[2] / "docs" / "guide" / "python.md"))
-    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60)
+@pytest.mark.parametrize(("page", "first"), [("python.md", 0), ("python-servers.md", 2)])
+def test_guide_runs_as_one_program(cluster: Cluster, page: str, first: int) -> None:
+    """test_servers.py runs the applications with which the second page begins."""
+    program = "\n".join(blocks(Path(__file__).parents[2] / "docs" / "guide" / page)[first:])
+    found = {"ZMESH_CONNECT": ",".join(cluster.addresses), "ZMESH_CLUSTER": cluster.name}
+    command = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", program]
+    variables = os.environ | found | {"ZMESH_REQUEST_TIMEOUT": "30s"}
+    done = subprocess.run(command, env=variables, capture_output=True, text=True, timeout=60)
     assert (done.returncode, done.stderr) == (0, "")
 
 
