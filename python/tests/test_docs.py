@@ -93,7 +93,7 @@ def test_examples_run(cluster: Cluster, names: dict[str, Any], monkeypatch: pyte
     monkeypatch.setattr(signal, "signal", lambda number, handler: None)
     begin = Stream.__init__
     monkeypatch.setattr(Stream, "__init__", lambda self, timeout: begin(self, timeout or 0.3))
-    for name, text in _texts():
+    for text, name in {text: name for name, text in _texts()}.items():  # Synonyms share their example.
         if ">>>" not in text:
             continue
         _prepare(names["node"], creates=name.startswith("Log.create"))
