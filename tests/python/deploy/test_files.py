@@ -2,6 +2,7 @@
 
 import os
 import re
+import shutil
 import signal
 import subprocess
 import tarfile
@@ -15,25 +16,49 @@ from machines import CHECKOUT, DEADLINE, DEPLOY, ZMESH, Image, blocks, run
 UNIT = (DEPLOY / "zmesh.service").read_text()
 
 
-def test_release_builds_a_reproducible_archive_for_each_target(tmp_path: Path) -> None:
-    cargo = tmp_path / "cargo"
-    # The last argument is the target. The binary records how it was built.
-    cargo.write_text(
-        '#!/bin/bash\necho cargo "$@" | install -D /dev/stdin "$CARGO_TARGET_DIR/${!#}/dist/zmesh"\n'
-    )
-    cargo.chmod(0o755)
+def test_release_builds_a_reproducible_archive_for_another_target(tmp_path: Path) -> None:
+    """.ci/packages tests the two targets that have all packages."""
+    target = "x86_64-unknown-linux-musl"
+    fakes = {
+        # The binary records how it was built.
+        "cargo": f'''[ "$1" = build ] || exec {shutil.which("cargo")} "${{@/%linux-musl/linux-gnu}}"
+            echo cargo "$@" | install -D /dev/stdin "$CARGO_TARGET_DIR/{target}/dist/zmesh"''',
+        "rustc": f'exec {shutil.which("rustc")} "${{@/%linux-musl/linux-gnu}}"',
+    }
+    for name, script in fakes.items():
+        (tmp_path / name).write_text(f"#!/bin/bash\n{script}\n")
+        (tmp_path / name).chmod(0o755)
     environment = {**os.environ, "PATH": f"{tmp_path}:{os.environ['PATH']}", "CARGO_TARGET_DIR": "built"}
-    sums = run(DEPLOY / "release", "one", "two", cwd=tmp_path, env=environment)
+    sums = run(DEPLOY / "release", target, cwd=tmp_path, env=environment)
     archives = tmp_path / "built/archives"
-    assert run("sha256sum", "--check", "SHA256SUMS", cwd=archives).count("OK") == 2
-    with tarfile.open(archives / f"zmesh-{VERSION}-two.tar.gz") as archive:
-        binary = archive.extractfile(f"zmesh-{VERSION}-two/zmesh")
-        assert binary and binary.read().decode() == f"{BUILD} --locked --target two\n"
-    again = run(DEPLOY / "release", "--out", "a b", "one", "two", cwd=tmp_path, env=environment, umask=0o077)
-    assert again == sums
+    assert run("sha256sum", "--check", "SHA256SUMS", cwd=archives).count("OK") == 1
+    with tarfile.open(archives / f"zmesh-{VERSION}-{target}.tar.gz") as archive:
+        binary = archive.extractfile(f"zmesh-{VERSION}-{target}/zmesh")
+        assert binary and binary.read().decode() == f"{BUILD} --locked --target {target}\n"
+    assert run(DEPLOY / "release", "--out", "a b", target, cwd=tmp_path, env=environment, umask=0o077) == sums
 
 
-@pytest.mark.parametrize("arguments", [["--binary"], ["--binary", "missing"], ["--binary", ZMESH, "a", "b"]])
+def test_release_names_every_missing_tool_before_it_builds(tmp_path: Path) -> None:
+    (tmp_path / "python3").symlink_to("/bin/false")
+    environment = {**os.environ, "PATH": f"{tmp_path}:{os.environ['PATH']}"}
+    command: list[str | Path] = [DEPLOY / "release", "--out", tmp_path / "out"]
+    done = subprocess.run(command, env=environment, capture_output=True, text=True)
+    assert done.returncode == 1 and not (tmp_path / "out").exists()
+    for tool in "wheel", "ziglang":
+        assert f"{tool}: pip install --requirement deploy/packages/requirements.txt" in done.stderr
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        ["--binary"],
+        ["--binary", "missing"],
+        ["--binary", ZMESH, "a", "b"],
+        ["--only", "rpm"],
+        ["--only", "deb", "aarch64-apple-darwin"],
+        ["--profile"],
+    ],
+)
 def test_release_writes_nothing_after_a_usage_error(tmp_path: Path, arguments: list[str]) -> None:
     done = subprocess.run([DEPLOY / "release", "--out", "out", *arguments], cwd=tmp_path, capture_output=True)
     assert done.returncode != 0 and done.stderr and not list(tmp_path.iterdir())
