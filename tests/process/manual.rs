@@ -65,6 +65,7 @@ pages! {
     guide_nats: "guide/nats.md",
     guide_outbox: "guide/outbox.md",
     guide_python: "guide/python.md",
+    guide_python_servers: "guide/python-servers.md",
     guide_python_state: "guide/python-state.md",
     guide_queues: "guide/queues.md",
     guide_redis: "guide/redis.md",

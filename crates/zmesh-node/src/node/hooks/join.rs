@@ -20,16 +20,19 @@ impl Node {
     }
 
     /// Answers the lookups of tokens that have one of these keys.
+    #[cfg_attr(not(feature = "replica"), allow(dead_code, reason = "only replicas use it"))]
     pub(crate) fn answer_lookups(&self, cluster_keys: Vec<KeyPair>) {
         self.handle.shared.with(|core, _| core.answer_lookups(cluster_keys));
     }
 
     /// The keys of the nodes that have dialed this one.
+    #[cfg_attr(not(feature = "replica"), allow(dead_code, reason = "only replicas use it"))]
     pub(crate) fn inbound_keys(&self) -> BTreeSet<PublicKey> {
         self.handle.shared.read(|core| core.authority().inbound_keys())
     }
 
     /// The entries of the allow-list that override the policy.
+    #[cfg_attr(not(feature = "replica"), allow(dead_code, reason = "only replicas use it"))]
     pub(crate) fn overrides(&self) -> AllowList {
         self.handle.shared.read(|core| core.authority().overrides())
     }
