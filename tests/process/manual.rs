@@ -10,7 +10,7 @@
 //! - `rust` blocks are doctests, and `rust,no_run` blocks need a cluster: see [`programs`].
 //!   `python` and `js` blocks are run by the suites in `tests/python`, and `text` blocks are
 //!   diagrams. `shell` and `shell-session` blocks need several machines, and are run by
-//!   `tests/python/deploy`. Any other block fails the test.
+//!   `tests/python/deploy` and `tests/python/packages`. Any other block fails the test.
 
 mod compiler;
 mod programs;
