@@ -1,6 +1,6 @@
 //! A set of keys in bounded memory. It may contain more keys than were inserted.
 //!
-//! The set consists of spans. When there are too many, the neighbours with the longest common prefix
+//! The set consists of spans. When there are too many, those in the most crowded part of the key space
 //! are joined, so `cache:1` and `cache:9` become one span long before `cache:9` and `counter:1` do.
 //!
 //! Pure. Invariant: the spans are sorted and disjoint.
@@ -68,7 +68,10 @@ fn join_nearest(spans: &mut Vec<[Key; 2]>) {
         let (before, after) = (spans[at - 1][1].bytes(), spans[at][0].bytes());
         before.iter().zip(after).take_while(|(one, other)| one == other).count()
     };
-    let gaps = Vec::from_iter((1..spans.len()).map(|at| (Reverse(shared(at)), at)));
+    let shared = Vec::from_iter((1..spans.len()).map(shared));
+    let mut crowding = Vec::with_capacity(shared.len());
+    measure_crowding(&shared, 1, &mut crowding);
+    let gaps = Vec::from_iter(crowding.into_iter().map(Reverse).zip(0..));
     let narrowest_open = *gaps.clone().select_nth_unstable(spans.len() / 4).1;
     let mut gaps = gaps.into_iter();
     spans.dedup_by(|[_, last], [_, joined]| {
@@ -80,6 +83,19 @@ fn join_nearest(spans: &mut Vec<[Key; 2]>) {
     });
 }
 
+/// Rates each gap, given how many bytes its two sides share. In a trie of the spans, the rating is the
+/// product of the numbers of branches down to the gap. The shared length would not do: it favours the
+/// hashes under `s:` over the few names under `myapp:`.
+fn measure_crowding(shared: &[usize], above: u64, crowding: &mut Vec<u64>) {
+    let Some(least) = shared.iter().min() else { return };
+    let branches = || shared.split(|bytes| bytes == least);
+    let own = above.saturating_mul(branches().count() as u64);
+    for (number, branch) in branches().enumerate() {
+        crowding.extend((number > 0).then_some(own));
+        measure_crowding(branch, own, crowding);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -87,10 +103,12 @@ mod tests {
     #[test]
     fn busy_prefixes_do_not_cover_their_neighbours() {
         let mut random = fastrand::Rng::with_seed(1);
-        let keys = Vec::from_iter((0..30_000).map(|number| match number % 4 {
+        let keys = Vec::from_iter((0..30_000).map(|number| match number % 6 {
             0 => format!("cache:{number}"),
             1 => format!("counter:{}", random.u32(..)),
-            2 => format!("tenants/{}/cache/{number}", number % 100),
+            2 => format!("tenants/{}/cache/{number}", random.u8(..8)),
+            3 => format!("myapp:{}:{number}", ["cache", "queue"][random.usize(..2)]),
+            4 => format!("s:{:x}", random.u128(..)),
             _ => format!("{:x}", random.u128(..)),
         }));
         let mut set = KeySpans::default();
@@ -98,9 +116,10 @@ mod tests {
         assert!(set.spans().len() <= REDIS_KEY_SPANS);
         assert!(keys.iter().all(|key| set.contains(key.as_bytes())));
         assert_eq!(KeySpans::of(set.spans().to_vec()).as_ref(), Some(&set));
-        for (prefix, overlaps) in [("config/", false), ("tenants/41/config", false), ("co", true)] {
-            assert_eq!(set.overlaps(&KeyRange::prefix(prefix)), overlaps, "{prefix}");
+        for prefix in ["config/", "myapp:config:", "tenants/4/config"] {
+            assert!(!set.overlaps(&KeyRange::prefix(prefix)), "{prefix}");
         }
+        assert!(set.overlaps(&KeyRange::prefix("co")));
     }
 
     #[test]

@@ -51,7 +51,8 @@ fn flush_of_another_database_leaves_it_too() {
     let mut world = with_history(100);
     let [old, _] = ["old", "new"].map(|value| put(&mut world, "config/a", value));
     world.redis(&format!("select 1; mset {}", numbers(0..10_000)));
-    assert_eq!(world.redis("select 1; flushdb; dbsize"), "+OK +OK :0");
+    world.redis("select 1; flushdb");
+    assert_eq!(world.redis("select 1; dbsize"), "+OK :0");
     assert_eq!(value_at(&world, "config/a", old).unwrap(), ["old"]);
 }
 
