@@ -58,6 +58,7 @@ mod key;
 mod keyspace;
 mod leases;
 mod legacy;
+mod lens;
 mod loading;
 mod merge;
 mod meter;

@@ -12,8 +12,8 @@
 
 use std::iter::once;
 
-use super::events::Lens;
 use super::history::HistoryEvent;
+use super::lens::Lens;
 use super::spans::KeySpans;
 use super::version::Version;
 use crate::cow::Queue;

@@ -14,6 +14,7 @@ use super::super::command::{
 };
 use super::archive::ArchivedChange;
 use super::history;
+use super::lens::Lens;
 use super::pages::{ENTRY_BYTES, limits};
 use super::store::KeyStore;
 use super::version::Version;
@@ -22,17 +23,6 @@ use crate::kv::layout::{Header, Pack, ROW_BYTES_MAX, Row, header_row, header_row
 
 /// Maximum changes scanned for a page of events.
 const SCANNED_MAX: usize = 4_096;
-
-/// What a query is about.
-#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(super) enum Lens {
-    /// The rows in a range.
-    Rows,
-    /// The logical keys in a range.
-    Keys,
-    /// The rows that hold the keys in a range.
-    RowsOfKeys,
-}
 
 /// A revision, and the ids of the collections of a range whose headers it has changed.
 pub(super) type RowOwners = (u64, BTreeSet<u64>);
@@ -301,17 +291,6 @@ impl KeyStore {
         let first = self.events.position_of(event.revision());
         let ordinal = u32::try_from(number - first).unwrap_or(u32::MAX);
         Position { revision: event.revision(), ordinal }
-    }
-}
-
-impl Lens {
-    /// Whether a change of this row can concern a query for the range.
-    pub(super) fn may_match(self, range: &KeyRange, name: &[u8]) -> bool {
-        match (self, Row::of(name)) {
-            (Self::Rows, _) => range.contains(name),
-            (Self::RowsOfKeys, Row::Element { .. } | Row::Trim { .. }) => true,
-            (Self::Keys | Self::RowsOfKeys, row) => row.key().is_some_and(|it| range.contains(it)),
-        }
     }
 }
 

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 
-use super::events::Lens;
+use super::lens::Lens;
 use super::moment::Moment;
 use super::outbox::processed;
 use super::pages::ENTRY_BYTES;

@@ -9,7 +9,7 @@ use zmesh_protocol::access::Ranges;
 
 use super::KvMachine;
 use super::draft::RowChanges;
-use super::events::Lens;
+use super::lens::Lens;
 use super::meter::{collection, name};
 use super::notifications;
 use super::view::KeyView;

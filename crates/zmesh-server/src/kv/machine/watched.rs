@@ -13,7 +13,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 
-use super::events::{Lens, RowOwners, size};
+use super::events::{RowOwners, size};
+use super::lens::Lens;
 use super::store::KeyStore;
 use crate::kv::command::{Event, EventQuery, Events, KeyRange, PAGE_BYTES_MAX, Position};
 use crate::kv::layout::Row;

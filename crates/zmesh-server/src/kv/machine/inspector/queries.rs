@@ -9,7 +9,7 @@ use bytes::Bytes;
 use zmesh_protocol::access::Verb::{Append, Consume, Manage, Read};
 use zmesh_protocol::access::{Denied, Ranges};
 
-use super::super::events::Lens;
+use super::super::lens::Lens;
 use super::super::queries::Unwrapped;
 use super::super::redis::batch::RedisBatch;
 use super::RightsCheck;
