@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use pyo3::prelude::*;
-use tokio::runtime::{Builder, EnterGuard, Runtime};
+use tokio::runtime::{Builder, EnterGuard, Handle, Runtime};
 use tokio::sync::Notify;
 use zmesh::ErrorCode;
 
@@ -65,8 +65,18 @@ impl Engine {
     }
 
     /// Makes the runtime the current one of this thread, for timers and for spawning tasks.
-    pub(crate) fn enter(&self) -> EnterGuard<'_> {
-        self.runtime.enter()
+    pub(crate) fn enter(&self) -> Option<EnterGuard<'_>> {
+        has_thread_locals().then(|| self.runtime.enter())
+    }
+
+    /// Waits while the background thread runs `future`. Returns `None` if that panics.
+    pub(crate) fn delegate<T: Send + 'static>(
+        &self,
+        future: impl Future<Output = T> + Send + 'static,
+    ) -> Option<T> {
+        let (sender, receiver) = std::sync::mpsc::channel();
+        self.runtime.spawn(async move { drop(sender.send(future.await)) });
+        receiver.recv().ok()
     }
 
     /// Runs the runtime on this thread until `future` is complete, which must be soon. Of several
@@ -114,6 +124,12 @@ impl Engine {
             self.is_standing_by.store(false, Ordering::SeqCst);
         }
     }
+}
+
+/// Whether this thread can still enter a runtime. uWSGI finalizes Python from C's `exit`, which has
+/// destroyed the thread's variables before the exit handlers of Python run.
+pub(crate) fn has_thread_locals() -> bool {
+    !Handle::try_current().is_err_and(|error| error.is_thread_local_destroyed())
 }
 
 /// Ends a loan, also after a panic.
@@ -165,7 +181,7 @@ impl<T> Owned<T> {
 impl<T> Drop for Owned<T> {
     fn drop(&mut self) {
         let value = self.value.take();
-        if self.engine.check().is_err() {
+        if self.engine.check().is_err() || !has_thread_locals() {
             return std::mem::forget(value);
         }
         let _entered = self.engine.enter();

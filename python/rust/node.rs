@@ -80,7 +80,7 @@ impl Node {
     fn new(py: Python<'_>, settings: Settings, allow: Option<&str>) -> PyResult<Self> {
         let (engine, builder) = (Engine::current(py)?, settings.builder(allow)?);
         let timeout = timing(&builder).1.as_secs_f64();
-        let started = py.detach(|| {
+        let started = crate::callback::detach(py, || {
             let _entered = engine.enter();
             builder.start()
         });

@@ -17,7 +17,8 @@ use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::PyRuntimeError;
 use pyo3::prelude::*;
 
-use crate::engine::{Engine, Owned};
+use crate::callback;
+use crate::engine::{Engine, Owned, has_thread_locals};
 use crate::error::Failure;
 use crate::wakeups::Wakeups;
 
@@ -87,8 +88,13 @@ impl Operation {
     fn wait(&self, py: Python<'_>, runs_signals: bool) -> PyResult<Py<PyAny>> {
         let mut pending = self.take()?;
         let engine = pending.engine();
+        engine.check()?;
+        let Some(waker) = UNPARK.try_with(Waker::clone).ok().filter(|_| has_thread_locals()) else {
+            let future = async move { Some(pending.get_mut().ok()?.await) };
+            let output = callback::detach(py, || engine.delegate(future)).flatten();
+            return output.ok_or_else(Failure::stopped)?(py);
+        };
         let future = pending.get_mut()?;
-        let waker = UNPARK.with(Waker::clone);
         let mut poll = |context: &mut Context<'_>| {
             let _entered = engine.enter();
             future.as_mut().poll(context)
@@ -114,7 +120,7 @@ impl Operation {
             poll(&mut context)
         };
         loop {
-            let polled = py.detach(|| {
+            let polled = callback::detach(py, || {
                 loop {
                     let polled = step();
                     if polled.is_ready() || runs_signals {

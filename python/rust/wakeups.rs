@@ -45,7 +45,7 @@ impl Wakeups {
     fn take(&self, py: Python<'_>) -> PyResult<Vec<u64>> {
         let read = || (&self.0.reader).read_exact(&mut [0]);
         let is_empty = self.0.tokens.lock().is_empty();
-        if is_empty { py.detach(read) } else { read() }?;
+        if is_empty { crate::callback::detach(py, read) } else { read() }?;
         Ok(std::mem::take(&mut self.0.tokens.lock()))
     }
 

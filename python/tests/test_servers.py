@@ -86,9 +86,11 @@ def variables(cluster: Cluster) -> dict[str, str]:
 @pytest.mark.parametrize(
     "options", ["", "--lazy-apps", "--enable-threads --threads 3", "--enable-threads --lazy-apps"]
 )
-def test_uwsgi(options: str, tmp_path: Path, variables: dict[str, str]) -> None:
+def test_uwsgi(options: str, tmp_path: Path, variables: dict[str, str], node: zmesh.Node) -> None:
+    """Its exit hook runs after C's `exit` has destroyed the variables of the thread."""
     variables["APP_HANDLER"] = "yes" if "--enable-threads" in options else "no"
     check(replies_of(f"{UWSGI} {options}", "wsgi_app", tmp_path, variables))
+    assert node.kv.get(f"{variables['APP_KEY']}/exits")
 
 
 @pytest.mark.parametrize(

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+import importlib
 import json
 import os
 from typing import Any
@@ -16,6 +18,15 @@ lock = node.kv.lock(KEY)
 
 if HAS_HANDLER:
     node.serve(KEY)(lambda sender, count: count + 1)
+
+
+def leave() -> None:
+    node.kv.add(f"{KEY}/exits")
+    node.drain()
+
+
+with contextlib.suppress(ImportError):
+    importlib.import_module("uwsgi").atexit = leave  # type: ignore[attr-defined]
 
 
 def increment() -> dict[str, Any]:
