@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import date
 from decimal import Decimal
-from typing import Annotated, Any, NamedTuple, NewType, Optional
+from typing import Annotated, Any, Final, NamedTuple, NewType, Optional
 
 import annotated_types
 import pydantic
@@ -34,6 +34,12 @@ class Transfer:
 @dataclass
 class Refund:
     cents: int = Field(gt=0)
+
+
+@dataclass
+class Page:
+    number: Final[int]
+    size: int = Field(default=20, le=100)
 
 
 @pydantic.dataclasses.dataclass
@@ -87,6 +93,7 @@ def serve(node: zmesh.Node, kind: Any, handled: list[Any]) -> str:
         (dict[PositiveInt, str], {1: "a"}, {0: "a"}),
         (Transfer, Transfer(5), Transfer(-5)),
         (Refund, Refund(5), Refund(-5)),
+        (Refund, Refund(5), {}),
         (Pair, Pair(1), Pair(0)),
         (Tag, {"name": "a"}, {"name": "A"}),
         (Annotated[list[Item], Field(max_length=1)], [Item(name="a")], [Item(name="a")] * 2),
@@ -105,6 +112,16 @@ def test_limit_is_enforced(shop: zmesh.Node, kind: Any, within: object, beyond: 
     with pytest.raises(zmesh.Error, match="INVALID_PAYLOAD"):
         shop.call(subject, beyond)
     assert handled == [within]
+
+
+def test_field_as_a_default_value_is_a_limit_and_no_value(shop: zmesh.Node) -> None:
+    @shop.serve("positive")
+    def positive(sender: zmesh.Peer, number: int = Field(gt=0)) -> dict[str, int]:
+        return {"number": number}
+
+    assert shop.call("positive", 1, into=Page) == Page(1, 20)
+    with pytest.raises(zmesh.Error, match="INVALID_PAYLOAD"):
+        shop.call("positive", -1)
 
 
 def test_each_validator_runs_once_on_what_it_expects(shop: zmesh.Node) -> None:

@@ -16,7 +16,7 @@ from decimal import Decimal
 from typing import Any, Callable, Literal, get_args, get_origin
 
 from ._hints import UNIONS, annotated, bare, is_record, metadata, resolved
-from ._limits import checked_fields, has_limits, limited_parts
+from ._limits import checked_fields, field_defaults, has_limits, is_field, limited_parts
 from ._matching import closest, is_sent_as
 from ._models import Models, input_paths, parses
 from ._payload import Raw
@@ -43,16 +43,16 @@ def payload_annotation(handler: Callable[..., Any]) -> Any:
     except TypeError:
         raise TypeError(f"{handler!r} must accept two arguments: the sender and the payload") from None
     parameters = list(signature.parameters.values())
-    annotation = parameters[min(1, len(parameters) - 1)].annotation
-    if annotation is inspect.Parameter.empty:
+    payload = parameters[min(1, len(parameters) - 1)]
+    annotation = Any if payload.annotation is inspect.Parameter.empty else payload.annotation
+    if annotation is Any and not is_field(payload.default):
         return Any
     function = inspect.unwrap(handler)
     while isinstance(function, functools.partial):
         function = function.func
     names = getattr(function, "__globals__", None) or vars(sys.modules[function.__module__])
-    return resolved(types.SimpleNamespace(__annotations__={"payload": annotation}), names, extras=True)[
-        "payload"
-    ]
+    hints = resolved(types.SimpleNamespace(__annotations__={"payload": annotation}), names, extras=True)
+    return annotated(hints["payload"], [payload.default]) if is_field(payload.default) else hints["payload"]
 
 
 def is_bytes(annotation: Any) -> bool:
@@ -168,14 +168,21 @@ def _record(annotation: Any) -> Reader:
     aliases = {
         name: input_paths(name, it)[0][0] for name, it in getattr(kind, "__pydantic_fields__", {}).items()
     }
+    defaults = field_defaults(kind)
+    required = {
+        *getattr(kind, "__required_keys__", ()),
+        *(it for it in defaults if defaults[it].is_required()),
+    }
 
     def read(value: Any) -> Any:
         if type(value) is list and len(value) == len(hints):
             value = dict(zip(hints, value))
         _fitting(value, type(value) is dict, kind.__name__)
         fields = {name: _at(name, reader_of(name), value[name]) for name in hints if name in value}
-        if missing := getattr(kind, "__required_keys__", frozenset[str]()) - fields.keys():
+        if missing := required - fields.keys():
             raise ValueError(f"{kind.__name__} lacks {', '.join(sorted(missing))}")
+        for name in defaults.keys() - fields.keys():
+            fields[name] = defaults[name].get_default(call_default_factory=True)
         later = {name: fields.pop(name) for name in assigned if name in fields}
         if aliases:
             fields = {aliases.get(name, name): item for name, item in fields.items()}

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from typing import Any, Union, get_args, get_origin
 
 UNIONS = (Union, getattr(types, "UnionType", Union))
-_QUALIFIERS = ("NotRequired", "ReadOnly", "Required")
+_QUALIFIERS = ("Final", "NotRequired", "ReadOnly", "Required")
 
 
 def resolved(owner: Any, names: dict[str, Any] | None = None, *, extras: bool = False) -> dict[str, Any]:

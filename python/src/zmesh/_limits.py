@@ -7,6 +7,7 @@ Any other metadata is meant for other tools, and is ignored.
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 from collections.abc import Iterator
 from typing import Any, get_args, get_origin
 
@@ -55,7 +56,18 @@ def checked_fields(record: Any) -> dict[str, Any]:
     if hasattr(kind, "__pydantic_fields__"):
         return field_types(record)
     hints = field_types(record, extras=True)
-    for name, field in getattr(kind, "__dataclass_fields__", {}).items():
-        if name in hints and type(field.default).__module__ == "pydantic.fields":
-            hints[name] = annotated(hints[name], [field.default])
+    for name, field in field_defaults(kind).items():
+        hints[name] = annotated(hints[name], [field])
     return hints
+
+
+def field_defaults(kind: Any) -> dict[str, Any]:
+    """Returns the `Field` objects that a plain dataclass would take for default values."""
+    if not dataclasses.is_dataclass(kind) or hasattr(kind, "__pydantic_fields__"):
+        return {}
+    return {it.name: it.default for it in dataclasses.fields(kind) if is_field(it.default)}
+
+
+def is_field(default: object) -> bool:
+    """Whether a default value is a `Field` of pydantic."""
+    return type(default).__module__ == "pydantic.fields"
