@@ -6,6 +6,7 @@ import contextlib
 import json
 import os
 import signal
+import socket
 import subprocess
 import time
 from collections.abc import Iterator
@@ -24,7 +25,11 @@ class Cluster:
 
     def __init__(self, folder: Path, name: str) -> None:
         self.folder, self.name = folder, name
-        self.start()
+        # A new cluster takes the default ports unless one is in use, and the tutorial needs those.
+        with contextlib.ExitStack() as stack:
+            with contextlib.suppress(OSError):
+                stack.enter_context(socket.create_server(("127.0.0.1", 7700)))
+            self.start()
 
     def run(self, *words: str, check: bool = True) -> list[Any]:
         """Runs a CLI command and returns the JSON objects that it prints."""
