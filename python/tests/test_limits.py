@@ -39,7 +39,11 @@ class Refund:
 @dataclass
 class Page:
     number: Final[int]
-    size: int = Field(default=20, le=100)
+    size: int = Field(default=20, le=100, alias="pageSize")
+
+
+class Span(NamedTuple):
+    days: int = Field(default=1, gt=0)
 
 
 @pydantic.dataclasses.dataclass
@@ -94,6 +98,8 @@ def serve(node: zmesh.Node, kind: Any, handled: list[Any]) -> str:
         (Transfer, Transfer(5), Transfer(-5)),
         (Refund, Refund(5), Refund(-5)),
         (Refund, Refund(5), {}),
+        (Span, Span(1), Span(0)),
+        (Page, Page(1, 2), {"number": 1, "pageSize": 101}),
         (Pair, Pair(1), Pair(0)),
         (Tag, {"name": "a"}, {"name": "A"}),
         (Annotated[list[Item], Field(max_length=1)], [Item(name="a")], [Item(name="a")] * 2),

@@ -178,6 +178,9 @@ def _record(annotation: Any) -> Reader:
         if type(value) is list and len(value) == len(hints):
             value = dict(zip(hints, value))
         _fitting(value, type(value) is dict, kind.__name__)
+        value = value | {
+            name: value[it.alias] for name, it in defaults.items() if it.alias and it.alias in value
+        }
         fields = {name: _at(name, reader_of(name), value[name]) for name in hints if name in value}
         if missing := required - fields.keys():
             raise ValueError(f"{kind.__name__} lacks {', '.join(sorted(missing))}")

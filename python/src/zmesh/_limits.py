@@ -62,10 +62,11 @@ def checked_fields(record: Any) -> dict[str, Any]:
 
 
 def field_defaults(kind: Any) -> dict[str, Any]:
-    """Returns the `Field` objects that a plain dataclass would take for default values."""
-    if not dataclasses.is_dataclass(kind) or hasattr(kind, "__pydantic_fields__"):
-        return {}
-    return {it.name: it.default for it in dataclasses.fields(kind) if is_field(it.default)}
+    """Returns the `Field` objects that a plain dataclass or a named tuple would take for default values."""
+    defaults = getattr(kind, "_field_defaults", {})
+    if dataclasses.is_dataclass(kind) and not hasattr(kind, "__pydantic_fields__"):
+        defaults = {it.name: it.default for it in dataclasses.fields(kind)}
+    return {name: default for name, default in defaults.items() if is_field(default)}
 
 
 def is_field(default: object) -> bool:
