@@ -44,9 +44,11 @@ impl Archive {
         Self { redis_keys, first, ..Self::default() }
     }
 
-    /// Stops archiving the key of a version that a Redis client wrote, or that has elements.
+    /// Stops archiving the key of a version that a Redis client wrote, or that has elements. A
+    /// deletion does not count, or one `FLUSHDB` would make all keys Redis keys for good.
     pub(super) fn observe(&mut self, version: &Version, is_of_redis: bool) {
         if (is_of_redis || has_elements(version))
+            && !version.is_clear()
             && let Some(name) = name_of(version.key())
         {
             self.redis_keys.insert(name);

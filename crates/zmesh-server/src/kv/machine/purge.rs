@@ -52,6 +52,10 @@ impl KvMachine {
             let part: Vec<Bytes> = part.take(PART_KEYS).map(Bytes::copy_from_slice).collect();
             let Some(last) = part.last() else { return };
             rest.start = last.clone();
+            // These deletions would displace the archive, and have no ordinals across the parts.
+            if let Some(archive) = self.store.archive.as_mut().filter(|_| self.is_redis_commit) {
+                part.iter().for_each(|key| archive.redis_keys.insert(key));
+            }
             let mut keys = self.keyspace(&moment, DraftAccess::Upkeep);
             for key in &part {
                 keys.delete(key);

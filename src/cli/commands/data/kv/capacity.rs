@@ -172,7 +172,10 @@ async fn discard_history(
         store.read(store.kv().state()).await?;
     let keep = args.revision.unwrap_or(latest).min(latest);
     let effect = match (keep <= first, keep == latest) {
-        (true, _) => format!("discards nothing: the history starts at revision {first}"),
+        (true, _) => format!(
+            "discards only what was kept beside Redis traffic up to revision {keep}, if anything: the \
+             history of all keys starts at revision {first}"
+        ),
         (false, true) => format!("discards the whole history, {history_changes} changes"),
         (false, false) => format!("discards the history from revision {first} up to {keep}"),
     };

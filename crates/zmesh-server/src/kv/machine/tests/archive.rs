@@ -53,7 +53,20 @@ fn flush_of_another_database_leaves_it_too() {
     world.redis(&format!("select 1; mset {}", numbers(0..10_000)));
     world.redis("select 1; flushdb");
     assert_eq!(world.redis("select 1; dbsize"), "+OK :0");
+    world.restore();
     assert_eq!(value_at(&world, "config/a", old).unwrap(), ["old"]);
+}
+
+#[test]
+fn key_that_a_flush_has_deleted_keeps_its_history() {
+    let mut world = with_history(100);
+    let old = put(&mut world, "config/a", "old");
+    world.redis("flushdb");
+    let flushed = world.index;
+    put(&mut world, "config/a", "new");
+    flood(&mut world, 100);
+    assert_eq!(value_at(&world, "config/a", old).unwrap(), ["old"]);
+    assert_eq!(value_at(&world, "config/a", flushed), Ok(Vec::new()));
 }
 
 #[test]
@@ -112,6 +125,7 @@ fn run(world: &mut Timed, action: u8, key: usize) {
         17..19 => drop(world.settle()),
         19 => world.restore(),
         20 => drop(world.redis("del dump; rpush dump x")),
+        21 => drop(world.redis(&format!("del {key} {other}"))),
         _ => flood(world, 6),
     }
 }
