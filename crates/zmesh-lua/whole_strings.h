@@ -3,7 +3,7 @@
  *
  * The hash function in lstring.c declares the distance between the hashed bytes as `step`, and uses it
  * twice. This makes both uses 1. A further use would not compile. */
-#if defined(lstring_c) && LUA_VERSION_NUM == 501
+#ifdef lstring_c
 #define STEP_0 unused_step
 #define STEP_1 1
 #define STEP_2 1
