@@ -142,19 +142,19 @@ process.join()
 @pytest.mark.parametrize(
     "install",
     [
-        "signal.signal(15, told); node.drain_on_signal()",
-        "signal.signal(15, functools.partial(told)); node.drain_on_signal(); node.drain_on_signal()",
-        "node.drain_on_signal(); ours = signal.signal(15, lambda *given: (ours(*given), told()))",
+        "signal.signal(15, report); node.drain_on_signal()",
+        "signal.signal(15, functools.partial(report)); node.drain_on_signal(); node.drain_on_signal()",
+        "node.drain_on_signal(); ours = signal.signal(15, lambda *given: (ours(*given), report()))",
     ],
 )
 def test_handler_of_the_program_runs_once_beside_the_drain(install: str) -> None:
     program = f"""
 import functools, signal, zmesh
 node = zmesh.Node(bind="{ANY_PORT}")
-told = lambda *_: print("told", node.draining)
+report = lambda *_: print("report", node.draining)
 {install}
 signal.raise_signal(15)
 node.wait_closed()
 signal.raise_signal(15)
 """
-    assert output_of(program) == "told True\n" * 2
+    assert output_of(program) == "report True\n" * 2
