@@ -17,24 +17,20 @@
 //! reused.
 
 use std::collections::BTreeMap;
-use std::io::Read;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::applied_log::AppliedLog;
-use super::inspection::Inspector;
-use super::machine::{Alarm, Effects, Image, InvalidSnapshot, Machine};
+use super::machine::{Alarm, Effects, Machine};
 use super::owner;
-use super::preparation::{Attempt, Preparer, Stage};
-use super::stamp::{Logged, Stamp};
+use super::preparation::Stage;
 use super::submission::{
-    self, CommandId, IDLE_MAX, IDLE_MIN, Inquiry, NUMBER_MAX, Outcome, SessionError, Submission,
+    self, CommandId, IDLE_MAX, IDLE_MIN, Inquiry, Outcome, SessionError, Submission,
 };
-use crate::account::{DiskUse, Footprint, Growth, Horizon, StatePart};
 use crate::feature::Feature;
 
+mod forwarding;
 mod inner_log;
 mod names;
 mod responses;
@@ -42,16 +38,10 @@ mod retention;
 mod session;
 mod snapshot;
 
-use inner_log::InnerLog;
-use names::{KEY_BYTES, NameCache, NameLimits, NamedResult};
+use names::{NameCache, NameLimits, NamedResult};
 use responses::{KeptResponse, ResponseCache};
-use retention::Retain;
 use session::{CachedResponse, ClientSession, Fingerprint, session_timer_id};
 
-/// How far a [leap](Machine::leap) raises the assigned numbers: more than a cluster uses in years.
-const LEAP: u64 = 1 << 40;
-/// The size of a submission without its command.
-const ENVELOPE_BYTES_MAX: usize = 25 + owner::PREFIX_BYTES;
 /// The largest response of a named command that is copied.
 const COPIED_BYTES_MAX: usize = 1_024;
 
@@ -434,264 +424,6 @@ impl<M: Machine> Sessions<M> {
             }
         }
         response
-    }
-}
-
-// A method that is left out would silently get the default instead of the inner machine's.
-#[deny(clippy::missing_trait_methods)]
-impl<M: Machine> Machine for Sessions<M> {
-    fn apply(&mut self, index: u64, command: &Bytes, effects: &mut Effects) -> Bytes {
-        if let Some((stamp, submission)) = Stamp::detach(command) {
-            if !effects.has(Feature::LogTime) {
-                // Respond exactly like builds that do not support stamps.
-                self.skip(index, command);
-                return Outcome::Refused(SessionError::Malformed).encode();
-            }
-            self.with_inner(effects, |inner, effects| inner.advance(stamp, effects));
-            if submission.is_empty() {
-                self.with_inner(effects, |inner, effects| inner.tick(index, effects));
-                return Outcome::Done { index, response: Bytes::new() }.encode();
-            }
-        }
-        if let Some(retain) =
-            Retain::decode(command).filter(|_| effects.has(Feature::RetryRetention))
-        {
-            self.retain(retain);
-            return Outcome::Done { index, response: Bytes::new() }.encode();
-        }
-        let (owner, _) = owner::detach(command);
-        let outcome = match Submission::decode(command) {
-            // Respond exactly like builds that do not support owners.
-            Ok(_) if owner.is_some() && !effects.has(Feature::Permissions) => {
-                self.skip(index, command);
-                Outcome::Refused(SessionError::Malformed)
-            }
-            Ok(submission) => self.submit(index, owner.unwrap_or(0), submission, effects),
-            Err(error) => Outcome::Refused(error),
-        };
-        outcome.encode()
-    }
-
-    fn skip(&mut self, index: u64, command: &Bytes) {
-        if let Some(command) = submission::command_of(command) {
-            self.inner.skip(index, &command);
-        }
-    }
-
-    fn query(&self, query: &Bytes, past: &dyn AppliedLog) -> Bytes {
-        self.inner.query(query, &InnerLog(past))
-    }
-
-    fn poll_query(&self, query: &Bytes, past: &dyn AppliedLog) -> Option<Bytes> {
-        self.inner.poll_query(query, &InnerLog(past))
-    }
-
-    fn prefetch_commands(&self, commands: &mut dyn Iterator<Item = Bytes>) {
-        self.inner.prefetch_commands(&mut commands.filter_map(|it| submission::command_of(&it)));
-    }
-
-    fn prefetch_queries(&self, queries: &mut dyn Iterator<Item = Bytes>) {
-        self.inner.prefetch_queries(queries);
-    }
-
-    fn log_floor(&self) -> Option<u64> {
-        self.inner.log_floor()
-    }
-
-    fn log_bytes_since(&self, index: u64) -> u64 {
-        self.inner.log_bytes_since(index)
-    }
-
-    fn may_answer(&self, query: &Bytes, since: u64) -> bool {
-        self.inner.may_answer(query, since)
-    }
-
-    fn command_id(&self, command: &Bytes) -> Option<CommandId> {
-        match Submission::decode(command) {
-            Ok(Submission::Numbered { id, .. }) => Some(id),
-            _ => None,
-        }
-    }
-
-    fn inquire(&self, id: CommandId, is_in_flight: bool) -> Bytes {
-        self.inquire_as(id, 0, is_in_flight)
-    }
-
-    fn inquire_as(&self, id: CommandId, owner: u64, is_in_flight: bool) -> Bytes {
-        let known = self.look_up(id, owner);
-        let is_unknown_name = submission::is_name(id) && self.named(id, owner).is_none();
-        if is_in_flight && (is_unknown_name || known == Inquiry::NotSeen) {
-            return Inquiry::InProgress.encode();
-        }
-        // The client knows its start index, so it can tell whether its name may have been evicted.
-        if is_unknown_name {
-            submission::encode_unknown_name(self.names.forgotten())
-        } else {
-            known.encode()
-        }
-    }
-
-    /// The inner machine's inspector would not understand submissions. A replica takes it before it
-    /// wraps the machine.
-    fn inspector(&self) -> Option<&'static dyn Inspector> {
-        None
-    }
-
-    /// Stamps arrive through [`apply`](Self::apply), which passes them on.
-    fn advance(&mut self, _stamp: Stamp, _effects: &mut Effects) {}
-
-    /// So do ticks.
-    fn tick(&mut self, _index: u64, _effects: &mut Effects) {}
-
-    fn alarms(&self) -> Vec<Alarm> {
-        let own = self.sessions.iter().map(|(id, session)| session.alarm(*id));
-        self.inner.alarms().into_iter().map(wrap_timer).chain(own).collect()
-    }
-
-    fn log_time(&self) -> Option<Logged> {
-        self.inner.log_time()
-    }
-
-    fn takes_stamps(&self) -> bool {
-        self.inner.log_time().is_some()
-    }
-
-    fn may_start_ttl(&self, command: &Bytes) -> bool {
-        submission::command_of(command).is_some_and(|command| self.inner.may_start_ttl(&command))
-    }
-
-    fn stage(&self, command: &Bytes) -> Stage {
-        match submission::command_of(command)
-            .map_or(Stage::Plain, |command| self.inner.stage(&command))
-        {
-            Stage::Unprepared if self.is_repeated(command) => Stage::Plain,
-            stage @ (Stage::Plain | Stage::Prepared | Stage::Unprepared) => stage,
-        }
-    }
-
-    fn preparer(&self, now: u64, bytes_max: usize) -> Preparer {
-        let mut prepare = self.inner.preparer(now, bytes_max.saturating_sub(ENVELOPE_BYTES_MAX));
-        Box::new(move |submission, is_trial| {
-            // The command is the last field of a submission.
-            let command = submission::command_of(submission).unwrap_or_default();
-            let envelope = &submission[..submission.len() - command.len()];
-            Some(match prepare(&command, is_trial)? {
-                Attempt::Interrupted => Attempt::Interrupted,
-                Attempt::Prepared(it) => Attempt::Prepared([envelope, &it].concat().into()),
-            })
-        })
-    }
-
-    fn split(&self, submission: &mut Bytes) -> Vec<Bytes> {
-        let mut command = submission::command_of(submission).unwrap_or_default();
-        let envelope = submission.slice(..submission.len() - command.len());
-        let parts = self.inner.split(&mut command);
-        *submission = [envelope, command].concat().into();
-        parts.into_iter().map(|command| Submission::Once { command }.encode()).collect()
-    }
-
-    fn next_timer(&self, after: u64) -> Option<u64> {
-        self.inner.next_timer(after)
-    }
-
-    fn mark(&self) -> Option<Bytes> {
-        Some(Submission::Mark.encode())
-    }
-
-    fn format(&self) -> u32 {
-        self.inner.format()
-    }
-
-    fn leap(&self, index: u64) -> Option<Bytes> {
-        let number = index.saturating_add(self.lift).saturating_add(LEAP).min(NUMBER_MAX);
-        Some(Submission::Above { number }.encode())
-    }
-
-    fn recovered(&self) -> Option<Bytes> {
-        self.inner.recovered().map(|command| Submission::Once { command }.encode())
-    }
-
-    fn is_long_ago(&self, index: u64) -> bool {
-        self.names.is_long_ago(index, self.name_limits())
-    }
-
-    fn footprint(&self) -> Footprint {
-        let mut footprint = self.inner.footprint();
-        let sessions = ClientSession::base_memory(self.sessions.len()) + self.session_bytes;
-        footprint.add(StatePart::Sessions, sessions + self.names.memory() + self.responses.bytes());
-        footprint.add(StatePart::IdempotencyKeys, self.keys.memory());
-        footprint
-    }
-
-    fn growth(&self, submission: &Bytes) -> Option<Growth> {
-        let (command, has_key) = match Submission::decode(submission).ok()? {
-            Submission::Numbered { id, lowest, command } => {
-                (command, submission::is_name(id) && submission::is_keyed(lowest))
-            }
-            Submission::Once { command } => (command, false),
-            Submission::Above { .. }
-            | Submission::End { .. }
-            | Submission::Expire { .. }
-            | Submission::Mark
-            | Submission::Open { .. } => return None,
-        };
-        let is_kept = has_key && self.retained_bytes.is_some();
-        let key = is_kept.then(|| Growth::new(StatePart::IdempotencyKeys, KEY_BYTES));
-        let all = self.inner.growth(&command).into_iter().chain(key);
-        let growth = all.reduce(|inner, key| Growth::new(inner.part, inner.bytes + key.bytes));
-        growth.filter(|_| !self.is_repeated(submission))
-    }
-
-    fn disk_use(&self, submission: &Bytes) -> DiskUse {
-        match submission::command_of(submission) {
-            // A client must be able to learn the outcome of a command.
-            Some(_) if self.is_repeated(submission) => DiskUse::Transient,
-            Some(command) => self.inner.disk_use(&command),
-            // A client needs a session in order to free space.
-            None if matches!(Submission::decode(submission), Ok(Submission::Open { .. })) => {
-                DiskUse::Frees
-            }
-            None => DiskUse::Transient,
-        }
-    }
-
-    fn expire(&self, horizon: &Horizon) -> Option<Bytes> {
-        let inner = || Some(Submission::Once { command: self.inner.expire(horizon)? }.encode());
-        self.next_retain(horizon).map(Retain::encode).or_else(inner)
-    }
-
-    fn is_slow(&self, submission: &Bytes) -> bool {
-        let is_step = Stamp::detach(submission).is_some_and(|(stamp, _)| stamp.step.is_some());
-        let is_slow =
-            |command: Bytes| self.inner.is_slow(&command) && !self.is_repeated(submission);
-        (is_step && self.inner.is_slow(&Bytes::new()))
-            || submission::command_of(submission).is_some_and(is_slow)
-    }
-
-    fn is_slow_query(&self, query: &Bytes) -> bool {
-        self.inner.is_slow_query(query)
-    }
-
-    fn fork(&self) -> Option<Self> {
-        Some(self.around(self.inner.fork()?))
-    }
-
-    fn snapshot(&self) -> Image {
-        let (own, inner) = (self.around(()), self.inner.snapshot());
-        Box::new(move |out| {
-            snapshot::write(&own, out)?;
-            drop(own);
-            inner(out)
-        })
-    }
-
-    fn restore(&mut self, snapshot: &mut dyn Read) -> Result<(), InvalidSnapshot> {
-        let own = snapshot::read(snapshot, self.limits)?;
-        self.inner.restore(snapshot)?;
-        (self.lift, self.names, self.sessions) = (own.lift, own.names, own.sessions);
-        (self.keys, self.responses) = (own.keys, own.responses);
-        (self.retained_bytes, self.session_bytes) = (own.retained_bytes, own.session_bytes);
-        Ok(())
     }
 }
 

@@ -1,10 +1,14 @@
 //! Session tests with a counter: deduplication, rejection, expiry and snapshots.
 
+use std::io::Read;
+
 use proptest::prelude::*;
 
+use super::inner_log::InnerLog;
 use super::*;
-use crate::applied_log::{AppliedCommands, AppliedLogError};
-use crate::machine::{FEATURE_LEVEL, image_bytes};
+use crate::applied_log::{AppliedCommands, AppliedLog, AppliedLogError};
+use crate::machine::{FEATURE_LEVEL, Image, InvalidSnapshot, image_bytes};
+use crate::submission::NUMBER_MAX;
 
 mod names;
 mod retention;
