@@ -30,7 +30,7 @@ use zmesh_testkit::plan::ms;
 use zmesh_testkit::scale;
 use zmesh_testkit::trace::Trace;
 
-use super::books::{Bank, GROUP, RECEIPTS, STATEMENTS, TRANSFERS};
+use super::books::{Bank, GROUP, RECEIPTS, REMINDERS, STATEMENTS, TRANSFERS};
 use crate::cluster::seeds::Simulation;
 
 type Failure = Box<dyn Error + Send + Sync>;
@@ -51,7 +51,7 @@ struct Moves {
     failbacks: usize,
     restores: usize,
     standby_restores: usize,
-    /// Promotions that warned of repeated jobs, after which the bank restores a backup instead.
+    /// Promotions with an expected warning, after which the bank restores a backup instead.
     warnings: usize,
     transfers: usize,
 }
@@ -307,12 +307,15 @@ impl Story {
         // A topic is incomplete if it lacks the latest scheduled transfers, which may be lost.
         let is_torn = |it: &Promotion| {
             let lacks_keys = it.is_incomplete && it.next_offset.is_none();
-            lacks_keys || it.waiting_records > 0 || !it.unmatched.is_empty() || !it.ahead.is_empty()
+            // That topic is created later than the standby, so its first copy may be unfinished.
+            let is_copying = |topic: &String| topic == REMINDERS && !it.not_copied.is_empty();
+            let lacks_records = it.waiting_records > 0 || !it.unmatched.keys().all(is_copying);
+            lacks_keys || lacks_records || !it.ahead.is_empty()
         };
         if promotion.mirrors.values().any(is_torn) || !promotion.omitted.is_empty() {
             return Err(format!("the promotion is not consistent: {}", promotion.to_json()).into());
         }
-        if !promotion.mirrors.values().any(|it| it.may_repeat_jobs) {
+        if !promotion.mirrors.values().any(|it| it.may_repeat_jobs || !it.unmatched.is_empty()) {
             self.moves.promotions += 1;
             return Ok(Some(office));
         }
@@ -386,7 +389,7 @@ fn seeds_keep_one_state_through_promotions_and_restores() {
             assert!(sum > reports.len() / 10, "{what}: {sum} in {} runs", reports.len());
             println!("{sum} {what}");
         }
-        println!("{} promotions that warned of repeated jobs", sum(|it| it.warnings));
+        println!("{} promotions with a warning", sum(|it| it.warnings));
     }
 }
 
