@@ -84,7 +84,29 @@ pub(crate) async fn restore(
         );
     }
     let after = access.read().await.unwrap_or_else(|_| merged(&before, &backup));
+    for identity in left_out(&backup, &after) {
+        tracing::warn!(
+            "credentials of {identity} are not restored, because they have expired or are revoked, or \
+             this cluster has another identity of that name: see `zmesh access list`"
+        );
+    }
     Ok(Some(revived(&before, &after)))
+}
+
+/// The identities that have lost a join token, or a client's key or bearer token. The members and
+/// administrators of a new cluster are expected to have keys of their own.
+fn left_out(backup: &Definition, after: &Definition) -> BTreeSet<NodeId> {
+    let is_lost =
+        |token: &&access::JoinToken| after.join_tokens.iter().all(|it| it.key != token.key);
+    let programs = backup.join_tokens.iter().filter(is_lost).map(|token| token.program().0);
+    let clients = backup.identities.iter().filter(|(name, old)| {
+        let new = after.identities.get(*name);
+        let has_key = |key| new.is_some_and(|it| it.keys.contains(key));
+        let has_token = |hash| new.is_some_and(|it| it.tokens.contains_key(hash));
+        old.role == Role::Client
+            && !(old.keys.iter().all(has_key) && old.tokens.keys().all(has_token))
+    });
+    programs.chain(clients.map(|(name, _)| name.clone())).collect()
 }
 
 /// Replaces the policy of a cluster that has these `members` with that of its source.

@@ -68,7 +68,8 @@ impl Client {
         let clock = Clock::start();
         let deadline = clock.now() + timeout;
         let node = start(&connect.cluster, &connect.connect, &connect.access)?;
-        let first = first_peer(&node, connect);
+        let mut refusals = BTreeMap::new();
+        let first = first_peer(&node, connect, &mut refusals);
         match tokio::time::timeout(timeout, first).await {
             Ok(Ok(peer)) => {
                 let response_time = timeout.saturating_sub(deadline.saturating_since(clock.now()));
@@ -80,7 +81,11 @@ impl Client {
                 Err(failure)
             }
             Err(_) => {
-                let failure = no_response(&node, connect);
+                let failure = if refusals.is_empty() {
+                    no_response(&node, connect)
+                } else {
+                    refused(&refusals, connect)
+                };
                 node.stop().await;
                 Err(failure)
             }
@@ -246,10 +251,13 @@ pub(crate) fn start_over(
 }
 
 /// Returns the first node that responds at one of the addresses. Fails early if all of them refuse
-/// the connection.
-async fn first_peer(node: &Node, connect: &Connect) -> Result<NodeId, Failure> {
+/// the connection, and collects their reasons.
+async fn first_peer(
+    node: &Node,
+    connect: &Connect,
+    refusals: &mut BTreeMap<Address, String>,
+) -> Result<NodeId, Failure> {
     let mut events = node.events();
-    let mut refusals = BTreeMap::new();
     while let Some(event) = next(&mut events).await {
         if let Event::PeerJoined { peer, direction: Direction::Upstream } = event {
             return Ok(peer.node);
@@ -270,10 +278,8 @@ async fn first_peer(node: &Node, connect: &Connect) -> Result<NodeId, Failure> {
         };
         if !is_replaced {
             refusals.insert(address.with_key(None), reason);
-            let addresses: BTreeSet<_> =
-                connect.connect.iter().map(|it| it.clone().with_key(None)).collect();
-            if refusals.len() == addresses.len() {
-                return Err(refused(&refusals, connect));
+            if silent(refusals, connect).is_empty() {
+                return Err(refused(refusals, connect));
             }
         }
     }
@@ -313,9 +319,17 @@ async fn next(events: &mut Events) -> Option<Event> {
     }
 }
 
+/// The addresses that have not refused the connection.
+fn silent(refusals: &BTreeMap<Address, String>, connect: &Connect) -> BTreeSet<Address> {
+    let addresses = connect.connect.iter().map(|it| it.clone().with_key(None));
+    addresses.filter(|it| !refusals.contains_key(it)).collect()
+}
+
 fn refused(refusals: &BTreeMap<Address, String>, connect: &Connect) -> Failure {
+    let silent = silent(refusals, connect);
     let each = refusals.iter().map(|(address, reason)| format!("{address} refused: {reason}"));
-    let message = each.collect::<Vec<_>>().join("; ");
+    let others = silent.iter().map(|it| format!("{it} did not respond within {}", connect.timeout));
+    let message = each.chain(others).collect::<Vec<_>>().join("; ");
     let next = match (&connect.access.token, &connect.access.key_file) {
         (Some(token), _) if token.cluster_key().is_some() => {
             "the join token or its identity has expired or is revoked, or another cluster has its \
@@ -334,7 +348,9 @@ fn refused(refusals: &BTreeMap<Address, String>, connect: &Connect) -> Failure {
              --key-file, or --join-token"
         }
     };
-    Failure::new(Exit::Refused, message).next(next)
+    // A node that has not responded might accept the connection.
+    let exit = if silent.is_empty() { Exit::Refused } else { Exit::Unreachable };
+    Failure::new(exit, message).next(next)
 }
 
 fn no_response(node: &Node, connect: &Connect) -> Failure {

@@ -68,6 +68,42 @@ async fn change_that_has_no_effect_says_so() {
 }
 
 #[tokio::test]
+async fn change_of_a_role_names_the_join_tokens_that_it_affects() {
+    let machines = one_member().await;
+    let token = machines.ok("token create --name orders");
+    assert!(machines.run("access add orders --role admin").stderr.contains("no longer works"));
+    machines.stops_working(&token).await;
+    let refused = machines.run(&format!(
+        "kv get colour --join-token {token} --timeout 5s --connect {},{}",
+        machines.address("a"),
+        machines.address("b")
+    ));
+    assert!(refused.stderr.contains("is revoked"), "{refused:?}");
+    assert!(machines.run("access add orders --role client").stderr.contains("works again"));
+    assert_eq!(machines.run("access add orders --ttl 9d").stderr, "");
+}
+
+#[tokio::test]
+async fn restore_names_the_credentials_that_it_leaves_out() {
+    let mut machines = one_member().await;
+    for name in ["orders", "reports"] {
+        machines.ok(&format!("token create --name {name}"));
+    }
+    machines.ok("access add billing");
+    machines.ok("access token issue billing");
+    machines.ok("dump all.dump");
+    let old_admin = fs::read_to_string(machines.dir.path().join("a/admin.token")).unwrap();
+    machines.write("old.token", &old_admin);
+    machines.wipe("a");
+    machines.init();
+    machines.ok("access add orders --role admin");
+    machines.ok("access add billing");
+    let stderr = machines.run("restore all.dump --keep-tokens old.token").stderr;
+    let is_named = |name| stderr.contains(&format!("credentials of {name} are not restored"));
+    assert_eq!(["orders", "billing", "reports"].map(is_named), [true, true, false], "{stderr}");
+}
+
+#[tokio::test]
 async fn rules_file_shows_its_differences_and_leaves_credentials_alone() {
     let machines = one_member().await;
     let token = machines.ok("token create --name orders");

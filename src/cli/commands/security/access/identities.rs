@@ -1,7 +1,7 @@
 //! `zmesh access add`, `list`, `revoke` and `remove`.
 
 use serde::Serialize;
-use zmesh::access::{Account, Change, Definition, Quota, Scope, Who};
+use zmesh::access::{Account, Change, Definition, Policy, Quota, Scope, Who};
 use zmesh::keys::{PublicKey, Role};
 use zmesh::transport::Kind;
 use zmesh::{NodeId, PeerView, status};
@@ -92,8 +92,8 @@ pub(super) async fn add(
         let failure = Failure::new(Exit::Usage, "an identity cannot be added as revoked");
         return Err(failure.next(format!("zmesh access revoke {}", args.name)));
     }
-    let (mut policy, mut changes) = (session.read().await?, Vec::new());
-    let before = policy.identities.remove(&args.name).filter(|it| it.role != Role::Revoked);
+    let (policy, mut changes) = (session.read().await?, Vec::new());
+    let before = policy.identities.get(&args.name).filter(|it| it.role != Role::Revoked).cloned();
     // What is kept must not undo a revocation that was made meanwhile.
     changes.extend(before.is_some().then_some(Change::Expect(policy.revision)));
     let mut account = before.unwrap_or(const { Account::new(Role::Client) });
@@ -108,7 +108,33 @@ pub(super) async fn add(
         tracing::warn!("{} has expired, and still has no access: renew it with --ttl", args.name);
     }
     changes.push(Change::AddIdentity(args.name.clone(), account));
-    session.change_by_force(changes, &args.force).await
+    session.change_by_force(changes, &args.force).await?;
+    warn_of_acceptance(policy, &args.name, session).await;
+    Ok(())
+}
+
+/// Names the join tokens that an identity's new role or expiry has made or kept from working.
+async fn warn_of_acceptance(before: Definition, name: &NodeId, session: &PolicySession<'_>) {
+    let tokens = before.join_tokens.iter().filter(|token| token.program().0 == *name);
+    let tokens = Vec::from_iter(tokens.filter_map(|token| Some((token.id(), token.guest?))));
+    if tokens.is_empty() {
+        return;
+    }
+    let Ok(after) = session.read().await else { return };
+    let policies = [before, after].map(|it| Policy::new(it, session.now()));
+    for (id, guest) in tokens {
+        match policies.each_ref().map(|it| it.guests().any(|(key, _)| key == guest)) {
+            [true, false] => tracing::warn!(
+                "the join token {id} of {name} no longer works: get a new one with \
+                 `zmesh token create --name {name}` and the identity's role"
+            ),
+            [false, true] => tracing::warn!(
+                "the join token {id} of {name} works again: unless it should, run \
+                 `zmesh token revoke {id}`"
+            ),
+            _ => {}
+        }
+    }
 }
 
 pub(super) async fn list(_: &Nothing, session: &PolicySession<'_>) -> Result<(), Failure> {
