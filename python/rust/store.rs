@@ -150,11 +150,12 @@ impl Store {
         then: Vec<transaction::Operation>,
         otherwise: Vec<transaction::Operation>,
         bound: Option<At>,
-        timeout: Option<Seconds>,
+        timeout: Seconds,
     ) -> PyResult<Operation> {
-        let (engine, log) = (self.kv.engine(), crate::log::within(log.log.get()?, timeout));
-        self.run(timeout, |kv| {
-            transaction::run(engine, (bound_to(kv, bound), log), when, then, otherwise)
+        let (engine, log) = (self.kv.engine(), log.log.get()?.within(timeout.0));
+        self.run(Some(timeout), |kv| {
+            let run = transaction::run(engine, (bound_to(kv, bound), log), when, then, otherwise);
+            transaction::within(timeout.0, run)
         })
     }
 

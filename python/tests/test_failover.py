@@ -121,6 +121,16 @@ def test_outage_loses_a_lock_and_ends_no_iteration(own_cluster: Cluster) -> None
         assert next(changes).value == b"after" and not lock.held
 
 
+def test_transaction_with_records_has_one_timeout(own_cluster: Cluster) -> None:
+    """It asks the log about each topic before it commits, which must not add up."""
+    with own_cluster.node(timeout=20) as node:
+        node.kv.transact([zmesh.txn.append("known", "first")])
+        appends = [zmesh.txn.append(f"topic-{number}", "late") for number in range(30)]
+        with own_cluster.suspended(lambda labels: True), pytest.raises(zmesh.DeadlineExceeded) as caught:
+            node.kv.transact(appends, timeout=1)
+        assert caught.value.effect == "unknown" and "may have committed" in str(caught.value)
+
+
 def test_lease_resumes_after_the_whole_cluster_was_down(own_cluster: Cluster) -> None:
     """A new leader restarts the TTL, so the lease has survived."""
     with own_cluster.node(timeout=20) as node, node.store.lease(ttl=4) as lease:

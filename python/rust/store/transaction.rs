@@ -6,6 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use zmesh::__private::Wire;
+use zmesh::ErrorCode;
 use zmesh::kv::{self, Comparison, DeliveryTime, Field, KeyRange, Kv, OutboxTxn, StepResult};
 use zmesh::log::{Log, WithHeaders};
 
@@ -16,6 +17,9 @@ use crate::data::{Data, Unsigned, decoded, malformed};
 use crate::engine::Engine;
 use crate::error::Failure;
 use crate::log::{Delivery, Job, NewRecord};
+
+/// How long a transaction outlasts its timeout, so that a request that times out can give its reason.
+const REPORT_TIME: Duration = Duration::from_millis(50);
 
 /// A `zmesh.txn.Condition`.
 pub(super) struct Condition(pub(super) kv::Condition);
@@ -202,6 +206,19 @@ pub(super) async fn run(
     }
     let committed = committed.map(|committed| Committed::new(engine, committed));
     Ok((revision_in, unmet.map(|unmet| unmet.condition), returned, committed))
+}
+
+/// Limits a whole transaction. One with records or jobs first asks the log, and each of its requests
+/// has the full timeout.
+pub(super) async fn within(
+    timeout: Duration,
+    transaction: impl Future<Output = Result<Outcome, Failure>>,
+) -> Result<Outcome, Failure> {
+    let outcome = tokio::time::timeout(timeout.saturating_add(REPORT_TIME), transaction).await;
+    outcome.unwrap_or_else(|_| {
+        let message = format!("no response within {timeout:?}; the transaction may have committed");
+        Err(Failure::new(ErrorCode::RequestTimeout, message))
+    })
 }
 
 /// Commits through the outbox only if an operation needs it, so that earlier releases can serve the

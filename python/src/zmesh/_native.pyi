@@ -174,7 +174,7 @@ class Store:
         then: Sequence[txn.Operation],
         otherwise: Sequence[txn.Operation],
         bound: int | None,
-        timeout: float | None,
+        timeout: float,
     ) -> Operation[tuple[_Revision, int | None, Sequence[object], Committed | None]]: ...
     def list(
         self,

@@ -305,6 +305,7 @@ class Kv:
         bound = _bound([item.cluster for item in when] + [item.cluster for item in do + otherwise])
         content = idempotency_key is None or [[_content(it) for it in branch] for branch in (do, otherwise)]
         writer = self._writer(when, idempotency_key, content)
+        timeout = self._node.timeout if timeout is None else timeout
         operation = writer.transact(self._node.log._native, when, do, otherwise, bound, timeout)
         revision, failed, rows, committed = await self._runtime.wait(operation)
         results = [_result(row) for row in rows]
