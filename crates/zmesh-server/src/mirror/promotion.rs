@@ -26,7 +26,7 @@ use crate::node::Node;
 pub struct Promotion {
     /// Whether this call ended the mirror. If not, an earlier one had.
     pub is_new: bool,
-    /// The source [revision](kv::Revision) or [bookmark](Bookmark) up to which data was copied.
+    /// The source [revision](kv::Revision) or [bookmark](log::Bookmark) up to which data was copied.
     /// `None` if the initial copy of the keys was not complete.
     pub position: Option<String>,
     /// The offsets or source revisions that are known not to have been copied. The source may have
