@@ -1,8 +1,8 @@
 //! Shell: Keeps a node's reserve of disk space allocated, so that no other program can take it.
 //!
 //! The reserve is a file. To the replicas it is free space: a write that finds the disk full
-//! shrinks the file and is repeated, and the file grows back when the free space is next measured.
-//! The file has no content, so it is never synced, and it can be deleted at any time.
+//! shrinks the file and is repeated. The file grows back as soon as another is deleted, and whenever
+//! the free space is measured. It has no content, so it is never synced, and it can be deleted at any time.
 
 use std::fmt;
 use std::io;
@@ -73,6 +73,18 @@ impl ReserveFile {
         Ok(held > 0)
     }
 
+    /// Takes back the space of a deleted file. A new snapshot uses most of the reserve, and the old one
+    /// must return it before another program fills the disk.
+    fn reclaim(&self) {
+        let path = self.path.lock().clone();
+        if let Some(dir) =
+            path.parent().filter(|_| self.disk.open(&path, OpenMode::Existing).is_ok())
+        {
+            // The next measurement reports a failure.
+            drop(self.replenish(dir));
+        }
+    }
+
     /// Resizes the file as far as the free space allows. Returns the sum of both.
     fn replenish(&self, dir: &Path) -> io::Result<Option<u64>> {
         let (needed, path) = ((self.needed)(), self.path.lock());
@@ -113,7 +125,7 @@ impl Disk for ReservingDisk {
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        self.0.disk.remove(path)
+        self.0.disk.remove(path).inspect(|()| self.0.reclaim())
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -210,7 +222,7 @@ mod tests {
         allocate(&disk, "segment", 8 * MIB).unwrap();
         assert!(is_full(&allocate(&disk, "more", 1).unwrap_err()));
         disk.remove(&dir.join("segment")).unwrap();
-        assert_eq!(disk.free_bytes(dir).unwrap(), Some(8 * MIB));
         assert_eq!(plain.free_bytes(dir).unwrap(), Some(2 * RELEASE_BYTES));
+        assert_eq!(disk.free_bytes(dir).unwrap(), Some(8 * MIB));
     }
 }
