@@ -411,7 +411,8 @@ fn commands(data: &[u8], chunk: usize) -> Vec<Vec<Bytes>> {
             let memory = match decoder.scan(&input) {
                 Ok(Scanned::Command { memory }) => memory,
                 Ok(Scanned::Wants(bytes)) => {
-                    assert!(bytes > input.len() && bytes <= input.len() + (9 << 20), "{bytes}");
+                    // A command has up to 512 MiB.
+                    assert!(bytes > input.len() && bytes <= input.len() + (513 << 20), "{bytes}");
                     break;
                 }
                 Err(_) => return found,

@@ -96,14 +96,20 @@ async fn endless_script_lets_other_writes_pass_and_can_be_killed() {
 #[ignore = "full tier: the scripts run until they time out"]
 async fn quick_script_passes_endless_ones_which_fail_without_blaming_the_quorum() {
     let mesh = Mesh::at_level(4).await;
-    let endless = async |at| mesh.client(at).await.eval("while true do end", "0").await;
+    // Each has 2 s, and the port waits for 60 s, which is longer than one read of this client.
+    let endless = async |at| {
+        let mut client = mesh.client(at).await;
+        client.send("EVAL 'while true do end' 0").await;
+        tokio::time::sleep(DEADLINE / 2).await;
+        client.read().await
+    };
     let quick = async {
         let mut client = mesh.client(1).await;
         for count in 1..=3 {
             assert_eq!(client.eval(COUNT, "1 n").await, count.to_string());
         }
     };
-    let (replies, ()) = tokio::join!(join_all((0..5).map(endless)), quick);
+    let (replies, ()) = tokio::join!(join_all((0..40).map(endless)), quick);
     let (ran, waited): (Vec<_>, Vec<_>) = replies.iter().partition(|it| it.contains("time limit"));
     assert!(!ran.is_empty() && !waited.is_empty(), "{replies:?}");
     for reply in waited {

@@ -30,6 +30,8 @@ pub(super) const IDLE_PORT: usize = 2;
 const CONNECTIONS_PER_PORT: usize = 2;
 /// The time limit of each wait after the faults have ended.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(15);
+/// The port's timeout for commands that may be slow. A read whose request was lost uses it up.
+const SLOW_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The statistics of a run.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
@@ -130,6 +132,11 @@ impl World {
             self.step()?;
         }
         self.heal();
+        let is_waiting =
+            |it: &Self| connections.iter().chain(&it.local).any(|it| !it.is_finished());
+        while self.now < end + SLOW_TIMEOUT && is_waiting(self) {
+            self.step()?;
+        }
         self.step_until("the connection at the first member ends", |it| {
             it.local.as_ref().is_none_or(JoinHandle::is_finished)
         })?;
