@@ -40,7 +40,9 @@ mod positions;
 mod trims;
 
 use budget::WorkBudget;
-pub(super) use budget::{LOOKUP, STEP, memory_max};
+#[cfg(feature = "lua")]
+pub(super) use budget::memory_max;
+pub(super) use budget::{LOOKUP, STEP};
 pub(super) use notices::KeyChange;
 
 /// New values by row; `None` deletes the row.
