@@ -66,8 +66,8 @@ def test_prefetched_record_outlasts_a_slow_predecessor(node: zmesh.Node) -> None
 
 def test_consumers_of_one_node_do_not_replace_each_other(node: zmesh.Node) -> None:
     """Each has a name of its own."""
-    node.log.extend("twins", ["a", "b"])
-    one, other = (node.log.join("twins", "g", prefetch=1, timeout=20) for _ in range(2))
+    node.log.extend("siblings", ["a", "b"])
+    one, other = (node.log.join("siblings", "g", prefetch=1, timeout=20) for _ in range(2))
     with one, other, next(one) as first, next(other) as second:
         assert (first.record.text, second.record.text) == ("a", "b")
 
