@@ -23,6 +23,8 @@ use entries::{FULL, SortedEntries};
 
 /// A node with fewer entries is merged with a neighbour.
 const LEAST: usize = FULL / 4;
+/// More levels would take more entries than there are addresses.
+const DEPTH_MAX: usize = 2 + (usize::BITS / LEAST.ilog2()) as usize;
 
 /// A copy-on-write sorted map that is cheap to clone.
 #[derive(Clone)]
@@ -202,12 +204,48 @@ impl<K: Clone + SortKey, V: Clone> Map<K, V> {
 
     /// Inserts a value and returns the previous one.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
-        let former = self.root.insert(key, value);
-        if let Some(right) = self.root.split_if_full() {
+        let mut former = None;
+        self.upsert::<K>(&key.clone(), |found| {
+            let Some(found) = found else { return Some((key, value)) };
+            former = Some(std::mem::replace(found, value));
+            None
+        });
+        former
+    }
+
+    /// Passes the value of a key to `change`. If the key is missing, `change` may return its entry,
+    /// which is inserted without another search.
+    pub fn upsert<Q: SortKey + ?Sized>(
+        &mut self,
+        key: &Q,
+        change: impl FnOnce(Option<&mut V>) -> Option<(K, V)>,
+    ) where
+        K: Borrow<Q>,
+    {
+        let (mut path, mut depth, mut tree) = ([0; DEPTH_MAX], 0, &mut self.root);
+        let found = loop {
+            let node = Arc::make_mut(&mut tree.node);
+            let found = node.search(key);
+            match (node, found) {
+                (TreeNode::Leaf(entries), Ok(at)) => break Some(entries.value_mut(at)),
+                (TreeNode::Leaf(_), Err(at)) => {
+                    path[depth] = at;
+                    break None;
+                }
+                (TreeNode::Branch(children), found) => {
+                    path[depth] = through(found);
+                    (tree, depth) = (children.value_mut(child(found)), depth + 1);
+                }
+            }
+        };
+        let is_missing = found.is_none();
+        let Some((key, value)) = change(found).filter(|_| is_missing) else { return };
+        self.root.insert(&path[..=depth], key, value);
+        if self.root.node.len() == FULL {
+            let right = self.root.split();
             let left = (self.root.node.first_key().clone(), self.root.clone());
             self.root = Tree::new(TreeNode::Branch(SortedEntries::new(vec![left, right])));
         }
-        former
     }
 
     pub fn remove<Q: SortKey + ?Sized>(&mut self, key: &Q) -> Option<(K, V)>
@@ -235,30 +273,21 @@ impl<K, V> Tree<K, V> {
 }
 
 impl<K: Clone + SortKey, V: Clone> Tree<K, V> {
-    /// The caller must split this tree if its node becomes full.
-    fn insert(&mut self, key: K, value: V) -> Option<V> {
-        let former = match Arc::make_mut(&mut self.node) {
+    /// Inserts a missing key. For each node down to the leaf, `path` has the number of lesser or equal
+    /// keys. The caller must split this tree if its node becomes full.
+    fn insert(&mut self, path: &[usize], key: K, value: V) {
+        self.len += 1;
+        match Arc::make_mut(&mut self.node) {
             TreeNode::Branch(children) => {
-                let found = children.search(&key);
-                if found == Err(0) {
-                    let (_, first) = children.remove(0);
-                    children.insert(0, key.clone(), first);
+                if path[0] == 0 {
+                    children.lower_first(key.clone());
                 }
-                let at = child(found);
-                let former = children.value_mut(at).insert(key, value);
+                let at = path[0].saturating_sub(1);
+                children.value_mut(at).insert(&path[1..], key, value);
                 Self::split_child_if_full(children, at);
-                former
             }
-            TreeNode::Leaf(entries) => match entries.search(&key) {
-                Ok(at) => Some(std::mem::replace(entries.value_mut(at), value)),
-                Err(at) => {
-                    entries.insert(at, key, value);
-                    None
-                }
-            },
-        };
-        self.len += usize::from(former.is_none());
-        former
+            TreeNode::Leaf(entries) => entries.insert(path[0], key, value),
+        }
     }
 
     /// The caller must merge this tree if its node becomes too small.
@@ -297,23 +326,22 @@ impl<K: Clone + SortKey, V: Clone> Tree<K, V> {
         Self::split_child_if_full(children, at - 1);
     }
 
+    #[inline]
     fn split_child_if_full(children: &mut SortedEntries<K, Self>, at: usize) {
-        if let Some((separator, right)) = children.value_mut(at).split_if_full() {
+        if children[at].1.node.len() >= FULL {
+            let (separator, right) = children.value_mut(at).split();
             children.insert(at + 1, separator, right);
         }
     }
 
     /// Returns the upper half with its separator.
-    fn split_if_full(&mut self) -> Option<(K, Self)> {
-        if self.node.len() < FULL {
-            return None;
-        }
+    fn split(&mut self) -> (K, Self) {
         let right = Self::new(match Arc::make_mut(&mut self.node) {
             TreeNode::Branch(children) => TreeNode::Branch(children.split()),
             TreeNode::Leaf(entries) => TreeNode::Leaf(entries.split()),
         });
         self.len -= right.len;
-        Some((right.node.first_key().clone(), right))
+        (right.node.first_key().clone(), right)
     }
 }
 
@@ -322,6 +350,17 @@ impl<K: SortKey, V> TreeNode<K, V> {
         match self {
             Self::Branch(children) => children.len(),
             Self::Leaf(entries) => entries.len(),
+        }
+    }
+
+    #[inline]
+    fn search<Q: SortKey + ?Sized>(&self, key: &Q) -> Result<usize, usize>
+    where
+        K: Borrow<Q>,
+    {
+        match self {
+            Self::Branch(children) => children.search(key),
+            Self::Leaf(entries) => entries.search(key),
         }
     }
 

@@ -43,6 +43,14 @@ impl<K: SortKey, T> SortedEntries<K, T> {
         self.heads[at] = head;
     }
 
+    /// Replaces the first key with a lower one.
+    pub(super) fn lower_first(&mut self, key: K) {
+        let head = self.head(key.sort_bytes().as_ref());
+        self.list[0].0 = key;
+        let Ok(head) = head else { return self.reindex() };
+        self.heads[0] = head;
+    }
+
     pub(super) fn remove(&mut self, at: usize) -> (K, T) {
         self.heads.copy_within(at + 1.., at);
         self.heads[FULL - 1] = u32::MAX;
@@ -70,6 +78,7 @@ impl<K: SortKey, T> SortedEntries<K, T> {
     }
 
     /// The position of a key, or the position at which to insert it.
+    #[inline]
     pub(super) fn search<Q: SortKey + ?Sized>(&self, key: &Q) -> Result<usize, usize>
     where
         K: Borrow<Q>,
@@ -79,23 +88,37 @@ impl<K: SortKey, T> SortedEntries<K, T> {
 
     /// The positions of the keys that only a comparison can tell from `key`. Those before them are
     /// less, and those after them greater.
+    #[inline]
     pub(super) fn ties<Q: SortKey + ?Sized>(&self, key: &Q) -> Range<usize> {
         match self.head(key.sort_bytes().as_ref()) {
             Ok(head) => {
-                // Sums of a fixed length compile to vector instructions.
-                let less: u32 = self.heads.iter().map(|it| u32::from(*it < head)).sum();
-                let not_greater: u32 = self.heads.iter().map(|it| u32::from(*it <= head)).sum();
-                less as usize..self.list.len().min(not_greater as usize)
+                let start = self.count_heads(|it| it < head);
+                let end = match self.heads.get(start..start + 2) {
+                    Some(&[first, second]) if second != head => start + usize::from(first == head),
+                    Some(_) | None => self.count_heads(|it| it <= head),
+                };
+                start..end.min(self.list.len())
             }
             Err(Ordering::Less) => 0..0,
             Err(Ordering::Equal | Ordering::Greater) => self.list.len()..self.list.len(),
         }
     }
 
+    /// The number of low heads, without the last, which no key has while the node is searched. A
+    /// fixed number of steps needs neither branches nor bounds checks.
+    #[inline]
+    fn count_heads(&self, is_low: impl Fn(u32) -> bool) -> usize {
+        (0..FULL.ilog2()).rev().fold(0, |count, bit| {
+            let more = count + (1 << bit);
+            if is_low(self.heads[more - 1]) { more } else { count }
+        })
+    }
+
     /// Completes a [search](Self::search), given the [ties](Self::ties) of the key.
     ///
     /// The standard library's binary search is branchless, so it waits for each key before fetching
     /// the next. Branches let the CPU fetch speculatively.
+    #[inline]
     pub(super) fn search_among<Q: Ord + ?Sized>(
         &self,
         Range { mut start, mut end }: Range<usize>,
@@ -122,11 +145,12 @@ impl<K: SortKey, T> SortedEntries<K, T> {
     }
 
     /// The head of a key or, if the key lacks the prefix, how it compares to all keys here.
+    #[inline]
     fn head(&self, bytes: &[u8]) -> Result<u32, Ordering> {
-        let (start, rest) = bytes.split_at(self.prefix_len.min(bytes.len()));
-        match start.cmp(&self.prefix[..self.prefix_len]) {
-            Ordering::Equal => Ok(padded(rest)),
-            order @ (Ordering::Greater | Ordering::Less) => Err(order),
+        let prefix = &self.prefix[..self.prefix_len];
+        match bytes.split_at_checked(prefix.len()) {
+            Some((start, rest)) if is_same(start, prefix) => Ok(padded(rest)),
+            Some(_) | None => Err(bytes.cmp(prefix)),
         }
     }
 
@@ -141,6 +165,23 @@ impl<K: SortKey, T> SortedEntries<K, T> {
         for (head, (key, _)) in self.heads.iter_mut().zip(&self.list) {
             *head = padded(&key.sort_bytes().as_ref()[self.prefix_len..]);
         }
+    }
+}
+
+/// Compares short strings of equal length. A call of `memcmp` would cost more than their words.
+#[inline]
+fn is_same(one: &[u8], other: &[u8]) -> bool {
+    match (one.last_chunk::<8>(), other.last_chunk::<8>()) {
+        (Some(last), Some(other_last)) => {
+            let mut words = one.as_chunks::<8>().0.iter().zip(other.as_chunks::<8>().0);
+            last == other_last && words.all(|(one, other)| one == other)
+        }
+        _ => match (one.first_chunk::<4>(), other.first_chunk::<4>()) {
+            (Some(first), Some(other_first)) => {
+                first == other_first && one.last_chunk::<4>() == other.last_chunk::<4>()
+            }
+            _ => one.iter().zip(other).all(|(one, other)| one == other),
+        },
     }
 }
 
