@@ -33,11 +33,16 @@ pub struct Durations {
 impl Histogram {
     /// Counts one duration.
     pub fn record(&self, took: Duration) {
+        self.record_many(took, 1);
+    }
+
+    /// Counts one duration several times.
+    pub fn record_many(&self, took: Duration, count: u64) {
         let seconds = took.as_secs_f64();
         let bucket = LIMITS.iter().position(|limit| seconds <= *limit).unwrap_or(LIMITS.len());
-        self.counts[bucket].fetch_add(1, Ordering::Relaxed);
+        self.counts[bucket].fetch_add(count, Ordering::Relaxed);
         let nanos = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
-        self.nanos.fetch_add(nanos, Ordering::Relaxed);
+        self.nanos.fetch_add(nanos.saturating_mul(count), Ordering::Relaxed);
     }
 
     /// The durations counted so far.

@@ -48,6 +48,16 @@ impl Output {
         Ok(())
     }
 
+    /// Appends a small reply that is already encoded, if the buffer has space for it.
+    pub(crate) fn put_if_fitting(&mut self, reply: &[u8]) -> bool {
+        let fits = reply.len() <= SMALL_BYTES_MAX.min(self.tail.capacity() - self.tail.len());
+        if fits {
+            self.tail.extend_from_slice(reply);
+            self.len += reply.len();
+        }
+        fits
+    }
+
     /// Removes bytes that were sent.
     pub(super) fn advance(&mut self, mut sent: usize) {
         self.len -= sent;

@@ -47,6 +47,11 @@ impl Traffic {
         self.0.requests.count((request, outcome), took);
     }
 
+    /// Starts to count requests that were answered together.
+    pub(crate) fn batch(&self, took: Duration) -> BatchTally<'_> {
+        BatchTally { traffic: self, took, kind: ("", ""), count: 0 }
+    }
+
     /// Publishes the totals of a port that routes messages.
     pub(crate) fn set_messages(&self, totals: Messages) {
         *self.0.messages.lock() = Some(totals);
@@ -75,6 +80,39 @@ impl Traffic {
     /// Returns the request latencies so far, by request name and outcome.
     pub(crate) fn requests(&self) -> BTreeMap<(&'static str, &'static str), Durations> {
         self.0.requests.totals()
+    }
+}
+
+/// Counts consecutive requests of one kind at once, at the latest when it is dropped.
+pub(crate) struct BatchTally<'a> {
+    traffic: &'a Traffic,
+    took: Duration,
+    kind: (&'static str, &'static str),
+    count: u64,
+}
+
+impl BatchTally<'_> {
+    #[inline]
+    pub(crate) fn count(&mut self, request: &'static str, outcome: &'static str) {
+        // Equal names at different addresses only end a run early.
+        if !(std::ptr::eq(self.kind.0, request) && std::ptr::eq(self.kind.1, outcome)) {
+            self.flush();
+            self.kind = (request, outcome);
+        }
+        self.count += 1;
+    }
+
+    pub(crate) fn flush(&mut self) {
+        if let count @ 1.. = std::mem::take(&mut self.count) {
+            let mut all = self.traffic.0.requests.0.lock();
+            all.entry(self.kind).or_default().record_many(self.took, count);
+        }
+    }
+}
+
+impl Drop for BatchTally<'_> {
+    fn drop(&mut self) {
+        self.flush();
     }
 }
 

@@ -55,10 +55,14 @@ impl Decoder {
         let more = Ok(Scanned::Wants(input.len() + 1));
         if self.at == 0 {
             let invalid = || protocol_error("invalid multibulk length");
-            let Some((count, end)) = header(input, 0, invalid)? else { return more };
-            let count = integer(count).ok().filter(|count| *count <= WORDS_MAX);
-            self.words = count.ok_or_else(invalid)?.try_into().unwrap_or(0);
-            (self.at, self.missing) = (end, self.words);
+            (self.words, self.at) = if let Some(found) = plain_header(input, 0) {
+                found
+            } else {
+                let Some((count, end)) = header(input, 0, invalid)? else { return more };
+                let count = integer(count).ok().filter(|count| *count <= WORDS_MAX);
+                (count.ok_or_else(invalid)?.try_into().unwrap_or(0), end)
+            };
+            self.missing = self.words;
         }
         while self.missing > 0 {
             if let Some(other) = input.get(self.at).filter(|byte| **byte != b'$') {
@@ -86,11 +90,17 @@ impl Decoder {
         let Self { at, words: count, .. } = std::mem::take(self);
         let mut words = Vec::with_capacity(count);
         if input.first() == Some(&b'*') {
-            let command = input.split_to(at).freeze();
+            let mut command = input.split_to(at).freeze();
             let mut next = command.iter().position(|byte| *byte == b'$').unwrap_or(at);
-            while let Some((start, end)) = bulk(&command, next, 0)? {
-                words.push(command.slice(start..end));
+            while next < at
+                && let Some((start, end)) = bulk(&command, next, 0)?
+            {
                 next = end + 2;
+                let mut word =
+                    if next < at { command.clone() } else { std::mem::take(&mut command) };
+                word.truncate(end);
+                word.advance(start);
+                words.push(word);
             }
         } else {
             words = inline(input[..at].trim_ascii_end())
@@ -128,6 +138,23 @@ pub(super) fn memory(words: usize) -> usize {
     128 + words * 2 * size_of::<Bytes>()
 }
 
+/// Returns the number in the header line at `at` and the position after it, if the line is complete
+/// and as clients write it for a small command.
+#[inline]
+fn plain_header(input: &[u8], at: usize) -> Option<(usize, usize)> {
+    let digit = |byte: &u8| usize::from(byte - b'0');
+    match input.get(at + 1..)? {
+        [ones @ b'0'..=b'9', b'\r', b'\n', ..] => Some((digit(ones), at + 4)),
+        [tens @ b'1'..=b'9', ones @ b'0'..=b'9', b'\r', b'\n', ..] => {
+            Some((10 * digit(tens) + digit(ones), at + 5))
+        }
+        [hundreds @ b'1'..=b'9', tens @ b'0'..=b'9', ones @ b'0'..=b'9', b'\r', b'\n', ..] => {
+            Some((100 * digit(hundreds) + 10 * digit(tens) + digit(ones), at + 6))
+        }
+        _ => None,
+    }
+}
+
 /// Returns the text of the header line at `at` and the position after it, if it is complete.
 fn header(input: &[u8], at: usize, invalid: impl Fn() -> Error) -> Answer<Option<(&[u8], usize)>> {
     let rest = input.get(at + 1..).unwrap_or_default();
@@ -140,7 +167,18 @@ fn header(input: &[u8], at: usize, invalid: impl Fn() -> Error) -> Answer<Option
 
 /// Returns the start and end of the word whose header is at `at`, if that is complete. The earlier
 /// words of its command have `bytes` bytes.
+#[inline(always)]
 fn bulk(input: &[u8], at: usize, bytes: usize) -> Answer<Option<(usize, usize)>> {
+    match plain_header(input, at) {
+        Some((length, start)) if bytes + length < COMMAND_BYTES_MAX => {
+            Ok(Some((start, start + length)))
+        }
+        Some(_) | None => any_bulk(input, at, bytes),
+    }
+}
+
+#[cold]
+fn any_bulk(input: &[u8], at: usize, bytes: usize) -> Answer<Option<(usize, usize)>> {
     let invalid = || protocol_error("invalid bulk length: a command has at most 512 MiB");
     let Some((length, start)) = header(input, at, invalid)? else { return Ok(None) };
     let length = parsed::<usize>(length).filter(|it| *it < COMMAND_BYTES_MAX.saturating_sub(bytes));

@@ -10,7 +10,7 @@ use crate::kv::redis::args::Args;
 use crate::kv::redis::commands;
 use crate::kv::redis::reply::Answer;
 
-/// The commands that the port handles in addition to the store's, with their arity.
+/// The commands that the port handles in addition to the store's, with their arity, by name.
 pub(super) const PORT_COMMANDS: &[(&str, i8)] = &[
     ("acl", -2),
     ("auth", -2),
@@ -71,8 +71,15 @@ pub(super) enum Executor {
 /// The name and arity of the command that `words` invoke, if clients may call it.
 pub(super) fn signature(words: &[Bytes]) -> Option<(&'static str, i8)> {
     let word = words.first().filter(|word| !word.starts_with(b"_"))?;
-    let own = PORT_COMMANDS.iter().find(|(name, _)| word.eq_ignore_ascii_case(name.as_bytes()));
-    own.copied().or_else(|| commands::named(word).map(|it| (it.name, it.arity)))
+    port_command(word).or_else(|| commands::named(word).map(|it| (it.name, it.arity)))
+}
+
+fn port_command(word: &[u8]) -> Option<(&'static str, i8)> {
+    let initial = |name: &str| name.as_bytes()[0];
+    let first = word.first()?.to_ascii_lowercase();
+    let from = &PORT_COMMANDS[PORT_COMMANDS.partition_point(|it| initial(it.0) < first)..];
+    let mut alike = from.iter().take_while(|it| initial(it.0) == first);
+    alike.find(|(name, _)| word.eq_ignore_ascii_case(name.as_bytes())).copied()
 }
 
 impl Request {
@@ -82,9 +89,8 @@ impl Request {
         if words[0].starts_with(b"_") {
             return Err(commands::unknown(words));
         }
-        let own =
-            PORT_COMMANDS.iter().find(|(name, _)| words[0].eq_ignore_ascii_case(name.as_bytes()));
-        if let Some(&(name, arity)) = own {
+        let own = port_command(&words[0]);
+        if let Some((name, arity)) = own {
             Args::new(words).check_arity(arity)?;
             match name {
                 "scan" => {

@@ -39,6 +39,8 @@ use crate::time::Time;
 
 /// The size at which a command batch is full.
 const BATCH_BYTES: usize = 64 << 10;
+/// The commands for which a new batch has space.
+const BATCH_COMMANDS: usize = 16;
 /// The maximum size of a command from a client that has not authenticated, as in Redis.
 const UNAUTHENTICATED_BYTES_MAX: usize = 16 << 10;
 /// The commands that the slow log leaves out, because they have a password or wait on purpose.
@@ -182,9 +184,14 @@ impl Session<'_> {
         self.socket.write(reply, self.state.is_resp3);
     }
 
-    /// Writes the reply to a command and records its metrics. An error replaces a reply that the
-    /// memory budget does not allow.
+    /// Writes the reply to a command and records its metrics.
     fn reply(&mut self, name: &'static str, is_write: bool, answer: Answer, took: Duration) {
+        self.caller.traffic().count(name, self.write_answer(is_write, answer), took);
+    }
+
+    /// Writes the reply to a command, and returns its outcome. An error replaces a reply that the
+    /// memory budget does not allow.
+    fn write_answer(&mut self, is_write: bool, answer: Answer) -> &'static str {
         let mut reply = answer.unwrap_or_else(Reply::from);
         if self.state.wants(&reply)
             && let Err(problem) = self.socket.try_write(&reply, self.state.is_resp3)
@@ -193,7 +200,7 @@ impl Session<'_> {
             self.write(&reply);
         }
         let error = error_of(&reply).inspect(|text| self.port.statistics.lock().count_error(text));
-        self.caller.traffic().count(name, error.map_or("ok", outcome_of), took);
+        error.map_or("ok", outcome_of)
     }
 
     fn log_if_slow(&self, words: &[Bytes], others: usize, took: Duration) {
@@ -244,6 +251,9 @@ impl Session<'_> {
             Ok(request) if is_batched => {
                 self.batch_bytes += bytes;
                 self.batch_memory += decoder::memory(request.words.len());
+                if self.batch.capacity() == 0 {
+                    self.batch.reserve(BATCH_COMMANDS);
+                }
                 self.batch.push(request);
             }
             Ok(request)
@@ -335,14 +345,17 @@ impl Session<'_> {
             let done = replies.len().min(requests.len());
             window = if done == 0 { window } else { 2 * done };
             batch.commands.drain(..done);
+            let mut tally = self.caller.traffic().batch(took);
             for (number, (request, reply)) in (1..).zip(requests.drain(..done).zip(replies)) {
                 let mut answer = Ok(Reply::Encoded(reply));
                 if let (BatchEnd::Blocked(blocked), true) = (&end, number == done) {
+                    tally.flush();
                     answer = Box::pin(self.wait(&request, blocked)).await?.unwrap_or(answer);
                     self.port.clients.lock().get(self.id).unblock = None;
                 }
-                self.reply(request.name, request.is_write, answer, took);
+                tally.count(request.name, self.write_answer(request.is_write, answer));
             }
+            drop(tally);
             self.flush_if_full().await?;
         }
         Ok(())

@@ -25,7 +25,19 @@ pub(super) struct SlowLog {
     pub(super) threshold: AtomicI64,
     pub(super) length: AtomicI64,
     /// The number of all entries so far, and the newest ones first.
-    entries: Mutex<(u64, VecDeque<Reply>)>,
+    entries: Mutex<(u64, VecDeque<KeptEntry>)>,
+}
+
+/// An entry. A loaded port records far more than anyone reads, so it becomes a reply only then.
+struct KeptEntry {
+    /// Its number, the time in seconds, and the duration in microseconds.
+    numbers: [u64; 3],
+    /// The beginnings of the first words, and their whole lengths.
+    beginnings: Vec<u8>,
+    lengths: Vec<usize>,
+    /// How many words and commands are left out.
+    omitted: [usize; 2],
+    client: [String; 2],
 }
 
 /// A slow command or pipeline.
@@ -52,19 +64,19 @@ impl SlowLog {
     }
 
     pub(super) fn record(&self, command: SlowLogEntry<'_>) {
-        let SlowLogEntry { words, others, unix_ms, took, client: [address, name] } = command;
-        let count = if words.len() > WORDS_KEPT { WORDS_KEPT - 1 } else { words.len() };
-        let mut kept = Vec::from_iter(words[..count].iter().map(|word| {
-            let (start, rest) = word.split_at(word.len().min(WORD_BYTES_KEPT));
-            Bytes::from([start, more(rest.len(), "bytes").as_bytes()].concat())
-        }));
-        let notes = [more(words.len() - count, "arguments"), more(others, "commands")];
-        kept.extend(notes.into_iter().filter(|note| !note.is_empty()).map(Bytes::from));
+        let SlowLogEntry { words, others, unix_ms, took, client } = command;
+        let kept = &words[..if words.len() > WORDS_KEPT { WORDS_KEPT - 1 } else { words.len() }];
+        let beginnings = kept.iter().map(|word| &word[..word.len().min(WORD_BYTES_KEPT)]);
+        let mut joined = Vec::with_capacity(beginnings.clone().map(<[u8]>::len).sum());
+        beginnings.for_each(|beginning| joined.extend_from_slice(beginning));
         let (total, entries) = &mut *self.entries.lock();
-        let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
-        let numbers = [*total, unix_ms / 1_000, micros].map(Reply::from);
-        let rest = [Reply::array(kept), address.into(), name.into()];
-        entries.push_front(Reply::array(numbers.into_iter().chain(rest)));
+        entries.push_front(KeptEntry {
+            numbers: [*total, unix_ms / 1_000, took.as_micros().try_into().unwrap_or(u64::MAX)],
+            beginnings: joined,
+            lengths: kept.iter().map(Bytes::len).collect(),
+            omitted: [words.len() - kept.len(), others],
+            client,
+        });
         entries.truncate(self.length.load(Ordering::Relaxed).try_into().unwrap_or(0));
         *total += 1;
     }
@@ -82,13 +94,30 @@ impl SlowLog {
         let (count, (_, entries)) =
             (usize::try_from(count.unwrap_or(10)), &mut *self.entries.lock());
         Ok(match subcommand {
-            "GET" => Reply::array(entries.iter().take(count.unwrap_or(usize::MAX)).cloned()),
+            "GET" => {
+                Reply::array(entries.iter().take(count.unwrap_or(usize::MAX)).map(KeptEntry::reply))
+            }
             "LEN" => entries.len().into(),
             _ => {
                 entries.clear();
                 OK
             }
         })
+    }
+}
+
+impl KeptEntry {
+    fn reply(&self) -> Reply {
+        let mut rest = &self.beginnings[..];
+        let words = self.lengths.iter().map(|length| {
+            let start = rest.split_off(..WORD_BYTES_KEPT.min(*length)).unwrap_or_default();
+            Bytes::from([start, more(length - start.len(), "bytes").as_bytes()].concat())
+        });
+        let notes = [more(self.omitted[0], "arguments"), more(self.omitted[1], "commands")];
+        let notes = notes.into_iter().filter(|note| !note.is_empty()).map(Bytes::from);
+        let start =
+            self.numbers.map(Reply::from).into_iter().chain([Reply::array(words.chain(notes))]);
+        Reply::array(start.chain(self.client.clone().map(Reply::from)))
     }
 }
 

@@ -112,9 +112,10 @@ impl<'a> RedisSocket<'a> {
 
     /// Buffers a reply, unless the memory budget is exhausted.
     pub(super) fn try_write(&mut self, reply: &Reply, is_resp3: bool) -> Result<(), Problem> {
-        match &self.lost {
-            Some(problem) => Err(problem.clone()),
-            None => self.socket.put(|out| reply.emit(is_resp3, out)),
+        match (&self.lost, reply) {
+            (Some(problem), _) => Err(problem.clone()),
+            (None, Reply::Encoded(bytes)) if self.socket.output().put_if_fitting(bytes) => Ok(()),
+            (None, _) => self.socket.put(|out| reply.emit(is_resp3, out)),
         }
     }
 

@@ -149,10 +149,11 @@ impl<T, E: Encoding<T>, L: Length> Encoding<Vec<T>> for List<E, L> {
         Repeated::<E>::write(items, out);
     }
 
-    /// The count is untrusted, so it is not used to reserve memory.
+    /// The count is untrusted, so it reserves memory for only a few items.
     fn read(input: &mut Bytes) -> Result<Vec<T>, E::Error> {
-        let mut items = Vec::new();
-        for _ in 0..L::get(input)? {
+        let count = L::get(input)?;
+        let mut items = Vec::with_capacity(count.min(input.len()).min(32));
+        for _ in 0..count {
             items.push(E::read(input)?);
         }
         Ok(items)
