@@ -246,6 +246,11 @@ limits! {
             => "time per turn",
             "The search continues with the next commit. Until it or the topic has caught up, a promotion \
              reports `may_repeat_jobs`.";
+        "record of processed jobs that a mirror of keys copies with each commit": "{}",
+            MIRROR_JOB_BYTES: usize = Bytes(128 * KIB)
+            => "time per turn; up to 50,000 records that wait behind blocked keys",
+            "The parts that changed last are copied, and a promotion reports `may_repeat_jobs`. Requeue or \
+             drop the dead letters that block keys.";
         "free space of the target's store, for the records that its topics lack": "{}, or a tenth",
             MIRROR_FREE_BYTES: u64 = Bytes(64 << 20)
             => "memory",

@@ -100,6 +100,18 @@ pub async fn row_events(
     kv.row_events(query).await
 }
 
+/// The answer to [`ListProcessed`](crate::kv::table::ListProcessed), unless the leader lacks it.
+///
+/// # Errors
+///
+/// As any read of the store.
+pub async fn processed_rows(
+    kv: &crate::kv::Kv,
+    revision: u64,
+) -> Result<Option<(Vec<(bytes::Bytes, bytes::Bytes)>, bool)>, crate::kv::Error> {
+    kv.processed_rows(revision).await
+}
+
 /// Waits until a node that has just started has the links that it can expect.
 pub async fn linked(node: &crate::node::Node) {
     node.linked().await;

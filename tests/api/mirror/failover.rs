@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use zmesh::dump::{Export, Import, Reader};
 use zmesh::kv::{Kv, Operation};
-use zmesh::log::groups::{GroupOptions, GroupPolicy};
+use zmesh::log::groups::{GroupOptions, GroupPolicy, Member};
 use zmesh::log::{self, Compaction, Record, Refusal, Start, Topic, TopicOptions};
 use zmesh::mirror::{self, Mirror, MirrorError, State, What};
 use zmesh::testing::TestCluster;
@@ -187,6 +187,61 @@ async fn scheduled_job_that_the_keys_contain_does_not_run_again() {
         assert_eq!(site.orders().view().await.unwrap().next, 1);
         site.orders().append(Record::new("new")).await.unwrap();
         assert_eq!(work(site, "new").await, "2");
+    }
+}
+
+/// Each record that waits behind the blocked key lies between two processed ones.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn record_of_processed_jobs_stays_small_and_whole_beside_a_blocked_key() {
+    let jobs: usize = zmesh_base::tier::scale(1_200, 5_000);
+    let (east, west) = tokio::join!(Site::start(), Site::start());
+    east.kv.require_level().await.unwrap();
+    let (clerks, policy) = (east.orders().group("clerks"), GroupPolicy::default());
+    let options = GroupOptions { ack_timeout: DEADLINE, ..GroupOptions::default() };
+    clerks.create_with(Start::First, options, policy.ordered_by_key(true)).await.unwrap();
+    let job_keys = (0..jobs).flat_map(|number| ["blocked".to_owned(), number.to_string()]);
+    let records = job_keys.map(|key| Record::with_key(key, ""));
+    east.orders().append_batch(records.collect()).await.unwrap();
+    let mut clerk = clerks.member("ada").join().await.unwrap();
+    clerk.next().await.unwrap().bury().await.unwrap();
+    let [topic, keys] = [orders(), users()].map(|what| run(west.mirror_of(&east, &what)));
+    until("the position", async || {
+        let dead = west.orders().group("clerks").dead_letters(0).await.ok()?;
+        (!dead.is_empty()).then_some(())
+    })
+    .await;
+    // The copied consumer group learns nothing of the jobs, so only the keys can tell.
+    stop(topic).await;
+    let work = async |site: &Site, clerk: &mut Member, count: usize| {
+        for _ in 0..count / 50 {
+            let mut txn = site
+                .kv
+                .txn()
+                .then(Operation::add("users/paid", 50))
+                .then_ack(&clerk.next().await.unwrap());
+            for _ in 1..50 {
+                txn = txn.then_ack(&clerk.next().await.unwrap());
+            }
+            txn.await.unwrap();
+        }
+        site.kv.get("users/paid").await.unwrap().unwrap().value
+    };
+    assert_eq!(work(&east, &mut clerk, jobs).await, jobs.to_string());
+    until("an empty outbox", async || east.kv.outbox().await.ok()?.is_empty().then_some(())).await;
+    let bytes = east.kv.state().await.unwrap().bytes;
+    assert!(bytes < 4 * jobs as u64, "{bytes}");
+
+    wait_for_same_keys(&east.kv, &west.kv).await;
+    stop(keys).await;
+    assert!(!west.promote(&users()).await.may_repeat_jobs);
+    assert!(!west.promote(&orders()).await.may_repeat_jobs);
+    let mut clerk = west.orders().group("clerks").member("ada").join().await.unwrap();
+    assert_eq!(work(&west, &mut clerk, jobs).await, jobs.to_string());
+    west.orders().group("clerks").requeue(&[0]).await.unwrap();
+    for offset in [0, 2, 4] {
+        let job = clerk.next().await.unwrap();
+        let done = west.kv.txn().then_ack(&job).await.unwrap();
+        assert_eq!((job.offset, done.was_processed), (offset, false));
     }
 }
 

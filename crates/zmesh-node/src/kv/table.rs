@@ -238,6 +238,11 @@ zmesh_protocol::table! {
     /// Lists the topics for which transactions have scheduled records, with their number.
     [27] JobTransactions => CountDelayed {} -> Vec<(String, u64)> as Tagged<27, List<(Name, Plain)>>;
 
+    /// Gets the rows of processed jobs at a revision, as they are stored, and whether some are left
+    /// out. Those are the ones that have not changed for longest.
+    [29, 2] LargeRedis => ListProcessed { revision: u64 }
+        -> (Vec<(Bytes, Bytes)>, bool) as Tagged<29, (List<(Value, Value)>, Plain)>;
+
     /// Gets the access policy.
     [24] AccessPolicy => GetPolicy {} -> Definition as Tagged<25, Json>;
     /// Gets the access policy with its ledger.

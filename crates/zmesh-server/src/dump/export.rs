@@ -22,6 +22,7 @@ use zmesh_node::access::Access;
 use zmesh_protocol::access::ledger::StoredPolicy;
 
 use super::elements::{CollectionBuilder, line_of};
+use super::group::DumpedGroup;
 use super::leased::Leased;
 use super::line::Line;
 use super::piece::Piece;
@@ -438,7 +439,8 @@ async fn topics<W: Write>(
         }
         groups.extend(own);
     }
-    let groups = groups.into_iter().map(|group| Line::ConsumerGroup(group.into_line().into()));
+    let groups = groups.into_iter().flat_map(DumpedGroup::into_lines);
+    let groups = groups.map(|line| Line::ConsumerGroup(line.into()));
     Ok(groups.chain(queues).try_for_each(|line| writer.line(&line))?)
 }
 

@@ -11,6 +11,9 @@ use crate::log::groups::{Backoff, DeadLetter, GroupOptions, GroupPolicy};
 use crate::log::position::{GroupPosition, KeyBacklog};
 use crate::log::{self, Log, is_name, request};
 
+/// The most runs of processed offsets in one line, which is then half as long as a reader accepts.
+const LINE_RUNS_MAX: usize = 500_000;
+
 /// A consumer group with what its transactions have processed.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) struct DumpedGroup {
@@ -61,7 +64,15 @@ impl DumpedGroup {
         Ok(Self { topic: line.topic, position, is_paused: line.paused, processed: line.processed })
     }
 
-    pub(super) fn into_line(self) -> GroupLine {
+    /// The line of the consumer group. It is repeated if one cannot hold all that was processed.
+    pub(super) fn into_lines(mut self) -> Vec<GroupLine> {
+        let processed = std::mem::take(&mut self.processed);
+        let mut parts = processed.chunks(LINE_RUNS_MAX);
+        let parts = [parts.next().unwrap_or_default()].into_iter().chain(parts);
+        parts.map(|part| Self { processed: part.to_vec(), ..self.clone() }.into_line()).collect()
+    }
+
+    fn into_line(self) -> GroupLine {
         let GroupPosition { name, options, policy, next, open, dead, keys, .. } = self.position;
         let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let backlog = |KeyBacklog { hash, dead, offsets, count }| BacklogLine {

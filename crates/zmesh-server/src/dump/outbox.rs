@@ -66,10 +66,11 @@ impl OutboxPart {
         parcel.map(|parcel| Self::Pending(parcel, origin)).map_err(|error| error.to_string())
     }
 
-    /// About how many bytes it takes in the store.
-    pub(super) fn cost(&self) -> u64 {
+    /// About how many bytes it takes in a store, which `is_compact` from feature level 5 on.
+    pub(super) fn cost(&self, is_compact: bool) -> u64 {
         let bytes = match self {
             Self::Feed(feed) => feed.prefix.len() + feed.topic.len() + 2 * feed.name.len(),
+            Self::Group(group) if is_compact => group.processed.len() * 4 + group.topic.len(),
             Self::Group(group) => group.processed.len() * (150 + group.topic.len()),
             Self::Queue(_) => return 0,
             Self::Pending(parcel, _) => parcel.records.len() + 2 * parcel.topic.len(),
@@ -94,7 +95,7 @@ impl OutboxPart {
             }
             Self::Group(group) => {
                 let names = (group.topic.clone(), group.position.name.clone());
-                if !group.restore(kv, log).await? {
+                if !group.restore(kv, log).await? && kept.last() != Some(&names) {
                     kept.push(names);
                 }
             }

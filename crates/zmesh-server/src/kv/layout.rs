@@ -53,6 +53,14 @@ pub const NOTIFICATIONS: &[u8] = b"\xffredis/v";
 pub const NOTIFIED: &[u8] = b"\xffredis/w";
 pub(crate) const WORK_LIMIT: &[u8] = b"\xffredis/x";
 
+/// The size of a header's value.
+pub(crate) const HEADER_BYTES: usize = 1 + 4 * size_of::<u64>();
+/// Where the part starts in the row of an element.
+pub(crate) const PART_START: usize = ELEMENTS.len() + size_of::<u64>();
+/// What an entry of a sorted set's score index counts against the store's limit besides its name, from
+/// feature level 5 on.
+pub(crate) const SCORE_OVERHEAD: usize = 24;
+
 /// The longest row name: the longest key or part, behind a prefix and an id.
 pub const ROW_BYTES_MAX: usize = ELEMENTS.len() + size_of::<u64>() + KEY_BYTES_MAX;
 /// From feature level 5 on, the name of an element or a trim may use what its value leaves of this.
@@ -130,12 +138,17 @@ impl Header {
     }
 
     pub fn encode(&self) -> Bytes {
-        let mut out = Vec::with_capacity(1 + 4 * size_of::<u64>());
+        Bytes::copy_from_slice(&self.to_array())
+    }
+
+    pub(crate) fn to_array(self) -> [u8; HEADER_BYTES] {
+        let mut array = [0; HEADER_BYTES];
+        let mut out = &mut array[..];
         out.put_u8(self.kind as u8);
         for number in [self.expiry.unwrap_or(0), self.id, self.length as u64, self.head] {
             out.put_u64_le(number);
         }
-        out.into()
+        array
     }
 
     pub fn is_collection(&self) -> bool {
@@ -171,6 +184,27 @@ pub fn split_key(name: &[u8]) -> Option<(u8, &[u8])> {
         _ => return None,
     };
     (database < DATABASE_COUNT).then_some((database, key))
+}
+
+/// Passes on the name that consists of these pieces. One of a usual length is joined on the stack.
+#[inline]
+pub(crate) fn with_name<T, const COUNT: usize>(
+    pieces: [&[u8]; COUNT],
+    take: impl FnOnce(&[u8]) -> T,
+) -> T {
+    let (mut short, long) = ([0; 96], &mut Vec::new());
+    let bytes = pieces.iter().map(|piece| piece.len()).sum();
+    let name = if let Some(name) = short.get_mut(..bytes) {
+        pieces.into_iter().fold(0, |at, piece| {
+            name[at..at + piece.len()].copy_from_slice(piece);
+            at + piece.len()
+        });
+        name
+    } else {
+        *long = pieces.concat();
+        long
+    };
+    take(name)
 }
 
 pub fn header_row(key: &[u8]) -> Bytes {
@@ -221,6 +255,12 @@ pub(crate) fn around(keys: &KeyRange, reserved: KeyRange) -> [KeyRange; 2] {
 pub fn score_part(part: &[u8], value: &[u8]) -> Option<Vec<u8>> {
     let [b'm', _, _, _, _, member @ ..] = part else { return None };
     (value.len() == size_of::<u64>()).then(|| [b"s", value, member].concat())
+}
+
+/// Whether a row is an entry of a sorted set's score index.
+#[inline]
+pub(crate) fn is_score_row(name: &[u8]) -> bool {
+    name.get(PART_START) == Some(&b's') && name.starts_with(ELEMENTS)
 }
 
 /// The part of a member of a hash, set or sorted set: `m | hash (4) | member`.

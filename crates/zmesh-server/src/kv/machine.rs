@@ -23,7 +23,7 @@ use super::command::edit::{KvEdit, Step};
 use super::command::policy::PolicyTable;
 use super::command::replies::KvDone;
 use super::command::{Failure, InvalidCommand, Limits, LogTime, Operation, Response, Settled};
-use super::layout::{Row, header_row};
+use super::layout::header_row;
 use super::table::{
     ClearKey, GetEntry, GetValue, SetKey, StoreCommand, StoreQuery, TransactOutbox,
 };
@@ -76,6 +76,7 @@ mod queries;
 pub mod redis;
 mod restricted;
 mod scan_order;
+mod score_index;
 mod scripted;
 mod snapshot;
 mod spans;
@@ -105,7 +106,7 @@ use outbox::Outputs;
 use pins::Pins;
 use queries::Unwrapped;
 use spool::Spool;
-use store::{KeyStore, NewValue};
+use store::{CommitMode, KeyStore, NewValue};
 use transaction::Transactor;
 use version::cost;
 use view::KeyView;
@@ -222,7 +223,7 @@ impl KvMachine {
         let is_plain = !has_header && !self.index.notified.is_on() && self.restriction.is_none();
         if is_plain && self.store.fits_quota(added, 0) {
             let new = value.map(|value| NewValue { value, lease: 0, is_new: false });
-            self.commit(revision, [(key, new)], false);
+            self.commit(revision, [(key, new)], CommitMode::default());
             return Ok(self.done());
         }
         let operation = match value {
@@ -289,8 +290,17 @@ impl KvMachine {
         Keyspace::new(Draft::new(&self.store, &self.index, self.features(), access), moment)
     }
 
+    /// How the changes of a draft are committed.
+    fn commit_mode(&self) -> CommitMode {
+        CommitMode {
+            leaves_traces: self.features().has(Feature::LogicalKeys),
+            is_compact: self.features().has(Feature::LargeRedis),
+            is_of_redis: self.is_redis_commit,
+        }
+    }
+
     fn commit_draft(&mut self, revision: u64, drafted: Drafted) {
-        self.commit(revision, drafted.changes, self.features().has(Feature::LogicalKeys));
+        self.commit(revision, drafted.changes, self.commit_mode());
         if let Some(purge) = drafted.purge {
             self.purge(revision, purge);
         }
@@ -301,39 +311,36 @@ impl KvMachine {
         }
     }
 
-    /// Commits changes with the records of their feeds. For `leaves_traces`, see
-    /// [`KeyStore::commit`].
+    /// Commits changes with the records of their feeds.
     fn commit(
         &mut self,
         revision: u64,
         changes: impl IntoIterator<Item = (Bytes, Option<NewValue>)>,
-        leaves_traces: bool,
+        mode: CommitMode,
     ) {
         if self.index.feeds.is_empty() || !self.features().has(Feature::Outbox) {
-            return self.commit_unfed(revision, changes, leaves_traces);
+            return self.commit_unfed(revision, changes, mode);
         }
         let mut changes = RowChanges::from_iter(changes);
         self.feed(revision, &mut changes);
-        self.commit_unfed(revision, changes, leaves_traces);
+        self.commit_unfed(revision, changes, mode);
     }
 
     fn commit_unfed(
         &mut self,
         revision: u64,
         changes: impl IntoIterator<Item = (Bytes, Option<NewValue>)>,
-        leaves_traces: bool,
+        mode: CommitMode,
     ) {
         let Self { store, leases, index, meter, .. } = self;
-        let is_traced = |row: &[u8]| leaves_traces && Row::of(row).key().is_some();
         let (mut has_marks_changed, earlier) = (false, store.events.len());
-        store.commit(revision, changes, is_traced, |before, after| {
-            has_marks_changed |= mirrors::is_mark(after.key());
-            index.replaced(before, after);
-            leases.replaced(before, after);
-            meter.replaced(before, after);
+        store.commit(revision, changes, mode, |event| {
+            has_marks_changed |= mirrors::is_mark(event.key());
+            index.changed(event);
+            leases.replaced(event.replaced(), &event.now);
+            meter.changed(event);
         });
         let added = self.store.events.len() - earlier;
-        self.store.observe_changes(added, self.is_redis_commit);
         if let Some(before) = self.store.trim_guarding(self.watched.guard(), added) {
             self.watched.carry(&before, self.time.now);
         }

@@ -8,7 +8,8 @@
 //! f | name                  a feed
 //! g                         the revision at which a consumer group was last forgotten, u64
 //! p | group                 the following rows are complete; the revocations u64, unless 0
-//! p | group | epoch u64 | start u64    the end of a run of processed offsets, u64
+//! p | group | epoch u64 | start u64    the end of a run of processed offsets, u64; from feature
+//!                           level 5 on, then the steps to further runs, as MessagePack numbers
 //! q | lane | sequence u128  an entry
 //! s                         the store's id in the log, u64
 //! t | log time u64 | sequence u128     an entry that is not due yet; its time is the due time
@@ -18,6 +19,9 @@
 //! [commands](super::command::outbox). Like all rows, these may be corrupt.
 //!
 //! Pure.
+
+use std::iter::{from_fn, once};
+use std::ops::Range;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -73,15 +77,54 @@ pub(crate) fn delayed_of(row: &[u8]) -> Option<(u64, u128)> {
     Some((u64::from_be_bytes(*due), u128::from_be_bytes(sequence.try_into().ok()?)))
 }
 
-/// The consumer group of a row of processed offsets, and the run if the row has one.
-pub(crate) fn processed_of(row: &[u8], value: &[u8]) -> Option<(GroupId, Option<Run>)> {
+/// The consumer group of a row of processed offsets, and its runs.
+pub(crate) fn processed_of(row: &[u8], value: &[u8]) -> Option<(GroupId, Vec<Run>)> {
     let mut rest = Bytes::copy_from_slice(row.strip_prefix(PROCESSED)?);
     let group = GroupId::read(&mut rest).ok()?;
-    let mut run = || {
-        let (epoch, start) = (rest.try_get_u64().ok()?, rest.try_get_u64().ok()?);
-        Some(Run { epoch, offsets: start..number(Some(value)) })
-    };
-    Some((group, run()))
+    let epoch = rest.try_get_u64().ok().filter(|_| rest.len() >= size_of::<u64>());
+    let runs = |epoch| runs_of(row, value).map(move |offsets| Run { epoch, offsets });
+    Some((group, epoch.into_iter().flat_map(runs).collect()))
+}
+
+/// The runs in a row of processed offsets, in order.
+pub(crate) fn runs_of<'a>(
+    row: &[u8],
+    value: &'a [u8],
+) -> impl Iterator<Item = Range<u64>> + use<'a> {
+    let start = row.last_chunk().map_or(0, |start| u64::from_be_bytes(*start));
+    let (end, mut steps) = value.split_at_checked(size_of::<u64>()).unwrap_or_default();
+    let end = number(Some(end));
+    once(start..end).chain(runs_after(end, from_fn(move || rmp::decode::read_int(&mut steps).ok())))
+}
+
+/// The value of the row that has these runs, and is named after the first.
+pub(crate) fn runs_value(first: &Range<u64>, later: &[Range<u64>]) -> Bytes {
+    let mut value = first.end.to_le_bytes().to_vec();
+    for step in steps_after(first.end, later.iter().cloned()) {
+        rmp::encode::write_uint(&mut value, step).expect("a vector takes any bytes");
+    }
+    value.into()
+}
+
+/// The distances from an offset to each start and end of some runs. Most are small.
+pub(crate) fn steps_after(
+    mut offset: u64,
+    runs: impl Iterator<Item = Range<u64>>,
+) -> impl Iterator<Item = u64> {
+    let bounds = runs.flat_map(|run| [run.start, run.end]);
+    bounds.map(move |bound| bound.wrapping_sub(std::mem::replace(&mut offset, bound)))
+}
+
+/// Reverses [`steps_after`].
+pub(crate) fn runs_after(
+    mut offset: u64,
+    mut steps: impl Iterator<Item = u64>,
+) -> impl Iterator<Item = Range<u64>> {
+    from_fn(move || {
+        let start = offset.wrapping_add(steps.next()?);
+        offset = start.wrapping_add(steps.next()?);
+        Some(start..offset)
+    })
 }
 
 /// The number that a row holds, or 0.

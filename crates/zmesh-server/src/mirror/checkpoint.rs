@@ -17,11 +17,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use uuid::Uuid;
 
 use super::{REPORT_INTERVAL, What};
 use crate::kv::Revision;
+use crate::kv::outbox::{runs_after, steps_after};
 use crate::log::Bookmark;
 use crate::log::relayed::{Lineage, Run};
 
@@ -35,6 +36,8 @@ pub(super) const CLUSTER: &str = "_mirror/cluster";
 const PROMOTED: &str = "/0000000000000000";
 /// The report interval of the release that does not store it, in milliseconds.
 const FORMER_INTERVAL_MS: u64 = 5_000;
+/// The most runs of a consumer group that are stored as the releases read them.
+const LISTED_RUNS_MAX: usize = 1_024;
 
 /// The stored progress of a mirror.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
@@ -104,7 +107,19 @@ pub(super) struct Jobs {
     pub(super) topic: String,
     pub(super) group: String,
     pub(super) id: u64,
+    #[serde(deserialize_with = "StoredRuns::read", serialize_with = "StoredRuns::write")]
     pub(super) runs: Vec<Run>,
+}
+
+/// The runs of [`Jobs`]. Every edit writes them, so many take the short form, which releases lack.
+#[derive(Deserialize, Serialize)]
+#[serde(untagged)]
+enum StoredRuns {
+    Listed(Vec<Run>),
+    /// Each epoch with the [steps](steps_after) of its runs.
+    Short {
+        steps: Vec<(u64, Vec<u64>)>,
+    },
 }
 
 /// The stored outcome of a promotion.
@@ -127,6 +142,28 @@ pub(super) struct Promoted {
     pub(super) tail: Option<(u64, u64)>,
     #[serde(default, skip_serializing_if = "OutboxCheckpoint::is_empty")]
     pub(super) outbox: OutboxCheckpoint,
+}
+
+impl StoredRuns {
+    fn write<S: Serializer>(runs: &[Run], out: S) -> Result<S::Ok, S::Error> {
+        if runs.len() <= LISTED_RUNS_MAX {
+            return runs.serialize(out);
+        }
+        let steps = runs.chunk_by(|one, next| one.epoch == next.epoch).map(|runs| {
+            (runs[0].epoch, steps_after(0, runs.iter().map(|run| run.offsets.clone())).collect())
+        });
+        Self::Short { steps: steps.collect() }.serialize(out)
+    }
+
+    fn read<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<Run>, D::Error> {
+        let runs = |(epoch, steps): (u64, Vec<u64>)| {
+            runs_after(0, steps.into_iter()).map(move |offsets| Run { epoch, offsets })
+        };
+        Ok(match Self::deserialize(input)? {
+            Self::Listed(runs) => runs,
+            Self::Short { steps } => steps.into_iter().flat_map(runs).collect(),
+        })
+    }
 }
 
 impl OutboxCheckpoint {

@@ -17,9 +17,6 @@ use crate::log::name::put_name;
 use crate::log::relayed::{Run, revision_of};
 use crate::node::Node;
 
-/// Maximum rows of processed jobs in a checkpoint, which every edit writes.
-const JOB_ROWS_MAX: usize = 4_096;
-
 /// Finds out up to which revision of the source the copy of a topic has the outbox's records.
 pub(super) struct RelayedRevision {
     source: Kv,
@@ -100,8 +97,7 @@ pub(super) async fn note_jobs(
     standby: &Standby,
     source: &Node,
 ) -> Result<(), kv::Error> {
-    let ((own, has_more), copied) =
-        (view.processed(JOB_ROWS_MAX).await?, standby.jobs(source).await?);
+    let ((own, has_more), copied) = (view.newest_processed().await?, standby.jobs(source).await?);
     let jobs = |(GroupId { topic, name, id }, runs): (GroupId, Vec<Run>)| Jobs {
         topic: String::from_utf8_lossy(&topic).into_owned(),
         group: name,

@@ -15,7 +15,7 @@ use crate::kv::command::outbox::{Backlog, Feed, GroupId, Lane, OutboxResponse};
 use crate::kv::error::Error;
 use crate::kv::table::{
     AddFeed, AddProcessed, CheckFeed, CountDelayed, DeleteFeed, DiscardDelayed, DiscardRecords,
-    ListBacklogs, ListFeeds, ReadLane, RestoreDelayed, RestoreParcel,
+    ListBacklogs, ListFeeds, ListProcessed, ReadLane, RestoreDelayed, RestoreParcel,
 };
 use crate::log::relayed::{Run, revision_of};
 use crate::log::{self, Record, Refusal, Topic, TopicOptions, WithHeaders, is_name};
@@ -222,6 +222,13 @@ impl Kv {
             self.command(&AddProcessed { group, runs }).await?;
         }
         Ok(())
+    }
+
+    pub(crate) async fn processed_rows(
+        &self,
+        revision: u64,
+    ) -> Result<Option<(Vec<(Bytes, Bytes)>, bool)>, Error> {
+        self.query(&ListProcessed { revision }).await
     }
 
     /// Submits a command of the outbox, and waits until it is applied.

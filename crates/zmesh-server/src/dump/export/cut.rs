@@ -91,7 +91,7 @@ impl Cut {
             );
         }
         let mut processed = Vec::from_iter(copied.runs);
-        processed.extend(view.processed(usize::MAX).await?.0);
+        processed.extend(view.processed().await?);
         let is_complete = groups.add_processed(log, processed).await?;
         let (kv, queues) = (kv.clone(), Arc::clone(queues));
         Ok(is_complete.then_some(Self { kv, source, topics, groups, queues, standby }))

@@ -32,7 +32,7 @@ struct Needs {
     /// The elements since the last key.
     elements: ElementsCost,
     /// Whether the store packs small collections, and whether the dump needs that feature level.
-    has_packs: bool,
+    is_compact: bool,
     has_long_members: bool,
     /// Whether the dump needs feature level 4.
     level: bool,
@@ -66,7 +66,7 @@ pub(super) async fn check<R: BufRead>(
     let usage = kv.usage().await?;
     let (state, mirrored) = (usage.state, mirrored_prefixes(kv).await?);
     let (mut pieces, mut needs, mut topic) = (WholeKeys::new(open()?), Needs::default(), None);
-    needs.has_packs = Feature::LargeRedis.is_enabled_at(kv.client().agreed_level());
+    needs.is_compact = Feature::LargeRedis.is_enabled_at(kv.client().agreed_level());
     while let Some(piece) = pieces.next()? {
         needs.add(&piece, usage.time);
         if needs.keys > 0 && state.keys > 0 && !is_merge {
@@ -117,7 +117,8 @@ impl Needs {
         let (bytes, expires_at) = match piece {
             Piece::Collection { key, expires_at, shape } => {
                 self.level = true;
-                let elements = std::mem::take(&mut self.elements).total(shape.kind, self.has_packs);
+                let elements =
+                    std::mem::take(&mut self.elements).total(shape.kind, self.is_compact);
                 (collection_cost(key.len()) + elements, *expires_at)
             }
             Piece::Element(element) => {
@@ -132,7 +133,7 @@ impl Needs {
                 if let OutboxPart::Group(group) = part {
                     self.ahead.consumed.insert(group.topic.clone());
                 }
-                return self.bytes += part.cost();
+                return self.bytes += part.cost(self.is_compact);
             }
             Piece::Record(_) | Piece::Topic { .. } => return,
             Piece::Scheduled(_) => return self.level = true,

@@ -12,7 +12,7 @@
 
 use std::iter::once;
 
-use super::history::HistoryEvent;
+use super::history::{ChangedRow, HistoryEvent};
 use super::lens::Lens;
 use super::spans::KeySpans;
 use super::version::Version;
@@ -44,21 +44,24 @@ impl Archive {
         Self { redis_keys, first, ..Self::default() }
     }
 
-    /// Stops archiving the key of a version that a Redis client wrote, or that has elements. A
-    /// deletion does not count, or one `FLUSHDB` would make all keys Redis keys for good.
-    pub(super) fn observe(&mut self, version: &Version, is_of_redis: bool) {
-        if (is_of_redis || has_elements(version))
-            && !version.is_clear()
-            && let Some(name) = name_of(version.key())
-        {
+    /// Stops archiving the key of a version that a Redis client wrote, or that has elements, and
+    /// returns whether it did. A deletion does not count, or one `FLUSHDB` would make all keys Redis
+    /// keys for good.
+    pub(super) fn observe(&mut self, version: &Version, is_of_redis: bool) -> bool {
+        let is_excluded = (is_of_redis || has_elements(version)) && !version.is_clear();
+        if is_excluded && let Some(name) = name_of(version.key()) {
             self.redis_keys.insert(name);
         }
+        is_excluded
     }
 
     /// Keeps a change that leaves the history, unless it is that of a Redis key.
     pub(super) fn offer(&mut self, event: &HistoryEvent, ordinal: u32) {
         let is_change = !event.now.is_clear() || event.replaced().is_some();
-        if is_change && name_of(event.key()).is_some_and(|it| !self.redis_keys.contains(it)) {
+        if is_change
+            && event.kind == ChangedRow::Ordinary
+            && name_of(event.key()).is_some_and(|it| !self.redis_keys.contains(it))
+        {
             let event = HistoryEvent::unlinked(event.now.clone(), event.replaced().cloned());
             self.push(ArchivedChange { event, ordinal });
         }

@@ -16,7 +16,7 @@ use std::cell::{Cell, OnceCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use zmesh_base::feature::Feature;
 
 use super::features::StoreFeatures;
@@ -25,11 +25,13 @@ use super::key::Key;
 use super::merge::{directed, merged};
 use super::mirrors;
 use super::notifications::Notification;
+use super::score_index;
 use super::store::{KeyStore, NewValue};
 use super::version::{Version, charge};
 use crate::kv::command::{KEY_BYTES_MAX, KeyRange, RESERVED, VALUE_BYTES_MAX, is_internal};
 use crate::kv::layout::{
-    ELEMENTS, HEADERS, LONG_ROW_BYTES_MAX, ROW_BYTES_MAX, Row, TRIMS, header_row, stored_key,
+    ELEMENTS, HEADERS, LONG_ROW_BYTES_MAX, ROW_BYTES_MAX, Row, TRIMS, header_row, is_score_row,
+    stored_key, with_name,
 };
 use crate::restriction::Restriction;
 
@@ -44,6 +46,10 @@ use budget::WorkBudget;
 pub(super) use budget::memory_max;
 pub(super) use budget::{LOOKUP, STEP};
 pub(super) use notices::KeyChange;
+
+/// The size of the buffers that names and values share, and the most that one takes of them.
+const SHARED_BYTES: usize = 1_000;
+const SHORT_BYTES_MAX: usize = SHARED_BYTES / 8;
 
 /// New values by row; `None` deletes the row.
 pub(super) type RowChanges = BTreeMap<Bytes, Option<NewValue>>;
@@ -60,6 +66,12 @@ pub(super) struct Draft<'a> {
     pub(super) database: u8,
     pub(super) changes: RowChanges,
     undo: Vec<Undo>,
+    /// The stored row that was found last. A write usually looks at it again.
+    last_found: Cell<Option<&'a Version>>,
+    /// Whether any header is stored, or was written.
+    has_headers: bool,
+    /// The buffer that short names and values [share](Self::copied).
+    shared: BytesMut,
     /// The total size written, not counting what was replaced.
     written: u64,
     /// A mark, and the growth up to it.
@@ -148,6 +160,9 @@ impl<'a> Draft<'a> {
             database: 0,
             changes: RowChanges::new(),
             undo: Vec::new(),
+            last_found: Cell::new(None),
+            has_headers: index.headers > 0,
+            shared: BytesMut::new(),
             written: 0,
             measured: (0, 0),
             budget: WorkBudget::new(store, index, features),
@@ -208,33 +223,40 @@ impl<'a> Draft<'a> {
     pub(super) fn growth_since(&self, mark: usize) -> i128 {
         let pays_feeds = self.supports(Feature::Outbox)
             && matches!(self.access, DraftAccess::Native | DraftAccess::Redis);
-        let mut seen = BTreeSet::new();
+        let (mut seen, is_compact) = (BTreeSet::new(), self.supports(Feature::LargeRedis));
         let first =
             self.undo[mark..].iter().filter(|it| !is_garbage(&it.row) && seen.insert(&it.row));
         let growth = first.map(|Undo { row, before, .. }| {
             let before = match before {
-                Some(before) => size(row, before.as_ref()),
-                None => self.store.get(row).map_or(0, Version::charge),
+                Some(before) => size(row, before.as_ref(), is_compact),
+                None => self.store.charge_of(row),
             };
             let new = self.changes.get(row).and_then(Option::as_ref);
             let fed = new.filter(|_| pays_feeds).map(|it| self.index.feeds.cost(row, &it.value));
-            let after = size(row, new) + fed.unwrap_or(0);
+            let after = size(row, new, is_compact) + fed.unwrap_or(0);
             i128::from(after) - i128::from(before)
         });
         growth.sum()
     }
 
     /// The stored name of a key or row in the selected database. A stored name maps to itself.
+    #[inline]
     pub(super) fn scoped(&self, row: Bytes) -> Bytes {
         self.renamed(&row).unwrap_or(row)
     }
 
+    #[inline]
     pub(super) fn scoped_slice<'r>(&self, row: &'r [u8]) -> Cow<'r, [u8]> {
         self.renamed(row).map_or(Cow::Borrowed(row), |row| Cow::Owned(row.into()))
     }
 
+    #[inline]
     fn renamed(&self, row: &[u8]) -> Option<Bytes> {
-        let kind = (self.database != 0).then(|| Row::of(row))?;
+        if self.database == 0 { None } else { self.in_database(row) }
+    }
+
+    fn in_database(&self, row: &[u8]) -> Option<Bytes> {
+        let kind = Row::of(row);
         let key = stored_key(self.database, kind.key().filter(|it| !it.starts_with(RESERVED))?);
         Some(if matches!(kind, Row::Header { .. }) { header_row(&key) } else { key })
     }
@@ -245,6 +267,11 @@ impl<'a> Draft<'a> {
         self.visit(LOOKUP + row.len()).then(|| self.peek_stored(row))?
     }
 
+    /// Makes space for the changes of some commands.
+    pub(super) fn expect_commands(&mut self, count: usize) {
+        self.undo.reserve(count.min(1_024) * 2);
+    }
+
     /// Like [`stored`](Self::stored), without counting work.
     pub(super) fn peek(&self, row: &[u8]) -> Option<&[u8]> {
         self.peek_stored(&self.scoped_slice(row))
@@ -253,8 +280,23 @@ impl<'a> Draft<'a> {
     fn peek_stored(&self, row: &[u8]) -> Option<&[u8]> {
         match self.changes.get(row) {
             Some(changed) => changed.as_ref().map(|new| &new.value[..]),
-            None => self.store.get(row).map(Version::value),
+            None if is_score_row(row) => self.store.value(row),
+            None => self.version(row).map(Version::value),
         }
+    }
+
+    fn version(&self, row: &[u8]) -> Option<&'a Version> {
+        let known = self.last_found.get().filter(|last| last.key() == row);
+        known.or_else(|| self.store.get(row).inspect(|found| self.last_found.set(Some(found))))
+    }
+
+    /// The value of a key's header row.
+    pub(super) fn header(&self, key: &[u8]) -> Option<&[u8]> {
+        if !self.has_headers && self.database == 0 {
+            self.visit(LOOKUP + HEADERS.len() + key.len());
+            return None;
+        }
+        with_name([HEADERS, key], |row| self.get(row))
     }
 
     fn look_up(&self, row: &[u8]) -> Option<&[u8]> {
@@ -274,7 +316,7 @@ impl<'a> Draft<'a> {
         let row = &*self.scoped_slice(row);
         match self.changes.get(row) {
             Some(changed) => changed.as_ref().map_or(0, |new| new.lease),
-            None => self.store.get(row).map_or(0, |version| version.lease),
+            None => self.version(row).map_or(0, |version| version.lease),
         }
     }
 
@@ -297,14 +339,26 @@ impl<'a> Draft<'a> {
         let changed = changes.range::<[u8], _>((Bound::Included(&range.start[..]), end));
         let changed = directed(changed, is_reverse)
             .map(|(row, new)| (&row[..], new.as_ref().map(|new| &new.value[..])));
-        let stored =
-            directed(store.range(range), is_reverse).map(|it| (it.key(), Some(it.value())));
+        let stored = store.rows(range, is_reverse).map(|(row, value)| (row, Some(value)));
         let all = merged(changed, stored, is_reverse)
             .take_while(move |(row, _)| self.visit(STEP + row.len()));
         all.filter_map(move |(row, value)| {
             self.passed.set(self.passed.get() + usize::from(value.is_none()));
             Some((row, value?))
         })
+    }
+
+    /// Copies a name or a value that is about to be written. Allocating each would cost more than the
+    /// change itself.
+    pub(super) fn copied(&mut self, bytes: &[u8]) -> Bytes {
+        if bytes.len() > SHORT_BYTES_MAX {
+            return Bytes::copy_from_slice(bytes);
+        }
+        if self.shared.capacity() < bytes.len() {
+            self.shared = BytesMut::with_capacity(SHARED_BYTES);
+        }
+        self.shared.extend_from_slice(bytes);
+        self.shared.split().freeze()
     }
 
     /// Changes the value of a row. With a clock, the row keeps its lease.
@@ -378,6 +432,7 @@ impl<'a> Draft<'a> {
         }
         if self.spend_on_change(&row, new.as_ref()) {
             self.fold(&row, new.as_ref().map(|new| &new.value[..]));
+            self.has_headers |= row.starts_with(HEADERS);
             let before = self.changes.insert(row.clone(), new);
             self.undo.push(Undo { row, before, is_upkeep: self.access == DraftAccess::Upkeep });
         }
@@ -396,7 +451,7 @@ impl<'a> Draft<'a> {
     pub(super) fn roll_back(&mut self, mark: usize) {
         for Undo { row, before, .. } in self.undo.drain(mark..).rev() {
             if let Some(folded) = &mut self.folded {
-                let stored = || self.store.get(&row).map(Version::value);
+                let stored = || self.store.value(&row);
                 let drafted = before.as_ref().map(|it| it.as_ref().map(|new| &new.value[..]));
                 folded.overwrite(&row, drafted.unwrap_or_else(stored));
             }
@@ -447,6 +502,11 @@ pub(super) struct Drafted {
     pub(super) was_limited: bool,
 }
 
-pub(super) fn size(row: &[u8], new: Option<&NewValue>) -> u64 {
-    new.map_or(0, |new| charge(row, new.value.len()))
+/// What a new value counts towards the quota, in a store whose score index `is_compact` or not.
+pub(super) fn size(row: &[u8], new: Option<&NewValue>, is_compact: bool) -> u64 {
+    match new {
+        Some(_) if is_compact && is_score_row(row) => score_index::charge(row),
+        Some(new) => charge(row, new.value.len()),
+        None => 0,
+    }
 }

@@ -8,14 +8,17 @@ use zmesh_base::feature::Feature;
 
 use super::keyspace::{Keyspace, Object};
 use crate::kv::command::{KeyRange, Kind};
-use crate::kv::layout::{Pack, member_hash};
+use crate::kv::layout::{ELEMENTS, Pack, member_hash, with_name};
 
 impl Object {
-    fn row_of(&self, name: &[u8]) -> Bytes {
+    /// Passes on the row of an element.
+    #[inline]
+    fn with_row<T>(&self, name: &[u8], take: impl FnOnce(&[u8]) -> T) -> T {
+        let id = self.id.to_be_bytes();
         if self.kind == Kind::List {
-            self.element(&[b"l", name])
+            with_name([ELEMENTS, &id, b"l", name], take)
         } else {
-            self.element(&[b"m", &member_hash(name).to_be_bytes(), name])
+            with_name([ELEMENTS, &id, b"m", &member_hash(name).to_be_bytes(), name], take)
         }
     }
 }
@@ -31,14 +34,14 @@ impl Keyspace<'_> {
     pub(super) fn get_element(&self, object: &Object, name: &[u8]) -> Option<&[u8]> {
         match self.pack(object) {
             Some(pack) => pack.get(name).filter(|value| self.draft.spend(value.len())),
-            None => self.draft.get(&object.row_of(name)),
+            None => object.with_row(name, |row| self.draft.get(row)),
         }
     }
 
     pub(super) fn has_element(&self, object: &Object, name: &[u8]) -> bool {
         match self.pack(object) {
             Some(pack) => pack.get(name).is_some(),
-            None => self.draft.has(&object.row_of(name)),
+            None => object.with_row(name, |row| self.draft.has(row)),
         }
     }
 
@@ -48,12 +51,16 @@ impl Keyspace<'_> {
             return self.draft.put(Pack::row(object.id), pack);
         }
         self.unpack(object);
-        self.draft.put(object.row_of(name), value);
+        let row = object.with_row(name, |row| self.draft.copied(row));
+        self.draft.put(row, value);
     }
 
     /// Removes an element, and returns whether it existed. The caller keeps the length.
     pub(super) fn remove_element(&mut self, object: &Object, name: &[u8]) -> bool {
-        let Some(pack) = self.pack(object) else { return self.draft.remove(object.row_of(name)) };
+        let Some(pack) = self.pack(object) else {
+            let row = object.with_row(name, |row| self.draft.copied(row));
+            return self.draft.remove(row);
+        };
         match pack.get(name).and_then(|_| pack.with(name, None)) {
             None => return false,
             Some(_) if pack.iter().nth(1).is_none() => {
@@ -82,7 +89,7 @@ impl Keyspace<'_> {
         let rows = KeyRange::prefix(prefix.clone());
         if !self.draft.supports(Feature::LargeRedis)
             || !Pack::may_hold(object.kind, object.length)
-            || self.draft.store.range(&rows).any(|row| row.key() != prefix)
+            || self.draft.store.rows(&rows, false).any(|(row, _)| row != prefix)
         {
             return;
         }

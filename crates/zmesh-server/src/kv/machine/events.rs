@@ -298,7 +298,7 @@ impl KeyStore {
 fn row_change(event: &history::HistoryEvent) -> Option<KeyTransition<'_>> {
     let now = Some(&event.now).filter(|now| !now.is_clear()).map(FoundKey::plain);
     let before = event.replaced().map(FoundKey::plain);
-    (now.is_some() || before.is_some()).then_some((event.key(), now, before))
+    (now.is_some() || event.has_existed()).then_some((event.key(), now, before))
 }
 
 /// About the size of an event in a response.

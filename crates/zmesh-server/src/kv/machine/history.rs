@@ -14,6 +14,7 @@
 use std::hint::black_box;
 use std::iter::{once, successors};
 
+use super::key::Key;
 use super::version::Version;
 use crate::cow::Queue;
 
@@ -33,12 +34,42 @@ pub(super) struct HistoryEvent {
     previous: u32,
     /// For a marked change, the distance to the key's previous marked change; otherwise 0.
     mark: u32,
+    pub(super) kind: ChangedRow,
+}
+
+/// What is known about the row that a change is of.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(super) enum ChangedRow {
+    Ordinary,
+    /// The [archive](super::archive) does not keep it. That only saves asking, and is not replicated.
+    OfRedis,
+    /// It is only in the [score index](super::score_index), so the change is in no chain.
+    Unversioned,
 }
 
 impl HistoryEvent {
     /// A change that is in no chain.
     pub(super) fn unlinked(now: Version, before: Option<Version>) -> Self {
-        Self { now, before, previous: 0, mark: 0 }
+        Self { now, before, previous: 0, mark: 0, kind: ChangedRow::Ordinary }
+    }
+
+    /// The change that adds or removes an entry without versions.
+    pub(super) fn unversioned(row: Key, exists: bool, revision: u64) -> Self {
+        let now = if exists {
+            Version::first(row, &[], revision)
+        } else {
+            Version::cleared(row, revision)
+        };
+        Self { kind: ChangedRow::Unversioned, ..Self::unlinked(now, None) }
+    }
+
+    pub(super) fn is_unversioned(&self) -> bool {
+        self.kind == ChangedRow::Unversioned
+    }
+
+    /// Whether the row existed before the change.
+    pub(super) fn has_existed(&self) -> bool {
+        if self.is_unversioned() { self.now.is_clear() } else { self.replaced().is_some() }
     }
 
     pub(super) fn revision(&self) -> u64 {
@@ -86,7 +117,7 @@ impl LatestChange {
         } else {
             distance(std::mem::replace(&mut self.mark, number), number)
         };
-        HistoryEvent { now, before, previous, mark }
+        HistoryEvent { now, before, previous, mark, kind: ChangedRow::Ordinary }
     }
 }
 
@@ -115,6 +146,11 @@ impl RowHistory {
 
     pub(super) fn push(&mut self, event: HistoryEvent) {
         self.events.push_back(event);
+    }
+
+    /// The previous change of the same key as the next one, if that is retained.
+    pub(super) fn before(&self, next: &HistoryEvent) -> Option<&HistoryEvent> {
+        self.get(self.len().checked_sub(next.previous as usize)?)
     }
 
     pub(super) fn oldest(&self) -> Option<&HistoryEvent> {
@@ -257,7 +293,6 @@ impl<'a> Chains<'a> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::key::Key;
     use super::super::version::VersionNumbers;
     use super::*;
 

@@ -5,6 +5,7 @@
 
 use super::backlogs::{Backlogs, DelayedSizes};
 use super::feed_index::Feeds;
+use super::history::HistoryEvent;
 use super::key::Key;
 use super::moment::Moment;
 use super::notifications::Flags;
@@ -15,8 +16,8 @@ use super::version::Version;
 use crate::cow::SortedSet;
 use crate::kv::command::{Eviction, KeyRange, RESERVED, is_internal};
 use crate::kv::layout::{
-    DATABASE_COUNT, EXPIRIES, GARBAGE, HEADERS, Header, NOTIFIED, Row, TRIMS, WORK_LIMIT, is_inner,
-    split_key,
+    DATABASE_COUNT, ELEMENTS, EXPIRIES, GARBAGE, HEADERS, Header, NOTIFIED, Row, TRIMS, WORK_LIMIT,
+    is_inner, split_key,
 };
 use crate::kv::outbox::OUTBOX;
 
@@ -71,9 +72,21 @@ impl StoreIndex {
         self.evictable = (eviction != Eviction::Off).then(|| expiring.collect());
     }
 
-    /// Updates the index when a row gets a new version.
-    pub(super) fn replaced(&mut self, before: Option<&Version>, after: &Version) {
+    /// Updates the index when a row changes.
+    #[inline]
+    pub(super) fn changed(&mut self, event: &HistoryEvent) {
+        if !event.is_unversioned() {
+            self.replaced(event.replaced(), &event.now);
+        }
+    }
+
+    fn replaced(&mut self, before: Option<&Version>, after: &Version) {
         let name = after.key();
+        if name.starts_with(ELEMENTS) {
+            self.inner_rows += usize::from(!after.is_clear());
+            self.inner_rows -= usize::from(before.is_some());
+            return;
+        }
         self.scan_order.replaced(after);
         if !name.starts_with(RESERVED) {
             return;

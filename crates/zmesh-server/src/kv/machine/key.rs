@@ -6,9 +6,11 @@
 use std::borrow::Borrow;
 use std::cmp::Ordering;
 use std::fmt;
+use std::ops::Bound;
 use std::sync::Arc;
 
 use crate::cow::SortKey;
+use crate::kv::command::KeyRange;
 
 /// The longest inline key. With its length and the enum tag, it takes as much space as a
 /// reference-counted key.
@@ -44,7 +46,14 @@ impl Key {
     }
 }
 
+/// The bounds of a range in a map of keys.
+pub(super) fn bounds(range: &KeyRange) -> (Bound<&[u8]>, Bound<&[u8]>) {
+    let end = if range.end.is_empty() { Bound::Unbounded } else { Bound::Excluded(&range.end[..]) };
+    (Bound::Included(&range.start[..]), end)
+}
+
 impl Borrow<[u8]> for Key {
+    #[inline]
     fn borrow(&self) -> &[u8] {
         self.bytes()
     }

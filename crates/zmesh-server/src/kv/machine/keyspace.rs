@@ -14,7 +14,9 @@ use super::draft::{Draft, DraftAccess, DraftLimit};
 use super::moment::Moment;
 use super::notifications::{EXPIRED, Flags};
 use crate::kv::command::{KeyRange, Kind, RESERVED};
-use crate::kv::layout::{ELEMENTS, EXPIRIES, GARBAGE, Header, Pack, element_row_of, header_row};
+use crate::kv::layout::{
+    ELEMENTS, EXPIRIES, GARBAGE, HEADERS, Header, Pack, element_row_of, header_row, with_name,
+};
 use crate::kv::mirror;
 
 /// Maximum elements deleted in the command itself. Ticks reclaim larger numbers.
@@ -103,10 +105,12 @@ impl<'a> Keyspace<'a> {
 
     /// Reads a key's header, even if the key has expired.
     pub(super) fn stored_header(&self, key: &Bytes) -> Option<Object> {
-        let header = Header::decode(self.draft.get(&header_row(key))?).ok()?;
+        let header = Header::decode(self.draft.header(key)?).ok()?;
         let is_packed = Pack::may_hold(header.kind, header.length)
             && self.draft.supports(Feature::LargeRedis)
-            && self.draft.peek(&Pack::row(header.id)).is_some();
+            && with_name([ELEMENTS, &header.id.to_be_bytes()], |row| {
+                self.draft.peek(row).is_some()
+            });
         Some(Object { key: key.clone(), header, is_packed })
     }
 
@@ -117,7 +121,9 @@ impl<'a> Keyspace<'a> {
     /// Writes a header. An empty collection is deleted, unless it is a stream.
     pub(super) fn save(&mut self, object: &Object) {
         if object.is_needed() {
-            self.draft.put(header_row(&object.key), object.encode())
+            let row = with_name([HEADERS, &object.key], |row| self.draft.copied(row));
+            let header = self.draft.copied(&object.to_array());
+            self.draft.put(row, header)
         } else {
             self.remove_header(object)
         }

@@ -15,6 +15,7 @@ use super::draft::{Draft, DraftAccess, LOOKUP, RowChanges, size};
 use super::keyspace::{Keyspace, Object};
 use super::leases::{LeaseTable, LeaseTerms};
 use super::moment::Moment;
+use super::store::CommitMode;
 use super::view::FoundKey;
 use crate::codec::Row;
 use crate::kv::command::replies::KvDone;
@@ -60,7 +61,7 @@ impl KvMachine {
                 changes.entry(header).or_insert(None);
             }
         }
-        self.commit(revision, changes, false);
+        self.commit(revision, changes, CommitMode::default());
     }
 
     /// Feature level 3 let a name have both a string and a collection. The collection keeps the
@@ -94,7 +95,7 @@ impl Draft<'_> {
         if self.fits_easily() || !self.spend(self.changes.len() * LOOKUP) {
             return true;
         }
-        let added = self.changes.iter().map(|(row, new)| size(row, new.as_ref()));
+        let added = self.changes.iter().map(|(row, new)| size(row, new.as_ref(), false));
         let removed = self.changes.keys().filter_map(|row| Some(self.store.get(row)?.charge()));
         self.store.fits_quota(added.sum(), removed.sum())
     }

@@ -13,9 +13,11 @@ use std::ops::Bound;
 use bytes::Bytes;
 use zmesh_protocol::access::Span;
 
-use super::draft::RowChanges;
+use super::draft::{RowChanges, size};
+use super::history::HistoryEvent;
+use super::score_index;
 use super::store::KeyStore;
-use super::version::{Version, charge};
+use super::version::Version;
 use crate::kv::command::KeyRange;
 use crate::kv::layout::{
     DATABASE_COUNT, ELEMENTS, HEADERS, Header, Row, header_row, header_rows, split_key, stored_key,
@@ -42,6 +44,7 @@ impl QuotaMeter {
             for prefix in [ELEMENTS, HEADERS] {
                 store.range(&KeyRange::prefix(prefix)).for_each(|row| self.replaced(None, row));
             }
+            store.unversioned().for_each(|row| self.count_score(row, true));
         }
         let spans = || quotas.iter().flat_map(|quota| quota.keys.spans());
         // A split forgets a size that another of the quotas may need, so all come first.
@@ -68,22 +71,39 @@ impl QuotaMeter {
         })
     }
 
-    /// Updates the sizes when a row gets a new version.
-    pub(super) fn replaced(&mut self, before: Option<&Version>, after: &Version) {
+    /// Updates the sizes when a row changes.
+    pub(super) fn changed(&mut self, event: &HistoryEvent) {
         if self.segments.is_empty() {
             return;
         }
+        if event.is_unversioned() {
+            self.count_score(event.key(), !event.now.is_clear());
+        } else {
+            self.replaced(event.replaced(), &event.now);
+        }
+    }
+
+    fn count_score(&mut self, row: &[u8], is_added: bool) {
+        if let Row::Element { id, .. } = Row::of(row) {
+            let size = i128::from(score_index::charge(row));
+            self.grow(id, if is_added { size } else { -size });
+        }
+    }
+
+    fn grow(&mut self, id: u64, growth: i128) {
+        let size = self.elements.remove(&id).unwrap_or(0) + growth;
+        self.elements.extend((size != 0).then_some((id, size)));
+        for key in keys_of(&self.collections, id) {
+            add(&mut self.segments, key, growth);
+        }
+    }
+
+    fn replaced(&mut self, before: Option<&Version>, after: &Version) {
         let (row, after) = (Row::of(after.key()), Some(after).filter(|it| !it.is_clear()));
         let size = |version: Option<&Version>| i128::from(version.map_or(0, Version::charge));
         let mut growth = size(after) - size(before);
         match row {
-            Row::Element { id, .. } => {
-                let size = self.elements.remove(&id).unwrap_or(0) + growth;
-                self.elements.extend((size != 0).then_some((id, size)));
-                for key in keys_of(&self.collections, id) {
-                    add(&mut self.segments, key, growth);
-                }
-            }
+            Row::Element { id, .. } => self.grow(id, growth),
             Row::Header { key } => {
                 if let Some(id) = before.and_then(|it| collection(it.value())) {
                     self.collections.remove(&(id, Bytes::copy_from_slice(key)));
@@ -107,11 +127,12 @@ impl QuotaMeter {
         store: &KeyStore,
         quotas: &'a [ByteAllowance],
         changes: &RowChanges,
+        is_compact: bool,
     ) -> Option<&'a ByteAllowance> {
         if quotas.is_empty() {
             return None;
         }
-        let growths = self.growths(store, changes);
+        let growths = self.growths(store, changes, is_compact);
         quotas.iter().find(|quota| {
             let counted = growths.iter().filter(|(key, _)| quota.keys.contains(name(key)));
             let growth: i128 = counted.map(|(_, growth)| growth).sum();
@@ -122,13 +143,18 @@ impl QuotaMeter {
     }
 
     /// By how much the changes grow each key. A key may occur several times.
-    fn growths<'a>(&'a self, store: &KeyStore, changes: &'a RowChanges) -> Vec<(&'a [u8], i128)> {
+    fn growths<'a>(
+        &'a self,
+        store: &KeyStore,
+        changes: &'a RowChanges,
+        is_compact: bool,
+    ) -> Vec<(&'a [u8], i128)> {
         let (mut keys, mut elements) = (Vec::new(), BTreeMap::<u64, i128>::new());
         // Elements sort before headers, so their growth is complete when a header needs it.
         for (row, new) in changes {
             let (before, after) = (store.get(row), new.as_ref().map(|new| &new.value[..]));
-            let growth = i128::from(after.map_or(0, |value| charge(row, value.len())))
-                - i128::from(before.map_or(0, Version::charge));
+            let growth =
+                i128::from(size(row, new.as_ref(), is_compact)) - i128::from(store.charge_of(row));
             match Row::of(row) {
                 Row::Element { id, .. } => *elements.entry(id).or_default() += growth,
                 Row::Header { key } => {

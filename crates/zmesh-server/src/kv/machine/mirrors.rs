@@ -82,7 +82,7 @@ mod tests {
         for (revision, prefix) in (1..).zip(prefixes) {
             let key = Bytes::from([MARKS, prefix.as_bytes()].concat());
             let new = NewValue { value: Bytes::new(), lease: 0, is_new: false };
-            store.commit(revision, [(key, Some(new))], |_| false, |_, _| {});
+            store.commit(revision, [(key, Some(new))], Default::default(), |_| {});
         }
         store
     }

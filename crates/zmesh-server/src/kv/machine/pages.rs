@@ -10,6 +10,7 @@ use super::super::command::{
     Annotation, KeyRange, PAGE_BYTES_MAX, PAGE_LIMIT_MAX, Page, Selection,
 };
 use super::merge::directed;
+use super::outbox::processed;
 use super::version::Version;
 use super::view::{FoundKey, KeyView};
 use crate::kv::layout::{Pack, ROW_BYTES_MAX, Row};
@@ -36,8 +37,12 @@ impl KeyView<'_> {
         let (limit, bytes_max) = limits(selection.limit, selection.bytes_max);
         let page = Page { revision: self.revision, ..Page::default() };
         let (bytes, annotations) = Default::default();
+        let count = 1 + if selection.count_only { COUNTED_MAX } else { limit };
+        let of_rows = if self.moment.is_none() { parts } else { &[] };
+        let store = self.store.with_score_rows(of_rows, selection.is_reverse, count, self.revision);
+        let view = KeyView { store: store.as_ref().unwrap_or(self.store), ..self };
         let mut builder =
-            PageBuilder { view: self, selection, limit, bytes_max, bytes, page, annotations };
+            PageBuilder { view, selection, limit, bytes_max, bytes, page, annotations };
         let next = builder.fill(parts).break_value();
         // A bound has the size of a key. The reader skips the rows that it has.
         let bytes_max = if selection.is_reverse { usize::MAX } else { ROW_BYTES_MAX };
@@ -74,7 +79,7 @@ impl PageBuilder<'_> {
                 let is_enough = (is_past && scanned >= SCANNED_MAX) || skipped == COUNTED_MAX;
                 if let Some((id, pack)) = Pack::id_of(key).zip(found) {
                     self.take_pack(id, pack.row, part)?;
-                } else if is_enough || found.is_some_and(|found| !self.take(found)) {
+                } else if is_enough || found.is_some_and(|found| !self.take_row(found)) {
                     return ControlFlow::Break(Bytes::copy_from_slice(key));
                 }
                 (scanned, skipped) = (scanned + 1, skipped + usize::from(found.is_none()));
@@ -92,20 +97,39 @@ impl PageBuilder<'_> {
         }
     }
 
+    /// Like [`take`](Self::take). The runs in a row of processed offsets are added all or not at all.
+    fn take_row(&mut self, found: FoundKey<'_>) -> bool {
+        if !processed::is_packed(found.row) {
+            return self.take(found);
+        }
+        let runs = processed::unpacked(found.row);
+        let mut runs = directed(runs.iter(), self.selection.is_reverse).map(FoundKey::plain);
+        let has_space = runs.next().is_none_or(|first| self.take(first));
+        runs.filter(|_| has_space).for_each(|run| self.add(run, self.size(run)));
+        has_space
+    }
+
     /// Adds the next key, or returns false if the page is full.
     fn take(&mut self, found: FoundKey<'_>) -> bool {
-        let page = &mut self.page;
-        let size = ENTRY_BYTES
-            + if self.selection.keys_only { found.key.len() } else { self.view.size(found) };
+        let (page, size) = (&self.page, self.size(found));
         let is_full = if self.selection.count_only {
             page.matched >= COUNTED_MAX as u64
         } else {
             let is_over = page.entries.len() >= self.limit || self.bytes + size > self.bytes_max;
             is_over && !page.entries.is_empty()
         };
-        if is_full {
-            return false;
+        if !is_full {
+            self.add(found, size);
         }
+        !is_full
+    }
+
+    fn size(&self, found: FoundKey<'_>) -> usize {
+        ENTRY_BYTES + if self.selection.keys_only { found.key.len() } else { self.view.size(found) }
+    }
+
+    fn add(&mut self, found: FoundKey<'_>, size: usize) {
+        let page = &mut self.page;
         page.matched += 1;
         if !self.selection.count_only {
             self.bytes += size;
@@ -116,7 +140,6 @@ impl PageBuilder<'_> {
                 self.view.entry(found)
             });
         }
-        true
     }
 }
 

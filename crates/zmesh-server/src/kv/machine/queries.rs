@@ -22,6 +22,7 @@ use crate::kv::command::{
     Annotation, Annotations, Failure, InvalidCommand, KeyRange, LogTime, PAGE_BYTES_MAX,
     PAGE_LIMIT_MAX, Page, Response, Selection, State, Usage,
 };
+use crate::kv::outbox::PROCESSED;
 use crate::kv::table::{AtLeast, GetEntries, GetEntry, GetEvents, GetValue, ListKeys, StoreQuery};
 use crate::restriction::Restriction;
 
@@ -119,6 +120,7 @@ impl KvMachine {
             Q::CountDelayed(it) => it.answer(|_| Ok(reader.delayed())),
             Q::ReadLane(it) => it.answer(|it| Ok(self.read_lane(&it.lane, it.after))),
             Q::ListFeeds(it) => it.answer(|_| Ok(reader.feeds())),
+            Q::ListProcessed(it) => it.answer(|it| reader.processed(it.revision)),
             Q::ListProcessors(it) => it.answer(|_| Ok(processed::groups(&self.store))),
 
             // Where these are valid, they were handled or unwrapped above.
@@ -239,6 +241,11 @@ impl KeyReader<'_> {
             None => view.page(selection),
         };
         Ok(self.encode::<ListKeys>(&page, annotations, page.next.is_some()))
+    }
+
+    fn processed(&self, revision: u64) -> Result<(Vec<(Bytes, Bytes)>, bool), Failure> {
+        let then = self.then();
+        self.view(revision, &then, || vec![KeyRange::prefix(PROCESSED)]).map(processed::newest_rows)
     }
 
     fn leases(&self, after: u64, limit: u32) -> LeaseList {

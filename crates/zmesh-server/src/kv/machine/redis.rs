@@ -56,11 +56,15 @@ pub(super) fn run(
 ) -> (Drafted, Outcome) {
     let mut db = Db::new(keyspace, batch.seed);
     db.is_query = !may_write;
+    if may_write {
+        db.draft.expect_commands(batch.commands.len());
+    }
     db.draft.database = batch.database.unwrap_or(0);
     let (is_resp3, allows_spooling) = (batch.is_resp3, batch.allows_spooling);
     let mut replies = BatchReplies {
         is_resp3,
         allows_spooling,
+        all: Vec::with_capacity(batch.commands.len()),
         bytes_max: replies_bytes_max,
         ..BatchReplies::default()
     };

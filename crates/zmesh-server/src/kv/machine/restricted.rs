@@ -5,6 +5,7 @@
 //! start of the next page.
 
 use bytes::Bytes;
+use zmesh_base::feature::Feature;
 use zmesh_protocol::access::Ranges;
 
 use super::KvMachine;
@@ -60,7 +61,8 @@ impl KvMachine {
     /// Checks the changes of the command that is being applied against its quotas.
     pub(super) fn check_quotas(&self, changes: &RowChanges) -> Result<(), Response> {
         let Some(restriction) = &self.restriction else { return Ok(()) };
-        let exceeded = self.meter.exceeded(&self.store, &restriction.quotas, changes);
+        let is_compact = self.features().has(Feature::LargeRedis);
+        let exceeded = self.meter.exceeded(&self.store, &restriction.quotas, changes, is_compact);
         match exceeded.or_else(|| self.exceeded_by_outbox(restriction, changes)) {
             Some(quota) => Err(denied(Failure::Quota { bytes_max: quota.bytes_max })),
             None => Ok(()),

@@ -5,7 +5,9 @@
 //! snapshot  version u8 | revision u64 | first u64 | limits u64, three times
 //!           | from version 3: log time u64 | ahead u64 | eviction u64
 //!           | in version 4: ceiling u64, twice
-//!           | leases u64 | lease... | versions u64 | version...
+//!           | leases u64 | lease...
+//!           | if bit 3 of the version is set: the scores
+//!           | versions u64 | version...
 //!           | if bit 7 of the version is set: bytes u64 | the access policy as JSON
 //!           | if bit 5 of the version is set: the spool
 //!           | if bit 4 of the version is set: the archive
@@ -13,20 +15,23 @@
 //!           | if bit 6 of the version is set: owner u64
 //! version   key bytes u32 | value bytes u32 | revision u64 | created u64 | version u64 | lease u64
 //!           | key | value
+//! scores    entries u64 | name... | changes u64 | (revision u64 | exists u32 | name)...
+//! name      bytes u32 | row
 //! archive   first u64 | spans u64 | span... | changes u64 | change...
-//! span      twice: key bytes u32 | key
+//! span      name | name
 //! change    ordinal u32 | has replaced u32 | version | if so: the replaced version
 //! ```
 //!
 //! Versions are sorted by key and revision. A key's last version is its current value, or a
-//! tombstone if its `version` is 0. The versions after `first` are the events.
+//! tombstone if its `version` is 0. The versions after `first` are the events, together with the
+//! changes of the scores, newest first. Those are the entries of the score index without versions.
 //!
 //! A store without a clock is written as version 2, so that its bytes are the same in every release.
 //! Version 4 is for a store with a ceiling. The limits are the configured ones.
 //!
 //! Pure. Allocations while reading are bounded by the input size.
 
-use std::io::{self, Read, Write};
+use std::io::{self, BufWriter, Read, Write};
 use std::iter::once;
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,7 +50,7 @@ use super::timers::ExpiryTimer;
 use super::version::{Version, VersionMetadata, VersionNumbers};
 use super::{KvMachine, policy};
 use crate::cow::Map;
-use crate::kv::layout::LONG_ROW_BYTES_MAX;
+use crate::kv::layout::{LONG_ROW_BYTES_MAX, is_score_row};
 use crate::replica::{Image, InvalidSnapshot};
 
 /// The versions of the format.
@@ -60,6 +65,11 @@ const WITH_OWNERS: u8 = 0x40;
 const WITH_SPOOL: u8 = 0x20;
 /// Added to the version if the store has an [archive](super::archive).
 const WITH_ARCHIVE: u8 = 0x10;
+/// Added to the version if the [score index](super::score_index) has entries without versions, or the
+/// history has their changes.
+const WITH_SCORES: u8 = 0x08;
+/// The size of the pieces in which a snapshot is passed on. Most fields are tiny.
+const BUFFER_BYTES: usize = 2_000;
 
 /// Takes a snapshot that shares its data with the live store.
 pub(super) fn image(machine: &KvMachine) -> Image {
@@ -71,10 +81,12 @@ pub(super) fn image(machine: &KvMachine) -> Image {
         | spool.as_ref().map_or(0, |_| WITH_SPOOL)
         | store.archive.as_ref().map_or(0, |_| WITH_ARCHIVE);
     Box::new(move |out| {
+        let out = &mut BufWriter::with_capacity(BUFFER_BYTES, out);
         write(&store, &leases, time, eviction, flags, out)?;
         table.iter().try_for_each(|table| policy::write(table, out))?;
         spool.iter().try_for_each(|spool| spool.write(out))?;
-        store.archive.iter().try_for_each(|archive| write_archive(out, archive))
+        store.archive.iter().try_for_each(|archive| write_archive(out, archive))?;
+        out.flush()
     })
 }
 
@@ -84,12 +96,16 @@ fn write(
     time: LogTime,
     eviction: Eviction,
     flags: u8,
-    out: &mut dyn Write,
+    out: &mut impl Write,
 ) -> io::Result<()> {
     let is_timed = time.now > 0;
     let uncapped = if is_timed { TIMED } else { UNTIMED };
     let has_owners = leases.values().any(|terms| terms.owner != 0);
-    let flags = flags | if has_owners { WITH_OWNERS } else { 0 };
+    let entries = store.scores.entries.len() - store.scores.versioned;
+    let changes = || store.events.newest().filter(|event| event.is_unversioned());
+    let has_scores = entries > 0 || changes().next().is_some();
+    let flags =
+        flags | if has_owners { WITH_OWNERS } else { 0 } | if has_scores { WITH_SCORES } else { 0 };
     out.write_all(&[store.ceiling.map_or(uncapped, |_| CAPPED) | flags])?;
     write_numbers(out, &[store.revision, store.first])?;
     write_numbers(out, &store.configured.numbers())?;
@@ -105,17 +121,24 @@ fn write(
         write_numbers(out, &[*id, ttl, terms.kept, terms.deadline][..3 + usize::from(is_timed)])?;
         write_numbers(out, has_owners.then_some(terms.owner).as_slice())?;
     }
+    if has_scores {
+        write_numbers(out, &[entries as u64])?;
+        store.unversioned().try_for_each(|row| write_name(out, row))?;
+        write_numbers(out, &[changes().count() as u64])?;
+        for event in changes() {
+            write_numbers(out, &[event.revision()])?;
+            out.write_all(&u32::from(!event.now.is_clear()).to_le_bytes())?;
+            write_name(out, event.key())?;
+        }
+    }
     write_numbers(out, &[store.version_count()])?;
     store.try_for_each(|version| write_version(out, version))
 }
 
-fn write_archive(out: &mut dyn Write, archive: &Archive) -> io::Result<()> {
+fn write_archive(out: &mut impl Write, archive: &Archive) -> io::Result<()> {
     let spans = archive.redis_keys.spans();
     write_numbers(out, &[archive.first, spans.len() as u64])?;
-    for bound in spans.as_flattened().iter().map(Key::bytes) {
-        out.write_all(&u32::try_from(bound.len()).expect("bounds are short").to_le_bytes())?;
-        out.write_all(bound)?;
-    }
+    spans.as_flattened().iter().try_for_each(|bound| write_name(out, bound.bytes()))?;
     write_numbers(out, &[archive.len() as u64])?;
     archive.since(Position::after(0)).try_for_each(|ArchivedChange { event, ordinal }| {
         let head = [*ordinal, event.replaced().is_some().into()];
@@ -124,7 +147,7 @@ fn write_archive(out: &mut dyn Write, archive: &Archive) -> io::Result<()> {
     })
 }
 
-fn write_version(out: &mut dyn Write, version: &Version) -> io::Result<()> {
+fn write_version(out: &mut impl Write, version: &Version) -> io::Result<()> {
     let VersionMetadata { revision, created, version: number, lease, .. } = &**version;
     let bytes = |slice: &[u8]| u32::try_from(slice.len()).expect("keys and values are checked");
     let mut head = [0; 40];
@@ -138,7 +161,12 @@ fn write_version(out: &mut dyn Write, version: &Version) -> io::Result<()> {
     out.write_all(version.value())
 }
 
-fn write_numbers(out: &mut dyn Write, numbers: &[u64]) -> io::Result<()> {
+fn write_name(out: &mut impl Write, name: &[u8]) -> io::Result<()> {
+    out.write_all(&u32::try_from(name.len()).expect("names are checked").to_le_bytes())?;
+    out.write_all(name)
+}
+
+fn write_numbers(out: &mut impl Write, numbers: &[u64]) -> io::Result<()> {
     numbers.iter().try_for_each(|number| out.write_all(&number.to_le_bytes()))
 }
 
@@ -150,7 +178,8 @@ pub(super) fn read(input: &mut dyn Read) -> Result<KvMachine, InvalidSnapshot> {
     let has_owners = format[0] & WITH_OWNERS != 0;
     let has_spool = format[0] & WITH_SPOOL != 0;
     let has_archive = format[0] & WITH_ARCHIVE != 0;
-    format[0] &= !(WITH_POLICY | WITH_OWNERS | WITH_SPOOL | WITH_ARCHIVE);
+    let has_scores = format[0] & WITH_SCORES != 0;
+    format[0] &= !(WITH_POLICY | WITH_OWNERS | WITH_SPOOL | WITH_ARCHIVE | WITH_SCORES);
     let is_timed = matches!(format, [TIMED | CAPPED]);
     if !is_timed && format != [UNTIMED] {
         return Err(InvalidSnapshot::new("unknown version"));
@@ -171,7 +200,11 @@ pub(super) fn read(input: &mut dyn Read) -> Result<KvMachine, InvalidSnapshot> {
     let leases = read_leases(input, is_timed, has_owners)?;
     let mut machine = KvMachine { store, leases, time, ..KvMachine::default() };
     ensure(first <= revision, "the oldest revision is after the latest")?;
-    read_versions(input, &mut machine)?;
+    let scores = if has_scores { read_scores(input, &machine.store)? } else { Scores::default() };
+    read_versions(input, &mut machine, scores.changes)?;
+    for row in scores.entries {
+        ensure(machine.store.restore_unversioned(row), "an entry of a score index has versions")?;
+    }
     if has_policy {
         machine.policy = Arc::new(policy::read(input)?);
     }
@@ -216,7 +249,44 @@ fn read_leases(
     Ok(leases)
 }
 
-fn read_versions(input: &mut dyn Read, machine: &mut KvMachine) -> Result<(), InvalidSnapshot> {
+/// The entries of the score index that have no versions, and their changes, newest first.
+#[derive(Default)]
+struct Scores {
+    entries: Vec<Key>,
+    changes: Vec<HistoryEvent>,
+}
+
+fn read_scores(input: &mut dyn Read, store: &KeyStore) -> Result<Scores, InvalidSnapshot> {
+    let (mut entries, mut changes) = (Vec::new(), Vec::new());
+    for _ in 0..number(input)? {
+        entries.push(read_name(input, LONG_ROW_BYTES_MAX)?);
+    }
+    for _ in 0..number(input)? {
+        let (revision, exists) = (number(input)?, short_number(input)?);
+        let is_valid = exists < 2 && revision > store.first && revision <= store.revision;
+        ensure(is_valid, "invalid change of a score index")?;
+        let row = read_name(input, LONG_ROW_BYTES_MAX)?;
+        changes.push(HistoryEvent::unversioned(row, exists == 1, revision));
+    }
+    let mut rows = entries.iter().map(Key::bytes).chain(changes.iter().map(HistoryEvent::key));
+    let is_valid = rows.all(is_score_row)
+        && !(entries.is_empty() && changes.is_empty())
+        && entries.is_sorted_by(|one, next| one < next)
+        && changes.is_sorted_by(|one, next| order(&one.now) > order(&next.now));
+    ensure(is_valid, "invalid score index")?;
+    Ok(Scores { entries, changes })
+}
+
+/// The place of a change in the history.
+fn order(version: &Version) -> (u64, &[u8]) {
+    (version.revision, version.key())
+}
+
+fn read_versions(
+    input: &mut dyn Read,
+    machine: &mut KvMachine,
+    mut unversioned: Vec<HistoryEvent>,
+) -> Result<(), InvalidSnapshot> {
     let (mut last, mut changes) = (None::<Version>, Vec::new());
     let is_timed = machine.time.now > 0;
     for _ in 0..number(input)? {
@@ -240,8 +310,14 @@ fn read_versions(input: &mut dyn Read, machine: &mut KvMachine) -> Result<(), In
     last.map_or(Ok(()), |last| attach(&mut machine.leases, &last))?;
     // A stable sort keeps the changes of one revision in key order.
     changes.sort_by_key(|version| version.revision);
-    let is_valid = changes.into_iter().all(|version| machine.store.replay(version) || is_timed);
-    ensure(is_valid, "a tombstone has no previous version")
+    for version in changes {
+        while let Some(event) = unversioned.pop_if(|it| order(&it.now) < order(&version)) {
+            machine.store.record(event);
+        }
+        ensure(machine.store.replay(version) || is_timed, "a tombstone has no previous version")?;
+    }
+    unversioned.into_iter().rev().for_each(|event| machine.store.record(event));
+    Ok(())
 }
 
 /// Reads the archive of a store whose history starts at `end`.
@@ -249,7 +325,7 @@ fn read_archive(input: &mut dyn Read, end: u64) -> Result<Archive, InvalidSnapsh
     let (first, mut spans) = (number(input)?, Vec::new());
     ensure(first <= end, "the archive starts after the history")?;
     for _ in 0..number(input)? {
-        spans.push([read_bound(input)?, read_bound(input)?]);
+        spans.push([read_name(input, BOUND_BYTES_MAX)?, read_name(input, BOUND_BYTES_MAX)?]);
     }
     let spans =
         KeySpans::of(spans).ok_or_else(|| InvalidSnapshot::new("spans are not in order"))?;
@@ -271,9 +347,9 @@ fn read_archive(input: &mut dyn Read, end: u64) -> Result<Archive, InvalidSnapsh
     Ok(archive)
 }
 
-fn read_bound(input: &mut dyn Read) -> Result<Key, InvalidSnapshot> {
+fn read_name(input: &mut dyn Read, bytes_max: usize) -> Result<Key, InvalidSnapshot> {
     let count = length(input)?;
-    ensure(count <= BOUND_BYTES_MAX, "invalid bound of a span")?;
+    ensure(count <= bytes_max, "a name is too long")?;
     Ok(Key::new(&bytes(input, count)?))
 }
 

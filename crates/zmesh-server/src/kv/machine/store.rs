@@ -8,20 +8,23 @@
 //! state from that revision on, and every change after it, remains readable. The [`Archive`] extends
 //! that for the keys that Redis clients do not write.
 //!
+//! The entries of the [`ScoreIndex`] are rows too, but most have no versions. See [`rows`].
+//!
 //! Pure. Invariants: an old version is retained exactly as long as the change that replaced it, and
 //! a tombstone as long as its own change. A key is in at most one of the two maps.
 
-use std::ops::Bound;
+mod rows;
 
 use bytes::Bytes;
 
 use super::super::command::ceiling::Ceiling;
 use super::super::command::{Failure, KeyRange, Limits, Position, State};
 use super::archive::Archive;
-use super::history::{HistoryEvent, LatestChange, RowHistory};
-use super::key::Key;
+use super::history::{ChangedRow, HistoryEvent, LatestChange, RowHistory};
+use super::key::{Key, bounds};
 use super::lens::Lens;
 use super::merge::{directed, merged};
+use super::score_index::ScoreIndex;
 use super::spans::KeySpans;
 use super::version::{Version, VersionNumbers};
 use crate::cow::Map;
@@ -43,6 +46,7 @@ const PREFETCH_FROM: usize = 4_096;
 pub(super) struct KeyStore {
     pub(super) live: Map<Key, LatestChange>,
     pub(super) cleared: Map<Key, LatestChange>,
+    pub(super) scores: ScoreIndex,
     pub(super) events: RowHistory,
     pub(super) archive: Option<Archive>,
     /// The latest revision.
@@ -70,6 +74,18 @@ pub(super) struct NewValue {
     pub(super) lease: u64,
     /// Whether the key counts as created now, because its earlier value has expired.
     pub(super) is_new: bool,
+}
+
+/// How a command's changes are committed.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct CommitMode {
+    /// Whether the deletion of a key that does not exist is recorded. Such a tombstone tells `WATCH`
+    /// of a key that one command created and deleted.
+    pub(super) leaves_traces: bool,
+    /// Whether new entries of the score index get no versions.
+    pub(super) is_compact: bool,
+    /// Whether the archive counts them as changes of a Redis client. The first of those starts it.
+    pub(super) is_of_redis: bool,
 }
 
 impl KeyStore {
@@ -204,16 +220,6 @@ impl KeyStore {
         self.live.range::<[u8]>(bounds(range)).map(|(_, latest)| &latest.version)
     }
 
-    /// The position of a key among the current ones. The error is where a missing key would be.
-    pub(super) fn key_position(&self, key: &[u8]) -> Result<usize, usize> {
-        self.live.position(key)
-    }
-
-    /// The current key at a [position](Self::key_position).
-    pub(super) fn key_at(&self, position: usize) -> Option<&[u8]> {
-        self.live.nth(position).map(|(key, _)| key.bytes())
-    }
-
     /// The keys in a range with their versions at a [readable](Self::readable) revision. Keys that
     /// exist only at another revision have `None`, so that the caller can bound its work.
     pub(super) fn range_at<'a>(
@@ -232,75 +238,73 @@ impl KeyStore {
         merged(of(&self.live, true), of(&self.cleared, revision < self.revision), is_reverse)
     }
 
-    /// Commits one command's changes, which must be in key order with at most one per key. Passes
-    /// each key's old and new version to `replaced`. The caller then [trims](Self::trim) the history.
-    ///
-    /// The deletion of a key that does not exist is recorded only if the key `leaves_trace`. Such a
-    /// tombstone tells `WATCH` of a key that one command created and deleted.
+    /// Commits one command's changes, which must be in key order with at most one per key, and passes
+    /// each to `changed`. The caller then [trims](Self::trim) the history.
     pub(super) fn commit(
         &mut self,
         revision: u64,
         changes: impl IntoIterator<Item = (Bytes, Option<NewValue>)>,
-        leaves_trace: impl Fn(&[u8]) -> bool,
-        mut replaced: impl FnMut(Option<&Version>, &Version),
+        mode: CommitMode,
+        mut changed: impl FnMut(&HistoryEvent),
     ) {
         for (key, new) in changes {
             let event = match new {
+                _ if self.is_unversioned(&key, mode.is_compact) => {
+                    self.change_unversioned(&key, new.is_some(), revision)
+                }
                 Some(new) => Some(self.put(&key, |before| next(revision, &key, before, &new))),
                 None => self
                     .clear(&key, |before| Version::cleared(before.key.clone(), revision))
                     .or_else(|| {
-                        leaves_trace(&key)
+                        (mode.leaves_traces && Row::of(&key).key().is_some())
                             .then(|| self.trace(Version::cleared(Key::new(&key), revision)))
                     }),
             };
-            let Some(event) = event else { continue };
-            replaced(event.replaced(), &event.now);
+            let Some(mut event) = event else { continue };
+            if event.kind == ChangedRow::Ordinary && self.is_of_redis(&event, mode.is_of_redis) {
+                event.kind = ChangedRow::OfRedis;
+            }
+            changed(&event);
             self.revision = revision;
             self.record(event);
         }
     }
 
-    /// Shows the archive the last `count` changes. The first that a Redis client made starts it.
-    pub(super) fn observe_changes(&mut self, count: usize, is_of_redis: bool) {
-        if is_of_redis && count > 0 && self.archive.is_none() {
+    /// Shows the archive the next change, and returns whether it is known not to keep it.
+    fn is_of_redis(&mut self, event: &HistoryEvent, is_of_redis: bool) -> bool {
+        if is_of_redis && self.archive.is_none() {
             let mut archive = Archive::new(self.first, KeySpans::default());
             let past = self.events.newest().filter_map(HistoryEvent::replaced);
             let headers = self.range(&KeyRange::prefix(HEADERS));
-            headers.chain(past).for_each(|version| archive.observe(version, false));
+            for version in headers.chain(past).chain(event.replaced()) {
+                archive.observe(version, false);
+            }
             self.archive = Some(archive);
         }
-        if let Some(archive) = &mut self.archive {
-            let changes = self.events.newest().take(count);
-            changes.for_each(|event| archive.observe(&event.now, is_of_redis));
-        }
-    }
-
-    /// Sets or removes a current key without any history or accounting, in a scratch copy.
-    pub(super) fn overwrite(&mut self, key: &[u8], value: Option<&[u8]>) {
-        let Some(value) = value else { return drop(self.live.remove(key)) };
-        let numbers = VersionNumbers { revision: 1, created: 1, version: 1, lease: 0 };
-        let version = Version::new(Key::new(key), value, numbers);
-        self.live.insert(version.key.clone(), LatestChange::given(version));
+        let Some(archive) = &mut self.archive else { return false };
+        self.events.before(event).is_some_and(|it| it.kind == ChangedRow::OfRedis)
+            || archive.observe(&event.now, is_of_redis)
     }
 
     /// Stores a new version of a key, built by `make` from the current one.
     fn put(&mut self, key: &[u8], make: impl FnOnce(Option<&Version>) -> Version) -> HistoryEvent {
-        let number = self.events.next();
-        if let Some(latest) = self.live.get_mut(key) {
-            let now = make(Some(&latest.version));
-            return latest.change(now, number);
-        }
-        let now = make(None);
-        let (latest, event) = match self.cleared.remove(key) {
-            Some((_, mut latest)) => {
-                let event = latest.change(now, number);
-                (latest, event)
+        let (number, cleared, mut event) = (self.events.next(), &mut self.cleared, None);
+        self.live.upsert(key, |found| {
+            if let Some(latest) = found {
+                event = Some(latest.change(make(Some(&latest.version)), number));
+                return None;
             }
-            None => LatestChange::first(now, number),
-        };
-        self.live.insert(latest.version.key.clone(), latest);
-        event
+            let (latest, change) = match cleared.remove(key) {
+                Some((_, mut latest)) => {
+                    let change = latest.change(make(None), number);
+                    (latest, change)
+                }
+                None => LatestChange::first(make(None), number),
+            };
+            event = Some(change);
+            Some((latest.version.key.clone(), latest))
+        });
+        event.expect("the map calls the function")
     }
 
     /// Deletes a key, if it exists.
@@ -326,7 +330,13 @@ impl KeyStore {
         event
     }
 
-    fn record(&mut self, event: HistoryEvent) {
+    /// Adds a change to the history. Unless it is unversioned, it has changed the current version.
+    pub(super) fn record(&mut self, event: HistoryEvent) {
+        if event.is_unversioned() {
+            self.past_bytes += event.now.cost();
+            return self.events.push(event);
+        }
+        self.scores.replaced(event.replaced(), &event.now);
         if let Some(before) = event.replaced() {
             self.live_bytes -= before.charge();
             self.count_past(before);
@@ -360,7 +370,10 @@ impl KeyStore {
                 last = Position { revision: event.revision(), ordinal: ordinal.saturating_add(1) };
             }
             event.replaced().into_iter().for_each(|before| self.uncount_past(before));
-            if event.now.is_clear() {
+            if event.is_unversioned() {
+                self.past_bytes -= event.now.cost();
+                self.dropped_bytes += event.now.cost();
+            } else if event.now.is_clear() {
                 self.uncount_past(&event.now);
                 let is_last = |latest: &LatestChange| latest.version.revision == event.revision();
                 if self.cleared.get(event.key()).is_some_and(is_last) {
@@ -453,6 +466,7 @@ impl KeyStore {
     /// any changes are replayed.
     pub(super) fn restore_base(&mut self, version: Version) {
         self.live_bytes += version.charge();
+        self.scores.replaced(None, &version);
         self.live.insert(version.key.clone(), LatestChange::given(version));
     }
 
@@ -490,13 +504,9 @@ impl PartialEq for KeyStore {
             && (self.configured, self.ceiling) == (other.configured, other.ceiling)
             && self.archive == other.archive
             && keys(self) == keys(other)
+            && self.scores.entries.iter().eq(other.scores.entries.iter())
             && self.events.newest().map(changes).eq(other.events.newest().map(changes))
     }
 }
 
 impl Eq for KeyStore {}
-
-fn bounds(range: &KeyRange) -> (Bound<&[u8]>, Bound<&[u8]>) {
-    let end = if range.end.is_empty() { Bound::Unbounded } else { Bound::Excluded(&range.end[..]) };
-    (Bound::Included(&range.start[..]), end)
-}

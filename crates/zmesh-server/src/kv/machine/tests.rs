@@ -34,6 +34,7 @@ mod recorded;
 mod restricted;
 mod revision_jump;
 mod scan;
+mod scores;
 mod steps;
 mod timed;
 mod watched;

@@ -40,6 +40,11 @@ impl Version {
         Self(ThinArc::from_header_and_slice(change, value))
     }
 
+    /// Creates the first version of a key without a lease.
+    pub(super) fn first(key: Key, value: &[u8], revision: u64) -> Self {
+        Self::new(key, value, VersionNumbers { revision, created: revision, version: 1, lease: 0 })
+    }
+
     /// Creates a tombstone.
     pub(super) fn cleared(key: Key, revision: u64) -> Self {
         Self::new(key, &[], VersionNumbers { revision, created: 0, version: 0, lease: 0 })
@@ -62,10 +67,14 @@ impl Version {
 
     /// The element rows of the collection `id` that this version of its pack stands for.
     pub(super) fn unpacked(&self, id: u64) -> Vec<Self> {
-        let VersionMetadata { revision, created, version, lease, .. } = **self;
-        let numbers = VersionNumbers { revision, created, version, lease };
         let rows = Pack::decode(self.value()).into_iter().flat_map(|pack| pack.elements(id));
-        rows.map(|(row, value)| Self::new(Key::new(&row), value, numbers)).collect()
+        rows.map(|(row, value)| self.renamed(&row, value)).collect()
+    }
+
+    /// Another row with the numbers of this version.
+    pub(super) fn renamed(&self, row: &[u8], value: &[u8]) -> Self {
+        let VersionMetadata { revision, created, version, lease, .. } = **self;
+        Self::new(Key::new(row), value, VersionNumbers { revision, created, version, lease })
     }
 
     pub(super) fn is_clear(&self) -> bool {

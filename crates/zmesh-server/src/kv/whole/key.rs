@@ -8,12 +8,13 @@ use bytes::Bytes;
 use zmesh_base::limit::{PACK_BYTES, PACK_ELEMENTS};
 
 use crate::kv::command::LogTime;
-use crate::kv::layout::{ELEMENTS, HEADERS, Header, Pack, element_row, score_part};
+use crate::kv::layout::{
+    HEADER_BYTES, HEADERS, Header, PART_START, Pack, SCORE_OVERHEAD, element_row, score_part,
+};
 use crate::kv::{Entry, Kind, Page};
 
 /// What the store counts for a row in addition to its name and value.
 const ROW_OVERHEAD: usize = 100;
-const HEADER_BYTES: usize = 1 + 4 * size_of::<u64>();
 
 /// An element of a collection as it is stored: its part and its value.
 pub(crate) type StoredElement = (Bytes, Bytes);
@@ -128,27 +129,34 @@ pub(crate) struct ElementsCost {
     /// The first ones, as long as they may fit into a pack.
     first: Vec<StoredElement>,
     count: usize,
+    /// The number of entries of a score index.
+    scores: u64,
 }
 
 impl ElementsCost {
     pub(crate) fn add(&mut self, element: &StoredElement) {
         self.of_rows += row_cost(element.0.len() + element.1.len());
         self.count += 1;
+        self.scores += u64::from(element.0.starts_with(b"s"));
         if self.count <= 2 * PACK_ELEMENTS && element.0.len() + element.1.len() <= PACK_BYTES {
             self.first.push(element.clone());
         }
     }
 
-    pub(crate) fn total(&self, kind: Kind, has_packs: bool) -> u64 {
+    /// The size in a store that has feature level 5 and so `is_compact`, or in another.
+    pub(crate) fn total(&self, kind: Kind, is_compact: bool) -> u64 {
+        if !is_compact {
+            return self.of_rows;
+        }
         let first = self.first.iter().map(|(part, value)| (&part[..], &value[..]));
-        let pack =
-            (has_packs && self.first.len() == self.count).then(|| Pack::of_elements(kind, first));
-        pack.flatten().map_or(self.of_rows, |pack| row_cost(pack.len()))
+        let pack = (self.first.len() == self.count).then(|| Pack::of_elements(kind, first));
+        let of_rows = self.of_rows - self.scores * (ROW_OVERHEAD - SCORE_OVERHEAD) as u64;
+        pack.flatten().map_or(of_rows, |pack| row_cost(pack.len()))
     }
 }
 
 fn row_cost(bytes: usize) -> u64 {
-    (ELEMENTS.len() + size_of::<u64>() + bytes + ROW_OVERHEAD) as u64
+    (PART_START + bytes + ROW_OVERHEAD) as u64
 }
 
 #[cfg(test)]

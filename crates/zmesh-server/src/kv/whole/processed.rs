@@ -2,26 +2,51 @@
 
 use std::collections::BTreeMap;
 
+use zmesh_base::feature::Feature;
+use zmesh_node::__private::processed_rows;
+
 use super::read::PinnedView;
 use crate::kv::command::outbox::GroupId;
 use crate::kv::outbox::{PROCESSED, processed_of};
 use crate::kv::{Error, KeyRange};
 use crate::log::relayed::Run;
 
+/// The most rows that a mirror copies from a store below feature level 5, where each has one run.
+const SINGLE_ROWS_MAX: usize = 4_096;
+
+type ProcessedRuns = BTreeMap<GroupId, Vec<Run>>;
+
 impl PinnedView {
-    /// The runs of each consumer group, from at most `rows_max` rows, and whether there are more.
-    pub(crate) async fn processed(
-        &self,
-        rows_max: usize,
-    ) -> Result<(BTreeMap<GroupId, Vec<Run>>, bool), Error> {
-        let mut all = BTreeMap::<GroupId, Vec<Run>>::new();
-        let mut rows = self.rows([KeyRange::prefix(PROCESSED)]);
+    /// The runs of each consumer group.
+    pub(crate) async fn processed(&self) -> Result<ProcessedRuns, Error> {
+        Ok(self.first_processed(usize::MAX).await?.0)
+    }
+
+    /// As many runs as a mirror can write with every edit, and whether there are more.
+    pub(crate) async fn newest_processed(&self) -> Result<(ProcessedRuns, bool), Error> {
+        if Feature::LargeRedis.is_enabled_at(self.rows.client().agreed_level())
+            && self.revision.number > 0
+            && let Some((rows, has_more)) = processed_rows(&self.rows, self.revision.number).await?
+        {
+            let mut all = ProcessedRuns::new();
+            rows.iter().for_each(|(row, value)| add(&mut all, row, value));
+            return Ok((all, has_more));
+        }
+        self.first_processed(SINGLE_ROWS_MAX).await
+    }
+
+    async fn first_processed(&self, rows_max: usize) -> Result<(ProcessedRuns, bool), Error> {
+        let (mut all, mut rows) = (ProcessedRuns::new(), self.rows([KeyRange::prefix(PROCESSED)]));
         for _ in 0..rows_max {
             let Some(row) = rows.next().await? else { break };
-            if let Some((group, Some(run))) = processed_of(&row.key, &row.value) {
-                all.entry(group).or_default().push(run);
-            }
+            add(&mut all, &row.key, &row.value);
         }
         Ok((all, rows.next().await?.is_some()))
+    }
+}
+
+fn add(all: &mut ProcessedRuns, row: &[u8], value: &[u8]) {
+    if let Some((group, runs)) = processed_of(row, value).filter(|(_, runs)| !runs.is_empty()) {
+        all.entry(group).or_default().extend(runs);
     }
 }

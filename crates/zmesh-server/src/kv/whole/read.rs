@@ -42,7 +42,7 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The store at one revision.
 #[derive(Clone, Debug)]
 pub(crate) struct PinnedView {
-    rows: Kv,
+    pub(super) rows: Kv,
     pub(crate) revision: Revision,
     /// Decides which keys have expired.
     pub(crate) time: LogTime,
@@ -210,8 +210,8 @@ impl PinnedView {
             cost.add(&element);
         }
         let KeyContent::Collection { header, .. } = &key.value else { return Ok(0) };
-        let has_packs = Feature::LargeRedis.is_enabled_at(self.rows.client().agreed_level());
-        Ok(collection_cost(key.name.len()) + cost.total(header.kind, has_packs))
+        let is_compact = Feature::LargeRedis.is_enabled_at(self.rows.client().agreed_level());
+        Ok(collection_cost(key.name.len()) + cost.total(header.kind, is_compact))
     }
 
     /// Lists the rows in a range. A row's name may be longer than a bound, so the list may also have
@@ -384,10 +384,12 @@ impl Rows {
 }
 
 fn element_rows(header: &Header) -> KeyRange {
-    KeyRange::prefix(element_row(
-        header.id,
-        if header.kind == Kind::SortedSet { b"m" } else { b"" },
-    ))
+    let part: &[u8] = match header.kind {
+        Kind::Hash | Kind::Set | Kind::SortedSet => b"m",
+        Kind::List => b"l",
+        _ => b"",
+    };
+    KeyRange::prefix(element_row(header.id, part))
 }
 
 /// Runs operations with limited concurrency, and returns their results in order.

@@ -55,14 +55,13 @@ impl<'a> Draft<'a> {
         is_reverse: bool,
         mut skip: usize,
     ) -> Option<&[u8]> {
+        let order = self.layers().0.order_of(&rows.start);
         for run in self.runs(rows, is_reverse) {
             match run {
                 _ if skip >= run.len() => skip -= run.len(),
                 RowRun::Drafted(row) => return Some(row),
-                RowRun::Stored(at) if is_reverse => {
-                    return self.layers().0.key_at(at.end - 1 - skip);
-                }
-                RowRun::Stored(at) => return self.layers().0.key_at(at.start + skip),
+                RowRun::Stored(at) if is_reverse => return order.nth(at.end - 1 - skip),
+                RowRun::Stored(at) => return order.nth(at.start + skip),
             }
         }
         None
@@ -103,7 +102,8 @@ impl<'a> Draft<'a> {
     ) -> impl Iterator<Item = RowRun<'_>> + use<'_, 'a> {
         let (start, end) = (&rows.start[..], &rows.end[..]);
         let (store, changes) = self.layers();
-        let position = |row: &[u8]| store.key_position(row).unwrap_or_else(identity);
+        let order = store.order_of(start);
+        let position = |row: &[u8]| order.position(row).unwrap_or_else(identity);
         let mut rest = self.visit(STEP).then(|| position(start)..position(end));
         let changes = changes.range::<[u8], _>((Bound::Included(start), Bound::Excluded(end)));
         let (mut changes, mut drafted) = (directed(changes, is_reverse), None);
@@ -116,7 +116,7 @@ impl<'a> Draft<'a> {
                 return Some(RowRun::Stored(start..end));
             };
             self.passed.set(self.passed.get() + 1);
-            let (before, after) = match store.key_position(row) {
+            let (before, after) = match order.position(row) {
                 Ok(at) => (start..at, at + 1..end),
                 Err(at) => (start..at, at..end),
             };

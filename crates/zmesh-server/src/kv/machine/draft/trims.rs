@@ -133,8 +133,8 @@ impl<'a> Draft<'a> {
 
     /// Makes way for an element that is about to be written.
     pub(super) fn split_trim(&mut self, row: &[u8]) {
-        let Row::Element { part, .. } = Row::of(row) else { return };
         let Some(trim) = self.has_trims.then(|| self.trim_over(row)).flatten() else { return };
+        let Row::Element { part, .. } = Row::of(row) else { return };
         self.remove(trim_row(trim.id, &trim.start));
         self.put_trim(TrimmedParts { end: Bytes::copy_from_slice(part), ..trim.clone() });
         self.put_trim(TrimmedParts { start: [part, &[0]].concat().into(), ..trim });

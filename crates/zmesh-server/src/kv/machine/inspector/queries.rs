@@ -61,7 +61,7 @@ impl RightsCheck<'_, '_> {
                 self.restrict_feeds();
                 Ok(())
             }
-            Q::ListProcessors(_) => self.administrator(Read, "the outbox"),
+            Q::ListProcessed(_) | Q::ListProcessors(_) => self.administrator(Read, "the outbox"),
 
             Q::AtLeast(_)
             | Q::GetRowEvents(_)

@@ -2,33 +2,40 @@
 //!
 //! A transaction adds its offset. The relay adds what the consumer group reports as settled around
 //! it, which closes the gaps of records that were acknowledged in other ways. So the number of runs
-//! depends only on the records that were unsettled.
+//! depends only on the records that were unsettled. Each record that waits behind a blocked key ends
+//! a run, so a row holds many, at about two bytes each.
 //!
 //! The relay has a deleted consumer group forgotten. Its consumers may not know of the deletion, so
 //! the first job of an unknown consumer group must have been [checked](is_checked) since.
 //!
 //! Pure. Invariant: the runs of one consumer group and epoch neither overlap nor touch.
 
+use std::cmp::Reverse;
 use std::ops::Range;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use zmesh_base::feature::Feature;
+use zmesh_base::limit::MIRROR_JOB_BYTES;
 
 use crate::codec::Wire;
 use crate::kv::command::KeyRange;
 use crate::kv::command::outbox::{ClaimedJob, GroupId};
 use crate::kv::machine::draft::Draft;
 use crate::kv::machine::store::KeyStore;
-use crate::kv::outbox::{FORGOTTEN, PROCESSED, number, processed_of};
+use crate::kv::machine::version::Version;
+use crate::kv::machine::view::KeyView;
+use crate::kv::outbox::{FORGOTTEN, PROCESSED, number, processed_of, runs_of, runs_value};
 use crate::log::relayed::Run;
 
 /// Maximum rows that one command forgets.
 const FORGOTTEN_MAX: usize = 1_024;
+/// The most runs in a row, which every transaction rewrites.
+const ROW_RUNS_MAX: usize = 256;
 
 /// Whether a job was processed, or settled in another way.
 pub(super) fn contains(store: &KeyStore, job: &ClaimedJob) -> bool {
     let last = store.range(&rows(&prefix(&job.group, job.epoch), job.offset)).next_back();
-    last.and_then(|row| offsets_of(row.key(), row.value()))
-        .is_some_and(|it| it.contains(&job.offset))
+    last.is_some_and(|row| runs_of(row.key(), row.value()).any(|it| it.contains(&job.offset)))
 }
 
 /// Whether nothing was forgotten of a consumer group that existed after the revision `checked`.
@@ -85,14 +92,53 @@ pub(super) fn insert(draft: &mut Draft<'_>, group: &GroupId, run: &Run) {
     if !is_known(draft, group) {
         draft.put(mark(group), Bytes::new());
     }
-    let (prefix, mut merged) = (prefix(group, run.epoch), run.offsets.clone());
-    let earlier = draft.range(&rows(&prefix, merged.end), true);
-    let earlier = earlier.map_while(|(name, value)| offsets_of(name, value));
-    for offsets in Vec::from_iter(earlier.take_while(|it| it.end >= run.offsets.start)) {
-        draft.change(row(&prefix, offsets.start), None);
-        merged = merged.start.min(offsets.start)..merged.end.max(offsets.end);
+    let (prefix, new) = (prefix(group, run.epoch), &run.offsets);
+    let runs_max = if draft.supports(Feature::LargeRedis) { ROW_RUNS_MAX } else { 1 };
+    let (mut runs, mut replaced) = (Vec::new(), Vec::new());
+    for (name, value) in draft.range(&rows(&prefix, new.end), true) {
+        let own = Vec::from_iter(runs_of(name, value));
+        let is_earlier = own.iter().all(|it| it.end < new.start);
+        // The last row before the run takes it, if it has space and no other row does.
+        if is_earlier && !(replaced.is_empty() && own.len() < runs_max) {
+            break;
+        }
+        replaced.push(row(&prefix, own[0].start));
+        runs.splice(..0, own);
     }
-    draft.put(row(&prefix, merged.start), Bytes::copy_from_slice(&merged.end.to_le_bytes()));
+    let touching = runs.extract_if(.., |it| it.end >= new.start && it.start <= new.end);
+    let merged = touching.fold(new.clone(), |all, it| all.start.min(it.start)..all.end.max(it.end));
+    runs.insert(runs.partition_point(|it| it.start < merged.start), merged);
+    replaced.into_iter().for_each(|row| draft.change(row, None));
+    // Equal parts, so that runs which are added in the middle leave no nearly empty rows.
+    for part in runs.chunks(runs.len().div_ceil(runs.len().div_ceil(runs_max))) {
+        draft.put(row(&prefix, part[0].start), runs_value(&part[0], &part[1..]));
+    }
+}
+
+/// The rows with one run each that a row stands for, which is how the releases read it.
+pub(in crate::kv::machine) fn unpacked(packed: &Version) -> Vec<Version> {
+    let prefix = &packed.key()[..packed.key().len() - size_of::<u64>()];
+    let single = |run: Range<u64>| packed.renamed(&row(prefix, run.start), &runs_value(&run, &[]));
+    runs_of(packed.key(), packed.value()).map(single).collect()
+}
+
+pub(in crate::kv::machine) fn is_packed(row: &Version) -> bool {
+    row.key().starts_with(PROCESSED) && row.value().len() > size_of::<u64>()
+}
+
+/// The rows that a mirror copies, in order, and whether it lacks some. Those have not changed for
+/// longest, so the copied consumer group is the most likely to have settled their jobs.
+pub(in crate::kv::machine) fn newest_rows(view: KeyView<'_>) -> (Vec<(Bytes, Bytes)>, bool) {
+    let rows = view.range(&KeyRange::prefix(PROCESSED), false).filter_map(|it| Some(it.1?.row));
+    let (mut rows, mut bytes) = (Vec::from_iter(rows), 0);
+    rows.sort_by_key(|row| Reverse(row.revision));
+    rows.retain(|row| {
+        bytes += row.key().len() + row.value().len();
+        bytes <= MIRROR_JOB_BYTES
+    });
+    rows.sort_unstable_by_key(|row| row.key());
+    let copy = |row: &Version| [row.key(), row.value()].map(Bytes::copy_from_slice).into();
+    (rows.into_iter().map(copy).collect(), bytes > MIRROR_JOB_BYTES)
 }
 
 /// Removes some rows of a consumer group, its mark first. Returns their number.
@@ -105,10 +151,6 @@ pub(super) fn forget(draft: &mut Draft<'_>, group: &GroupId, revision: u64) -> u
     let count = rows.len() as u64;
     rows.into_iter().for_each(|row| draft.change(row, None));
     count
-}
-
-fn offsets_of(row: &[u8], value: &[u8]) -> Option<Range<u64>> {
-    Some(u64::from_be_bytes(*row.last_chunk()?)..number(Some(value)))
 }
 
 /// The first row of a consumer group, with which all its other rows start.

@@ -85,7 +85,12 @@ pub fn named(name: &[u8]) -> Option<&'static Command> {
         all().for_each(|command| buckets[bucket(command.name.as_bytes())].push(command));
         buckets
     });
-    BY_BUCKET[bucket(name)].iter().find(|it| name.eq_ignore_ascii_case(it.name.as_bytes())).copied()
+    // The names in the table are in lower case.
+    let is_named = |it: &&Command| {
+        it.name.len() == name.len()
+            && it.name.bytes().zip(name).rev().all(|(own, other)| own == other.to_ascii_lowercase())
+    };
+    BY_BUCKET[bucket(name)].iter().copied().find(is_named)
 }
 
 /// Looks up the command that `words` invoke, and checks its arity.

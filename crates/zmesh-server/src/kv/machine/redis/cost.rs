@@ -201,7 +201,7 @@ fn rows_in_range(store: &KeyStore, header: &Header, words: &[Bytes]) -> Option<u
         let position = |bound: &Bytes| {
             let score = sortable(parsed(bound.strip_prefix(b"(").unwrap_or(bound))?);
             let row = element_row(header.id, &[&b"s"[..], &score.to_be_bytes()].concat());
-            Some(store.key_position(&row).unwrap_or_else(|position| position))
+            Some(store.order_of(&row).position(&row).unwrap_or_else(|position| position))
         };
         position(first)?.abs_diff(position(last)?)
     } else if has_order("bylex") || header.kind == Kind::Stream {

@@ -12,7 +12,6 @@ use super::super::redis::scripts::{ScriptMode, Scripting};
 use super::super::{KvMachine, redis};
 use crate::codec::{Feature, Row as _};
 use crate::kv::command::LogTime;
-use crate::kv::layout::Row;
 use crate::kv::table::{RunPrepared, StoreCommand};
 use crate::replica::{Attempt, Preparer};
 use crate::restriction::Restriction;
@@ -107,11 +106,8 @@ impl KvMachine {
     }
 
     fn commit_copy(&mut self, drafted: Drafted) {
-        let Self { store, index, .. } = self;
-        let is_traced = |row: &[u8]| Row::of(row).key().is_some();
-        store.commit(store.revision + 1, drafted.changes, is_traced, |before, after| {
-            index.replaced(before, after);
-        });
+        let (mode, Self { store, index, .. }) = (self.commit_mode(), self);
+        store.commit(store.revision + 1, drafted.changes, mode, |event| index.changed(event));
         store.trim();
     }
 }

@@ -141,7 +141,8 @@ fn shrinking_changes_few_rows_at_any_size() {
     let left = "*2 $4 1500 $4 1501 *2 $2 m0 $5 m2999 $-1 *1 *2 $6 3000-0 *2 $1 f $1 v";
     assert_eq!(world.redis(read), left);
     world.settle();
-    assert_eq!((world.redis(read).as_str(), world.machine.len()), (left, 3 + 5 + 3));
+    assert_eq!((world.redis(read).as_str(), world.machine.len()), (left, 3 + 3 + 3));
+    assert_eq!(world.machine.store.scores.entries.len(), 2);
 }
 
 #[test]
@@ -193,8 +194,8 @@ proptest! {
         world.restore();
         world.settle();
         while reference.redis("_sweep") == ":1" {}
-        let rows = world.machine.store.range(&KeyRange::all()).map(|row| {
-            let pack = Pack::id_of(row.key()).and_then(|_| Pack::decode(row.value()));
+        let rows = world.machine.store.rows(&KeyRange::all(), false).map(|(row, value)| {
+            let pack = Pack::id_of(row).and_then(|_| Pack::decode(value));
             pack.map_or(1, |pack| pack.elements(0).len())
         });
         prop_assert_eq!(rows.sum::<usize>(), reference.machine.len());

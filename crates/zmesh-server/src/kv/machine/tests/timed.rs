@@ -18,6 +18,7 @@ pub(super) const NOON: u64 = 1_800_000_000_000;
 pub(super) struct Timed {
     pub(super) machine: KvMachine,
     pub(super) index: u64,
+    pub(super) level: u32,
     /// The wall clock of the Redis port.
     pub(super) port_time: u64,
 }
@@ -35,11 +36,11 @@ impl Timed {
     }
 
     pub(super) fn without_clock() -> Self {
-        Self { machine: KvMachine::new(), index: 0, port_time: NOON }
+        Self { machine: KvMachine::new(), index: 0, level: LEVEL_MAX, port_time: NOON }
     }
 
     pub(super) fn stamp(&mut self, time: u64, step: Option<u64>) {
-        self.machine.advance(Stamp { time, step }, &mut Effects::at_level(LEVEL_MAX));
+        self.machine.advance(Stamp { time, step }, &mut Effects::at_level(self.level));
     }
 
     /// Lets time pass, without a tick.
@@ -53,7 +54,7 @@ impl Timed {
         if is_due {
             self.index += 1;
             self.pass(0);
-            self.machine.tick(self.index, &mut Effects::at_level(LEVEL_MAX));
+            self.machine.tick(self.index, &mut Effects::at_level(self.level));
         }
         is_due
     }
@@ -67,7 +68,7 @@ impl Timed {
 
     pub(super) fn apply(&mut self, command: &Bytes) -> Bytes {
         self.index += 1;
-        self.machine.apply(self.index, command, &mut Effects::at_level(LEVEL_MAX))
+        self.machine.apply(self.index, command, &mut Effects::at_level(self.level))
     }
 
     pub(super) fn command(&mut self, command: &Command) -> Response {

@@ -15,12 +15,10 @@ use super::super::db::{Db, Object, prefixed};
 use super::super::reply::Answer;
 use super::{legacy, members};
 use crate::kv::command::KeyRange;
-use crate::kv::layout::{ELEMENTS, Pack, around};
+use crate::kv::layout::{ELEMENTS, PART_START, Pack, around, with_name};
 use crate::kv::machine::merge::directed;
 
 const SIGN: u64 = 1 << 63;
-/// Where the part starts in the row of an element.
-const PART_START: usize = ELEMENTS.len() + size_of::<u64>();
 
 /// Maps a score to an integer with the same ordering.
 pub(in super::super) fn sortable(score: f64) -> u64 {
@@ -75,14 +73,22 @@ pub(super) fn replace(
     if !db.draft.supports(Feature::LargeRedis) {
         return put(db, set, member, score);
     }
+    let id = set.id.to_be_bytes();
+    let entry = |db: &mut Db<'_>, score: f64| {
+        let score = sortable(score).to_be_bytes();
+        with_name([ELEMENTS, &id, b"s", &score, member], |row| db.draft.copied(row))
+    };
     if let Some(old) = old.filter(|_| !set.is_packed) {
-        db.draft.change(entry(set, old, member), None);
+        let row = entry(db, old);
+        db.draft.change(row, None);
     }
     // A new score takes no more space, so only a new member can unpack the set.
-    db.put_element(set, member, Bytes::copy_from_slice(&sortable(score).to_be_bytes()));
+    let value = db.draft.copied(&sortable(score).to_be_bytes());
+    db.put_element(set, member, value);
     set.length += usize::from(old.is_none());
     if !set.is_packed {
-        db.draft.put(entry(set, score, member), Bytes::new());
+        let row = entry(db, score);
+        db.draft.put(row, Bytes::new());
     }
 }
 

@@ -202,7 +202,8 @@ fn splice(db: &mut Db<'_>, key: &Bytes, at: Option<usize>, bytes: &[u8]) -> Answ
 
 fn add(db: &mut Db<'_>, key: &Bytes, delta: i64) -> Answer {
     let sum = sum(db.string(key)?.map_or(Ok(0), integer)?, delta)?;
-    db.draft.put(key.clone(), sum.to_string().into());
+    let value = db.draft.copied(itoa::Buffer::new().format(sum).as_bytes());
+    db.draft.put(key.clone(), value);
     Ok(sum.into())
 }
 
