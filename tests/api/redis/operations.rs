@@ -46,6 +46,9 @@ async fn slow_log_keeps_the_newest_commands_and_no_password() {
         client.call(&format!("SET k {}; AUTH secret; SLOWLOG GET 1", "v".repeat(130))).await;
     assert!(newest.contains(&format!("SET k {}... (2 more bytes) 127.0.0.1:", "v".repeat(128))));
     assert_eq!(client.call("SLOWLOG LEN").await, "2");
+    for command in ["CONFIG SET requirepass hunter2", "ACL SETUSER ada >hunter2"] {
+        assert!(!client.call(&format!("{command}; SLOWLOG GET 2")).await.contains("hunter2"));
+    }
     assert_eq!(
         client.call("CONFIG SET slowlog-log-slower-than -1; SLOWLOG RESET; SLOWLOG LEN").await,
         "0"

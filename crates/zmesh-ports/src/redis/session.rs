@@ -44,7 +44,7 @@ const BATCH_COMMANDS: usize = 16;
 /// The maximum size of a command from a client that has not authenticated, as in Redis.
 const UNAUTHENTICATED_BYTES_MAX: usize = 16 << 10;
 /// The commands that the slow log leaves out, because they have a password or wait on purpose.
-const UNLOGGED: [&str; 6] = ["auth", "hello", "wait", "waitaof", "xread", "xreadgroup"];
+const UNLOGGED: [&str; 7] = ["acl", "auth", "hello", "wait", "waitaof", "xread", "xreadgroup"];
 const QUEUED: Reply = Reply::Status("QUEUED");
 const NO_AUTH: Error = Error::new("NOAUTH Authentication required.");
 const NO_MEMORY: Error = Error::new("UNCERTAIN the replies exceed the node's memory budget");
@@ -266,7 +266,7 @@ impl Session<'_> {
                 let is_write =
                     request.is_write || matches!(request.name, "exec" | "publish" | "spublish");
                 let took = self.now() - started;
-                if !UNLOGGED.contains(&request.name) {
+                if is_logged(&request) {
                     self.log_if_slow(&request.words, 0, took);
                 }
                 self.reply(request.name, is_write, answer, took);
@@ -583,6 +583,17 @@ impl Session<'_> {
         }
         Ok(Reply::Array(replies))
     }
+}
+
+/// Whether the slow log may have a command that the port has run.
+fn is_logged(request: &Request) -> bool {
+    let is_secret = |word: &Bytes| {
+        ["masterauth", "primaryauth", "requirepass"]
+            .iter()
+            .any(|it| word.eq_ignore_ascii_case(it.as_bytes()))
+    };
+    !(UNLOGGED.contains(&request.name)
+        || (request.name == "config" && request.words.iter().any(is_secret)))
 }
 
 /// The text of a reply that is an error.
