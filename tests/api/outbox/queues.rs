@@ -95,6 +95,30 @@ async fn blocked_key_does_not_pin_later_records() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn full_queue_discards_its_finished_records_however_many_are_blocked() {
+    // Of each 100 records, so many are blocked. The last case is one batch beyond the limit.
+    for (blocked, batch) in [(50, 100), (90, 100), (1, 300)] {
+        let site = Site::start().await;
+        let (topic, group) =
+            site.queue(TopicOptions { bytes: Some(128 << 10), ..TopicOptions::default() }).await;
+        let key = |at: usize| if at % 100 < blocked { "bad".to_owned() } else { at.to_string() };
+        let records = Vec::from_iter((0..batch).map(|at| Record::with_key(key(at), vec![0; 450])));
+        let mut appended = 0;
+        while topic.append_batch(records.clone()).await.is_ok() {
+            appended += batch;
+        }
+        let mut member = join(&group, "ada").await;
+        member.next().await.unwrap().bury().await.unwrap();
+        for _ in 0..appended / 100 * (100 - blocked) {
+            member.next().await.unwrap().ack().await.unwrap();
+        }
+        until("space", async || topic.append(Record::new("more")).await.ok()).await;
+        let waiting = group.policy_status().await.unwrap().blocked_records;
+        assert_eq!(waiting + 1, (appended / 100 * blocked) as u64);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn full_queue_rejects_appends_while_the_outbox_and_scheduled_records_wait() {
     let site = Site::start().await;
     let (topic, group) =

@@ -1,7 +1,8 @@
 //! Finds the queues that are due for a round, which discards the finished records behind a dead
 //! letter or a blocked key.
 //!
-//! A round rewrites the records that stay. So it waits until as many have become dispensable.
+//! A round rewrites the records that stay. So it waits until as many have become dispensable. A full
+//! queue accepts nothing until then, so it settles for a quarter as many each time that it is found stuck.
 
 use std::collections::BTreeMap;
 
@@ -15,9 +16,18 @@ use crate::log::position::{AsPosition, GroupPosition};
 use crate::log::relayed::Lineage;
 use crate::log::table::{NextPinnedQueue, QueryGroups};
 
-/// The progress of each pinned queue at its last round under this leader, by topic id.
+/// What this leader has seen of each pinned queue, by topic id.
 #[derive(Debug, Default)]
-pub(super) struct QueueRounds(BTreeMap<u64, u64>);
+pub(super) struct QueueRounds(BTreeMap<u64, SeenQueue>);
+
+#[derive(Clone, Copy, Debug, Default)]
+struct SeenQueue {
+    /// Its progress at the last round.
+    cleaned: Option<u64>,
+    first: u64,
+    /// How often in a row it was full, with the same first record.
+    stuck: u32,
+}
 
 impl QueueRounds {
     pub(super) async fn due(&mut self, leader: &Leader) -> Result<Vec<PinnedQueue>, TaskError> {
@@ -30,13 +40,29 @@ impl QueueRounds {
             self.0.extend(before.get_key_value(&queue.id));
             pinned.push(queue);
         }
-        let is_recent = |it: &PinnedQueue, last: &u64| it.progress.abs_diff(*last) < it.survivors;
-        pinned.retain(|it| !self.0.get(&it.id).is_some_and(|last| is_recent(it, last)));
+        pinned.retain(|queue| self.0.entry(queue.id).or_default().is_due(queue));
         Ok(pinned)
     }
 
     pub(super) fn done(&mut self, queue: PinnedQueue) {
-        self.0.insert(queue.id, queue.progress);
+        let seen = SeenQueue { cleaned: Some(queue.progress), first: queue.first, stuck: 0 };
+        self.0.insert(queue.id, seen);
+    }
+}
+
+impl SeenQueue {
+    fn is_due(&mut self, queue: &PinnedQueue) -> bool {
+        let is_stuck =
+            std::mem::replace(&mut self.first, queue.first) == queue.first && queue.is_full;
+        self.stuck = if is_stuck { self.stuck.saturating_add(1) } else { 0 };
+        let eased = |records: u64| records.checked_shr(self.stuck.saturating_mul(2)).unwrap_or(0);
+        let offsets = queue.until - queue.first;
+        // Unfinished records after `until` can make the estimate too low.
+        let is_worthwhile = offsets.saturating_sub(queue.unfinished) > eased(queue.unfinished)
+            || (is_stuck && eased(queue.unfinished) == 0);
+        let has_progressed =
+            |last: u64| queue.progress.abs_diff(last) >= eased(queue.survivors).max(1);
+        is_worthwhile && self.cleaned.is_none_or(has_progressed)
     }
 }
 

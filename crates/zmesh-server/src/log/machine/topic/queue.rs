@@ -29,13 +29,18 @@ pub(crate) struct CopyHold {
     pub(crate) until: u64,
 }
 
-/// A queue in which most offsets below `until` are finished, but not the first.
+/// A queue in which offsets below `until` are finished, but not the first.
 #[derive(Clone, Debug, Eq, PartialEq, Wire)]
 pub(crate) struct PinnedQueue {
     #[wire(with = Name)]
     pub(crate) topic: Bytes,
     pub(crate) id: u64,
+    pub(crate) first: u64,
     pub(crate) until: u64,
+    /// How many of those offsets are not finished, at most.
+    pub(crate) unfinished: u64,
+    /// Whether it rejects appends for its size.
+    pub(crate) is_full: bool,
     /// Grows by one or more with every record that becomes dispensable.
     pub(crate) progress: u64,
     /// About how many records a round would rewrite.
@@ -45,17 +50,33 @@ pub(crate) struct PinnedQueue {
 impl TopicState {
     /// Whether the topic rejects appends.
     pub(crate) fn is_full(&self) -> bool {
-        let records = || match self.groups.unfinished_max(self.bounds()) {
+        self.is_full_of_bytes()
+            || (self.queue.options.rejects_when_full
+                && self.options.records.is_some_and(|limit| self.needed_records() >= limit))
+    }
+
+    /// A round cannot shrink the last point before another follows. So it does not count if most of
+    /// it is finished.
+    fn is_full_of_bytes(&self) -> bool {
+        let limit = self.options.bytes.filter(|_| self.queue.options.rejects_when_full);
+        limit.filter(|limit| self.bytes >= *limit).is_some_and(|limit| {
+            let last = self.points.last();
+            let is_spent =
+                |first: u64| self.next - first.max(self.first) > 2 * self.needed_records();
+            let spent = last.filter(|it| self.queue.options.until_consumed && is_spent(it.offset));
+            self.bytes.saturating_sub(spent.map_or(0, |it| it.bytes.into())) >= limit
+        })
+    }
+
+    fn needed_records(&self) -> u64 {
+        match self.groups.unfinished_max(self.bounds()) {
             Some(unfinished) if self.queue.options.until_consumed => {
                 let cursors = self.readers(u64::MAX).map(|(offset, ..)| offset);
                 let read = cursors.min().unwrap_or(self.next);
                 unfinished.max(self.next.saturating_sub(read.max(self.first)))
             }
             Some(_) | None => self.next - self.first,
-        };
-        self.queue.options.rejects_when_full
-            && (self.options.bytes.is_some_and(|limit| self.bytes >= limit)
-                || self.options.records.is_some_and(|limit| records() >= limit))
+        }
     }
 
     /// Whether a consumer group misses something in a gap. Those of a queue had finished records.
@@ -83,7 +104,7 @@ impl TopicState {
         QueueStatus::new(self.queue.options, self.is_full(), held_by)
     }
 
-    /// Describes the topic if a round would discard much. Key compaction has rounds of its own.
+    /// Describes the topic if a round might discard something. Key compaction has rounds of its own.
     pub(crate) fn pinned(&self, name: &Bytes, now: u64) -> Option<PinnedQueue> {
         if !self.queue.options.until_consumed || self.options.compaction.is_some() {
             return None;
@@ -93,10 +114,13 @@ impl TopicState {
         let until = self.round_down(until.min(self.points.last()?.offset))?;
         let unfinished = self.groups.unfinished_max(self.bounds())?;
         let behind = unfinished.saturating_sub(self.next.saturating_sub(read));
-        (until.saturating_sub(self.first) > 2 * behind).then(|| PinnedQueue {
+        (until > self.first).then(|| PinnedQueue {
             topic: name.clone(),
             id: self.id,
+            first: self.first,
             until,
+            unfinished: behind,
+            is_full: self.is_full_of_bytes(),
             progress: finished.saturating_add(until),
             survivors: behind + (self.next - until),
         })
