@@ -14,7 +14,7 @@ use crate::cli::{Connect, Context};
 
 /// Rows per page.
 const PAGE: u16 = 1_000;
-/// Maximum time spent counting the records of compacted topics.
+/// Maximum time spent counting the records of compacted topics and queues.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Arguments of `zmesh log topics`.
@@ -79,11 +79,18 @@ async fn all(log: &Log, prefix: &str, within: Duration) -> Result<Vec<Row>, zmes
     }
     // Count concurrently, so that a large topic does not use up the others' time.
     let mut counting = tokio::task::JoinSet::new();
-    for (number, row) in
-        rows.iter().enumerate().filter(|(_, row)| row.view.options.compaction.is_some())
-    {
+    let may_have_gaps = |(number, row): &(usize, &Row)| {
+        row.view.options.compaction.is_some() || (*number < PAGE.into() && row.records.records > 1)
+    };
+    for (number, row) in rows.iter().enumerate().filter(may_have_gaps) {
         let (topic, view) = (log.topic(row.topic.clone()), row.view);
         counting.spawn(async move {
+            if view.options.compaction.is_none() {
+                let status = tokio::time::timeout(within, topic.queue_status()).await;
+                if !matches!(status, Ok(Ok(status)) if status.options.until_consumed) {
+                    return (number, None);
+                }
+            }
             let counts = count::from_each(&topic, &view, &[view.first], within).await;
             (number, counts.first().copied())
         });
@@ -190,7 +197,7 @@ pub(super) struct Row {
     topic: String,
     #[serde(flatten)]
     view: TopicView,
-    /// The number of records; in a compacted topic, fewer than the number of offsets.
+    /// The number of records; in a compacted topic or a queue, fewer than the number of offsets.
     #[serde(skip)]
     records: RecordCount,
     /// The number of pending scheduled records, if it was read.
