@@ -1,7 +1,7 @@
 //! Shell: The part of a promotion that turns the [state of a standby](super::standby) into ordinary
 //! records, processed jobs and feeds. Every step can be repeated.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use zmesh_base::feature::LEVEL_MAX;
@@ -152,6 +152,14 @@ pub(super) async fn repair_feeds(
         }
     }
     Ok(())
+}
+
+impl Standby {
+    /// The topics whose records may not be those that the mirrored keys have emitted.
+    pub(crate) fn unmatched_topics(&self) -> BTreeSet<String> {
+        let Mismatches { behind, ahead } = Mismatches::of(&self.pairs(|_, it| !it.is_promoted));
+        behind.into_keys().chain(ahead.into_keys()).collect()
+    }
 }
 
 impl Mismatches {

@@ -90,6 +90,13 @@ impl Cut {
                  would apply again; repeat the dump when the mirrors have caught up"
             );
         }
+        for topic in standby.unmatched_topics() {
+            tracing::warn!(
+                topic,
+                "the mirrored topic does not match the mirrored keys, so a restore may lack or repeat \
+                 records; repeat the dump when mirrors of this version have caught up"
+            );
+        }
         let mut processed = Vec::from_iter(copied.runs);
         processed.extend(view.processed().await?);
         let is_complete = groups.add_processed(log, processed).await?;
