@@ -96,8 +96,8 @@ async fn blocked_key_does_not_pin_later_records() {
 
 #[tokio::test(start_paused = true)]
 async fn full_queue_discards_its_finished_records_however_many_are_blocked() {
-    // Of each 100 records, so many are blocked. The last case is one batch beyond the limit.
-    for (blocked, batch) in [(50, 100), (90, 100), (1, 300)] {
+    // Of each 100 records, so many are blocked. In the last cases, one batch exceeds the limit.
+    for (blocked, batch) in [(50, 100), (90, 100), (1, 300), (60, 300)] {
         let site = Site::start().await;
         let (topic, group) =
             site.queue(TopicOptions { bytes: Some(128 << 10), ..TopicOptions::default() }).await;

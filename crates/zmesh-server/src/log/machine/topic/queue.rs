@@ -55,16 +55,14 @@ impl TopicState {
                 && self.options.records.is_some_and(|limit| self.needed_records() >= limit))
     }
 
-    /// A round cannot shrink the last point before another follows. So it does not count if most of
-    /// it is finished.
+    /// A round cannot shrink the last point before another follows. So that does not count if it may
+    /// have finished records.
     fn is_full_of_bytes(&self) -> bool {
         let limit = self.options.bytes.filter(|_| self.queue.options.rejects_when_full);
         limit.filter(|limit| self.bytes >= *limit).is_some_and(|limit| {
-            let last = self.points.last();
-            let is_spent =
-                |first: u64| self.next - first.max(self.first) > 2 * self.needed_records();
-            let spent = last.filter(|it| self.queue.options.until_consumed && is_spent(it.offset));
-            self.bytes.saturating_sub(spent.map_or(0, |it| it.bytes.into())) >= limit
+            let has_finished = self.needed_records() < self.next - self.first;
+            let last = self.points.last().filter(|_| has_finished);
+            self.bytes.saturating_sub(last.map_or(0, |it| it.bytes.into())) >= limit
         })
     }
 
