@@ -384,10 +384,13 @@ impl Rows {
 }
 
 fn element_rows(header: &Header) -> KeyRange {
-    let part: &[u8] = match header.kind {
-        Kind::Hash | Kind::Set | Kind::SortedSet => b"m",
-        Kind::List => b"l",
-        _ => b"",
+    // Reading past the place of a score index makes the store look for one.
+    let part: &[u8] = if matches!(header.kind, Kind::Hash | Kind::Set | Kind::SortedSet) {
+        b"m"
+    } else if header.kind == Kind::List {
+        b"l"
+    } else {
+        b""
     };
     KeyRange::prefix(element_row(header.id, part))
 }
