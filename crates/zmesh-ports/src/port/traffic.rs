@@ -83,7 +83,7 @@ impl Traffic {
     }
 }
 
-/// Counts consecutive requests of one kind at once, at the latest when it is dropped.
+/// Counts consecutive requests of one kind in one update, at the latest when it is dropped.
 pub(crate) struct BatchTally<'a> {
     traffic: &'a Traffic,
     took: Duration,

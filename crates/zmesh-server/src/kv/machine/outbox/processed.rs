@@ -31,6 +31,8 @@ use crate::log::relayed::Run;
 const FORGOTTEN_MAX: usize = 1_024;
 /// The most runs in a row, which every transaction rewrites.
 const ROW_RUNS_MAX: usize = 256;
+/// What a row counts at least when a mirror copies it, so that their names fit into a message.
+const COPIED_ROW_BYTES_MIN: usize = 32;
 
 /// Whether a job was processed, or settled in another way.
 pub(super) fn contains(store: &KeyStore, job: &ClaimedJob) -> bool {
@@ -133,7 +135,7 @@ pub(in crate::kv::machine) fn newest_rows(view: KeyView<'_>) -> (Vec<(Bytes, Byt
     let (mut rows, mut bytes) = (Vec::from_iter(rows), 0);
     rows.sort_by_key(|row| Reverse(row.revision));
     rows.retain(|row| {
-        bytes += row.key().len() + row.value().len();
+        bytes += row.value().len().max(COPIED_ROW_BYTES_MIN);
         bytes <= MIRROR_JOB_BYTES
     });
     rows.sort_unstable_by_key(|row| row.key());
