@@ -22,6 +22,7 @@ macro_rules! features {
 
         impl Feature {
             /// The level that introduces the feature.
+            #[inline]
             pub const fn level(self) -> u32 {
                 match self {
                     $(Self::$name => $level,)*
@@ -104,6 +105,7 @@ features! {
 
 impl Feature {
     /// Whether a service whose members have agreed on `level` has the feature.
+    #[inline]
     pub const fn is_enabled_at(self, level: u32) -> bool {
         level >= self.level()
     }

@@ -8,7 +8,7 @@ mod queue;
 mod set;
 mod sort_key;
 
-pub use map::{Map, Range};
+pub use map::{Map, MapPath, Range};
 pub use queue::Queue;
 pub use set::SortedSet;
 pub use sort_key::SortKey;

@@ -51,6 +51,9 @@ pub(super) const PORT_COMMANDS: &[(&str, i8)] = &[
     ("watch", -2),
 ];
 
+/// Those of them that the store has too.
+const SHARED_COMMANDS: [&str; 3] = ["scan", "script", "select"];
+
 /// A client command.
 #[derive(Debug)]
 pub(super) struct Request {
@@ -89,7 +92,9 @@ impl Request {
         if words[0].starts_with(b"_") {
             return Err(commands::unknown(words));
         }
-        let own = port_command(&words[0]);
+        let stored = commands::named(&words[0]);
+        let may_be_own = stored.is_none_or(|it| SHARED_COMMANDS.contains(&it.name));
+        let own = may_be_own.then(|| port_command(&words[0])).flatten();
         if let Some((name, arity)) = own {
             Args::new(words).check_arity(arity)?;
             match name {
@@ -106,7 +111,10 @@ impl Request {
                 }
             }
         }
-        let command = commands::find(words)?;
+        let command = match stored.filter(|_| own.is_none()) {
+            Some(command) => Args::new(words).check_arity(command.arity).map(|()| command)?,
+            None => commands::find(words)?,
+        };
         let executor = if topics::targets_topic(command.name, words) {
             Executor::Log
         } else {
@@ -126,5 +134,17 @@ impl Request {
         self.executor == Executor::Log
             || self.name.ends_with("subscribe")
             || matches!(self.name, "auth" | "hello" | "multi" | "watch")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shared_commands_are_those_in_both_tables() {
+        let names = PORT_COMMANDS.iter().map(|(name, _)| *name);
+        let shared = names.filter(|name| commands::named(name.as_bytes()).is_some());
+        assert_eq!(Vec::from_iter(shared), SHARED_COMMANDS);
     }
 }

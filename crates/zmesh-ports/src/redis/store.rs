@@ -32,6 +32,8 @@ const AGREEMENT_PAUSES: [Duration; 20] = [Duration::from_millis(100); 20];
 /// The timeout of a batch that may be slow. Without a leader, it has the usual one.
 const SLOW_TIMEOUT: Duration = Duration::from_secs(60);
 const USUAL_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a command waits for other replies to leave the spool, before it runs again.
+const SPOOL_PAUSE: Duration = Duration::from_millis(500);
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The port's handle to the store. It is public for the cluster simulation, which has no sockets.
@@ -165,7 +167,11 @@ impl Store {
                 }
                 return Ok(outcome);
             }
-            (is_write, has_started) = (true, outcome.end == BatchEnd::Again);
+            let is_again = outcome.end == BatchEnd::Again;
+            (is_write, has_started) = (true, is_again && !batch.allows_spooling);
+            if is_again && batch.allows_spooling {
+                sleep(SPOOL_PAUSE).await;
+            }
         }
     }
 

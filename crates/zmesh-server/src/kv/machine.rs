@@ -222,8 +222,14 @@ impl KvMachine {
         // The common case needs no draft.
         let is_plain = !has_header && !self.index.notified.is_on() && self.restriction.is_none();
         if is_plain && self.store.fits_quota(added, 0) {
-            let new = value.map(|value| NewValue { value, lease: 0, is_new: false });
-            self.commit(revision, [(key, new)], CommitMode::default());
+            let new = value.as_deref().map(NewValue::of);
+            if self.has_feeds() {
+                let mut changes = RowChanges::default();
+                changes.insert(&key, new);
+                self.commit(revision, changes, CommitMode::default());
+            } else {
+                self.commit_unfed(revision, [(&key[..], new)], CommitMode::default());
+            }
             return Ok(self.done());
         }
         let operation = match value {
@@ -311,25 +317,22 @@ impl KvMachine {
         }
     }
 
-    /// Commits changes with the records of their feeds.
-    fn commit(
-        &mut self,
-        revision: u64,
-        changes: impl IntoIterator<Item = (Bytes, Option<NewValue>)>,
-        mode: CommitMode,
-    ) {
-        if self.index.feeds.is_empty() || !self.features().has(Feature::Outbox) {
-            return self.commit_unfed(revision, changes, mode);
-        }
-        let mut changes = RowChanges::from_iter(changes);
-        self.feed(revision, &mut changes);
-        self.commit_unfed(revision, changes, mode);
+    fn has_feeds(&self) -> bool {
+        !self.index.feeds.is_empty() && self.features().has(Feature::Outbox)
     }
 
-    fn commit_unfed(
+    /// Commits changes with the records of their feeds.
+    fn commit(&mut self, revision: u64, mut changes: RowChanges, mode: CommitMode) {
+        if self.has_feeds() {
+            self.feed(revision, &mut changes);
+        }
+        self.commit_unfed(revision, changes.iter(), mode);
+    }
+
+    fn commit_unfed<'c>(
         &mut self,
         revision: u64,
-        changes: impl IntoIterator<Item = (Bytes, Option<NewValue>)>,
+        changes: impl IntoIterator<Item = (&'c [u8], Option<NewValue<'c>>)>,
         mode: CommitMode,
     ) {
         let Self { store, leases, index, meter, .. } = self;

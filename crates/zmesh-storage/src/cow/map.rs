@@ -14,6 +14,7 @@ use std::borrow::Borrow;
 use std::convert::identity;
 use std::fmt;
 use std::hint::black_box;
+use std::num::NonZeroU64;
 use std::ops::{Bound, RangeBounds};
 
 use triomphe::Arc;
@@ -31,6 +32,11 @@ const DEPTH_MAX: usize = 2 + (usize::BITS / LEAST.ilog2()) as usize;
 pub struct Map<K, V> {
     root: Tree<K, V>,
 }
+
+/// Where a key was found: its index in each node from the root down. A change of the map may outdate
+/// it, which [`Map::get_mut_at`] notices.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct MapPath(NonZeroU64);
 
 /// A node, and the number of entries in its leaves.
 #[derive(Clone)]
@@ -62,11 +68,22 @@ impl<K: SortKey, V> Map<K, V> {
     where
         K: Borrow<Q>,
     {
-        let mut node = &*self.root.node;
+        self.find(key).map(|(value, _)| value)
+    }
+
+    /// Like [`get`](Self::get), with the path that saves a second search.
+    pub fn find<Q: SortKey + ?Sized>(&self, key: &Q) -> Option<(&V, MapPath)>
+    where
+        K: Borrow<Q>,
+    {
+        let (mut node, mut path, mut shift) = (&*self.root.node, NonZeroU64::MIN, 1);
         loop {
+            let found = node.search(key);
+            path |= (child(found) as u64).wrapping_shl(shift);
+            shift += FULL.ilog2();
             match node {
-                TreeNode::Branch(children) => node = &children[child(children.search(key))].1.node,
-                TreeNode::Leaf(entries) => return Some(&entries[entries.search(key).ok()?].1),
+                TreeNode::Branch(children) => node = &children[child(found)].1.node,
+                TreeNode::Leaf(entries) => return Some((&entries[found.ok()?].1, MapPath(path))),
             }
         }
     }
@@ -197,6 +214,27 @@ impl<K: Clone + SortKey, V: Clone> Map<K, V> {
                 TreeNode::Leaf(entries) => {
                     let at = entries.search(key).ok()?;
                     return Some(entries.value_mut(at));
+                }
+            }
+        }
+    }
+
+    /// The value of a key, if that is still at the end of its path.
+    pub fn get_mut_at<Q: SortKey + ?Sized>(&mut self, path: MapPath, key: &Q) -> Option<&mut V>
+    where
+        K: Borrow<Q>,
+    {
+        let (mut tree, mut path) = (&mut self.root, path.0.get() >> 1);
+        loop {
+            let at = usize::try_from(path % FULL as u64).ok()?;
+            path /= FULL as u64;
+            match Arc::make_mut(&mut tree.node) {
+                TreeNode::Branch(children) => {
+                    children.get(at)?;
+                    tree = children.value_mut(at);
+                }
+                TreeNode::Leaf(entries) => {
+                    return (entries.get(at)?.0.borrow() == key).then(|| entries.value_mut(at));
                 }
             }
         }

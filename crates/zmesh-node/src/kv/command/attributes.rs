@@ -20,8 +20,11 @@ pub const RESERVED: &[u8] = b"\xffredis/";
 pub const DATABASES: &[u8] = b"\xffredis/~db";
 
 /// Whether a name is that of a row which is not a key.
+#[inline]
 pub fn is_internal(name: &[u8]) -> bool {
-    name.starts_with(RESERVED) && name < DATABASES
+    // The first byte behind the prefix almost always decides.
+    name.starts_with(RESERVED)
+        && (name.get(RESERVED.len()) < DATABASES.get(RESERVED.len()) || name < DATABASES)
 }
 
 /// What a key has besides its [`Entry`](super::Entry).

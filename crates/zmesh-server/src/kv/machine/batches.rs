@@ -99,7 +99,6 @@ impl KvMachine {
     ) -> (Drafted, Outcome) {
         let of_port = Moment::new(LogTime { now: batch.now, ahead: 0 }, None);
         let features = if may_write { self.features() } else { moment.features() };
-        let bytes_max = if may_write { self.replies_bytes_max(batch) } else { REPLIES_BYTES_MAX };
         let moment = if features.has(Feature::LogTime) { moment } else { &of_port };
         loop {
             let mut draft = Draft::new(&self.store, &self.index, features, DraftAccess::Redis);
@@ -109,7 +108,7 @@ impl KvMachine {
                 // TTLs count from the time at which the scripts ran. Keys expire by the store's clock.
                 keyspace.now = keyspace.now.min(batch.now);
             }
-            let (drafted, outcome) = redis::run(keyspace, batch, may_write, bytes_max, scripting);
+            let (drafted, outcome) = redis::run(keyspace, batch, may_write, &self.spool, scripting);
             // A later command of a pipeline runs again, with a budget of its own.
             self.count_limited(drafted.was_limited && outcome.replies.len() <= 1);
             if scripting.is_stale || self.check_quotas(&drafted.changes).is_ok() {
@@ -119,12 +118,6 @@ impl KvMachine {
                 return (Drafted::default(), outcome);
             }
         }
-    }
-
-    /// The size that the replies to a batch from the log may have.
-    pub(super) fn replies_bytes_max(&self, batch: &RedisBatch) -> usize {
-        let spooled = if batch.allows_spooling { self.spool.free_bytes(&self.store, 0) } else { 0 };
-        spooled.max(REPLIES_BYTES_MAX)
     }
 
     /// Extends the outcome of a pipeline's writes by that of the reads that follow them.

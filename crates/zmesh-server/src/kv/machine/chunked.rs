@@ -72,10 +72,10 @@ impl Keyspace<'_> {
                 chunk[from - start..to - start].copy_from_slice(&bytes[from - at..to - at]);
             }
             if chunk != old {
-                self.draft.put(row, chunk.into());
+                self.draft.put(&row, &chunk);
             }
         }
-        self.draft.put(string.key.clone(), Bytes::new());
+        self.draft.put(&string.key, &[]);
         if string.length > old_length {
             self.save(&string);
         }

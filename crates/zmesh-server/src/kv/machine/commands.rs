@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::capacity::SpacePriority;
-use super::draft::DraftAccess;
+use super::draft::{DraftAccess, RowChanges};
 use super::leases::Timing;
 use super::moment::Moment;
 use super::notifications::GENERIC;
@@ -159,7 +159,8 @@ impl KvMachine {
             let drafted = keys.draft.finish();
             self.commit_draft(revision, drafted);
         } else {
-            let changes = attached.into_iter().map(|key| (key, None)).collect();
+            let mut changes = RowChanges::default();
+            attached.iter().for_each(|key| changes.insert(key, None));
             self.commit_rows(revision, changes, effects);
         }
         Ok(self.done())

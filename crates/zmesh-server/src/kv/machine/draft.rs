@@ -13,10 +13,9 @@
 
 use std::borrow::Cow;
 use std::cell::{Cell, OnceCell};
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
+use std::collections::BTreeSet;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use zmesh_base::feature::Feature;
 
 use super::features::StoreFeatures;
@@ -28,6 +27,7 @@ use super::notifications::Notification;
 use super::score_index;
 use super::store::{KeyStore, NewValue};
 use super::version::{Version, charge};
+use crate::cow::MapPath;
 use crate::kv::command::{KEY_BYTES_MAX, KeyRange, RESERVED, VALUE_BYTES_MAX, is_internal};
 use crate::kv::layout::{
     ELEMENTS, HEADERS, LONG_ROW_BYTES_MAX, ROW_BYTES_MAX, Row, TRIMS, header_row, is_score_row,
@@ -36,25 +36,19 @@ use crate::kv::layout::{
 use crate::restriction::Restriction;
 
 mod budget;
+mod changes;
 mod folding;
 mod notices;
 mod positions;
 mod trims;
 
 use budget::WorkBudget;
-#[cfg(feature = "lua")]
-pub(super) use budget::memory_max;
 pub(super) use budget::{LOOKUP, STEP};
+use changes::PastChange;
+pub(super) use changes::RowChanges;
 pub(super) use notices::KeyChange;
 
-/// The size of the buffers that names and values share, and the most that one takes of them.
-const SHARED_BYTES: usize = 1_000;
-const SHORT_BYTES_MAX: usize = SHARED_BYTES / 8;
-
-/// New values by row; `None` deletes the row.
-pub(super) type RowChanges = BTreeMap<Bytes, Option<NewValue>>;
-
-/// The store with uncommitted changes, an undo log and a work budget.
+/// The store with uncommitted changes and a work budget.
 pub(super) struct Draft<'a> {
     pub(super) store: &'a KeyStore,
     pub(super) index: &'a StoreIndex,
@@ -65,13 +59,10 @@ pub(super) struct Draft<'a> {
     /// The selected Redis database.
     pub(super) database: u8,
     pub(super) changes: RowChanges,
-    undo: Vec<Undo>,
     /// The stored row that was found last. A write usually looks at it again.
-    last_found: Cell<Option<&'a Version>>,
+    last_found: Cell<Option<(&'a Version, MapPath)>>,
     /// Whether any header is stored, or was written.
     has_headers: bool,
-    /// The buffer that short names and values [share](Self::copied).
-    shared: BytesMut,
     /// The total size written, not counting what was replaced.
     written: u64,
     /// A mark, and the growth up to it.
@@ -100,7 +91,7 @@ pub(super) struct Draft<'a> {
 pub(super) enum DraftAccess {
     /// A Redis command, to which all limits apply.
     Redis,
-    /// A Redis command that deletes data. It has no work budget, so that it works at any size.
+    /// A Redis command that deletes data. Its work has no limit, so that it works at any size.
     Shrinking,
     /// A native command, which checks its own limits.
     Native,
@@ -137,13 +128,6 @@ pub(super) struct Savepoint {
     budget: WorkBudget,
 }
 
-/// A changed row with the entry that it had in `changes` before.
-struct Undo {
-    row: Bytes,
-    before: Option<Option<NewValue>>,
-    is_upkeep: bool,
-}
-
 impl<'a> Draft<'a> {
     pub(super) fn new(
         store: &'a KeyStore,
@@ -159,10 +143,8 @@ impl<'a> Draft<'a> {
             restriction: None,
             database: 0,
             changes: RowChanges::new(),
-            undo: Vec::new(),
             last_found: Cell::new(None),
             has_headers: index.headers > 0,
-            shared: BytesMut::new(),
             written: 0,
             measured: (0, 0),
             budget: WorkBudget::new(store, index, features),
@@ -223,16 +205,15 @@ impl<'a> Draft<'a> {
     pub(super) fn growth_since(&self, mark: usize) -> i128 {
         let pays_feeds = self.supports(Feature::Outbox)
             && matches!(self.access, DraftAccess::Native | DraftAccess::Redis);
-        let (mut seen, is_compact) = (BTreeSet::new(), self.supports(Feature::LargeRedis));
-        let first =
-            self.undo[mark..].iter().filter(|it| !is_garbage(&it.row) && seen.insert(&it.row));
-        let growth = first.map(|Undo { row, before, .. }| {
+        let is_compact = self.supports(Feature::LargeRedis);
+        let first = self.changes.since(mark).filter(|it| it.is_first && !is_garbage(it.row));
+        let growth = first.map(|PastChange { row, before, .. }| {
             let before = match before {
-                Some(before) => size(row, before.as_ref(), is_compact),
+                Some(before) => size(row, before, is_compact),
                 None => self.store.charge_of(row),
             };
-            let new = self.changes.get(row).and_then(Option::as_ref);
-            let fed = new.filter(|_| pays_feeds).map(|it| self.index.feeds.cost(row, &it.value));
+            let new = self.changes.get(row).flatten();
+            let fed = new.filter(|_| pays_feeds).map(|it| self.index.feeds.cost(row, it.value));
             let after = size(row, new, is_compact) + fed.unwrap_or(0);
             i128::from(after) - i128::from(before)
         });
@@ -269,7 +250,7 @@ impl<'a> Draft<'a> {
 
     /// Makes space for the changes of some commands.
     pub(super) fn expect_commands(&mut self, count: usize) {
-        self.undo.reserve(count.min(1_024) * 2);
+        self.changes.reserve(count.min(1_024) * 2);
     }
 
     /// Like [`stored`](Self::stored), without counting work.
@@ -279,15 +260,17 @@ impl<'a> Draft<'a> {
 
     fn peek_stored(&self, row: &[u8]) -> Option<&[u8]> {
         match self.changes.get(row) {
-            Some(changed) => changed.as_ref().map(|new| &new.value[..]),
+            Some(changed) => changed.map(|new| new.value),
             None if is_score_row(row) => self.store.value(row),
             None => self.version(row).map(Version::value),
         }
     }
 
     fn version(&self, row: &[u8]) -> Option<&'a Version> {
-        let known = self.last_found.get().filter(|last| last.key() == row);
-        known.or_else(|| self.store.get(row).inspect(|found| self.last_found.set(Some(found))))
+        let known = self.last_found.get().filter(|(last, _)| last.key() == row);
+        let found = known.or_else(|| self.store.find(row))?;
+        self.last_found.set(Some(found));
+        Some(found.0)
     }
 
     /// The value of a key's header row.
@@ -315,13 +298,13 @@ impl<'a> Draft<'a> {
     pub(super) fn lease(&self, row: &[u8]) -> u64 {
         let row = &*self.scoped_slice(row);
         match self.changes.get(row) {
-            Some(changed) => changed.as_ref().map_or(0, |new| new.lease),
+            Some(changed) => changed.map_or(0, |new| new.lease),
             None => self.version(row).map_or(0, |version| version.lease),
         }
     }
 
     pub(super) fn is_changed(&self, row: &[u8]) -> bool {
-        self.changes.contains_key(&*self.scoped_slice(row))
+        self.changes.contains(&self.scoped_slice(row))
     }
 
     /// Iterates over the rows in a range, even if they are trimmed.
@@ -330,15 +313,9 @@ impl<'a> Draft<'a> {
         range: &KeyRange,
         is_reverse: bool,
     ) -> impl Iterator<Item = (&[u8], &[u8])> + use<'_, 'a> {
-        let end = if range.end.is_empty() {
-            Bound::Unbounded
-        } else {
-            Bound::Excluded((&range.end[..]).max(&range.start[..]))
-        };
         let (store, changes) = self.layers();
-        let changed = changes.range::<[u8], _>((Bound::Included(&range.start[..]), end));
-        let changed = directed(changed, is_reverse)
-            .map(|(row, new)| (&row[..], new.as_ref().map(|new| &new.value[..])));
+        let changed = directed(changes.range(&range.start, &range.end), is_reverse)
+            .map(|(row, new)| (row, new.map(|new| new.value)));
         let stored = store.rows(range, is_reverse).map(|(row, value)| (row, Some(value)));
         let all = merged(changed, stored, is_reverse)
             .take_while(move |(row, _)| self.visit(STEP + row.len()));
@@ -348,65 +325,71 @@ impl<'a> Draft<'a> {
         })
     }
 
-    /// Copies a name or a value that is about to be written. Allocating each would cost more than the
-    /// change itself.
-    pub(super) fn copied(&mut self, bytes: &[u8]) -> Bytes {
-        if bytes.len() > SHORT_BYTES_MAX {
-            return Bytes::copy_from_slice(bytes);
-        }
-        if self.shared.capacity() < bytes.len() {
-            self.shared = BytesMut::with_capacity(SHARED_BYTES);
-        }
-        self.shared.extend_from_slice(bytes);
-        self.shared.split().freeze()
-    }
-
     /// Changes the value of a row. With a clock, the row keeps its lease.
-    pub(super) fn put(&mut self, row: Bytes, value: Bytes) {
-        let keeps_lease = self.supports(Feature::LogicalKeys) && !is_internal(&row);
-        let lease = if keeps_lease { self.lease(&row) } else { 0 };
+    pub(super) fn put(&mut self, row: &[u8], value: &[u8]) {
+        let keeps_lease = self.supports(Feature::LogicalKeys) && !is_internal(row);
+        let lease = if keeps_lease { self.lease(row) } else { 0 };
         self.put_leased(row, value, lease);
     }
 
+    /// Like [`put`](Self::put), but from feature level 5 on, it does not repeat the row's last change.
+    /// Notifications need each.
+    pub(super) fn put_once(&mut self, row: &[u8], value: &[u8]) {
+        let last = || self.changes.get(&self.scoped_slice(row)).flatten();
+        let may_skip = self.supports(Feature::LargeRedis) && !self.is_notifying();
+        if !(may_skip && last().is_some_and(|last| last.value == value)) {
+            self.put(row, value);
+        }
+    }
+
     /// Sets the value and the lease of a row.
-    pub(super) fn put_leased(&mut self, row: Bytes, value: Bytes, lease: u64) {
-        let row = self.scoped(row);
+    pub(super) fn put_leased(&mut self, row: &[u8], value: &[u8], lease: u64) {
+        let row = &*self.scoped_slice(row);
+        if row.is_empty() || row == HEADERS || row.len() + value.len() > KEY_BYTES_MAX {
+            self.check_size(row, value);
+        }
+        self.written += charge(row, value.len());
+        self.visit(value.len());
+        if self.has_trims {
+            self.split_trim(row);
+        }
+        let is_new = self.ended.contains(row);
+        let path = self.last_found.get().filter(|(last, _)| last.key() == row).map(|it| it.1);
+        self.change_stored(row, Some(NewValue { value, lease, is_new, path }));
+    }
+
+    fn check_size(&self, row: &[u8], value: &[u8]) {
         let is_logical = self.supports(Feature::LogicalKeys);
         let may_be_long =
             row.len().max(value.len()) > KEY_BYTES_MAX && self.supports(Feature::LargeRedis);
         let (name, bytes_max) = match row.strip_prefix(HEADERS) {
             Some(key) if is_logical => (key, KEY_BYTES_MAX),
             None if may_be_long && row.starts_with(ELEMENTS) => {
-                (&row[..], LONG_ROW_BYTES_MAX - value.len().min(VALUE_BYTES_MAX))
+                (row, LONG_ROW_BYTES_MAX - value.len().min(VALUE_BYTES_MAX))
             }
             // Its value is the name of an element too.
-            None if may_be_long && row.starts_with(TRIMS) => (&row[..], LONG_ROW_BYTES_MAX + 1),
-            None if is_logical && is_internal(&row) => (&row[..], ROW_BYTES_MAX),
-            Some(_) | None => (&row[..], KEY_BYTES_MAX),
+            None if may_be_long && row.starts_with(TRIMS) => (row, LONG_ROW_BYTES_MAX + 1),
+            None if is_logical && is_internal(row) => (row, ROW_BYTES_MAX),
+            Some(_) | None => (row, KEY_BYTES_MAX),
         };
         // Feature level 3 accepted a collection without a name. An existing one stays writable.
-        let is_unnamed = name.is_empty() && self.store.get(&row).is_none();
+        let is_unnamed = name.is_empty() && self.store.get(row).is_none();
         if is_unnamed || name.len() > bytes_max {
             self.fail(DraftLimit::KeySize);
         } else if value.len() > VALUE_BYTES_MAX && !row.starts_with(TRIMS) {
             self.fail(DraftLimit::ValueSize);
         }
-        self.written += charge(&row, value.len());
-        self.visit(value.len());
-        self.split_trim(&row);
-        let is_new = self.ended.contains(&row);
-        self.change(row, Some(NewValue { value, lease, is_new }));
     }
 
     /// Deletes a row. Returns whether it existed.
-    pub(super) fn remove(&mut self, row: Bytes) -> bool {
-        self.has(&row).then(|| self.change(row, None)).is_some()
+    pub(super) fn remove(&mut self, row: &[u8]) -> bool {
+        self.has(row).then(|| self.clear(row)).is_some()
     }
 
     /// Deletes a row, even if it is trimmed.
-    pub(super) fn remove_stored(&mut self, row: Bytes) {
-        if self.stored(&row).is_some() {
-            self.change(row, None);
+    pub(super) fn remove_stored(&mut self, row: &[u8]) {
+        if self.stored(row).is_some() {
+            self.clear(row);
         }
     }
 
@@ -424,42 +407,41 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Records a change, whether or not the row exists.
-    pub(super) fn change(&mut self, row: Bytes, new: Option<NewValue>) {
-        let row = self.scoped(row);
-        if self.index.has_mirrors && self.is_row_mirrored(&row) {
+    /// Records a deletion, whether or not the row exists.
+    pub(super) fn clear(&mut self, row: &[u8]) {
+        self.change_stored(&self.scoped_slice(row), None);
+    }
+
+    fn change_stored(&mut self, row: &[u8], new: Option<NewValue<'_>>) {
+        if self.index.has_mirrors && self.is_row_mirrored(row) {
             self.fail(DraftLimit::Mirrored);
         }
-        if self.spend_on_change(&row, new.as_ref()) {
-            self.fold(&row, new.as_ref().map(|new| &new.value[..]));
+        if self.visit_change(row) {
+            self.fold(row, new.map(|new| new.value));
             self.has_headers |= row.starts_with(HEADERS);
-            let before = self.changes.insert(row.clone(), new);
-            self.undo.push(Undo { row, before, is_upkeep: self.access == DraftAccess::Upkeep });
+            let is_first = self.changes.push(row, new, self.access == DraftAccess::Upkeep);
+            self.hold_change(new.map_or(0, |new| row.len() + new.value.len()), is_first);
         }
     }
 
     /// A savepoint for [`roll_back`](Self::roll_back): the number of changes so far.
     pub(super) fn mark(&self) -> usize {
-        self.undo.len()
+        self.changes.mark()
     }
 
     /// Whether a client has changed anything since `mark`.
     pub(super) fn has_written_since(&self, mark: usize) -> bool {
-        self.undo[mark..].iter().any(|undo| !undo.is_upkeep)
+        self.changes.since(mark).any(|change| !change.is_upkeep)
     }
 
     pub(super) fn roll_back(&mut self, mark: usize) {
-        for Undo { row, before, .. } in self.undo.drain(mark..).rev() {
-            if let Some(folded) = &mut self.folded {
-                let stored = || self.store.value(&row);
-                let drafted = before.as_ref().map(|it| it.as_ref().map(|new| &new.value[..]));
-                folded.overwrite(&row, drafted.unwrap_or_else(stored));
+        if let Some(folded) = &mut self.folded {
+            for PastChange { row, before, .. } in self.changes.since(mark).rev() {
+                let drafted = before.map(|it| it.map(|new| new.value));
+                folded.overwrite(row, drafted.unwrap_or_else(|| self.store.value(row)));
             }
-            match before {
-                Some(before) => self.changes.insert(row, before),
-                None => self.changes.remove(&row),
-            };
         }
+        (mark..self.mark()).for_each(|_| self.changes.pop());
         self.evicted.retain(|(after, _)| *after <= mark);
         self.notices.truncate(self.notices.partition_point(|(after, _)| *after <= mark));
         if self.measured.0 > mark {
@@ -479,9 +461,8 @@ impl<'a> Draft<'a> {
         self.write_notices();
         let was_rejected = self.limit() == Some(DraftLimit::Full);
         let evicted = self.evicted.len() as u64;
-        let is_ended = |row: &&Bytes| {
-            matches!(Row::of(row), Row::Header { .. }) && self.changes.contains_key(*row)
-        };
+        let is_ended =
+            |row: &&Bytes| matches!(Row::of(row), Row::Header { .. }) && self.changes.contains(row);
         let expired = (self.ended.iter().filter(is_ended).count() as u64).saturating_sub(evicted);
         let was_limited = matches!(self.limit(), Some(DraftLimit::Memory | DraftLimit::Work));
         let (changes, purge) = (self.changes, self.purge);
@@ -503,7 +484,7 @@ pub(super) struct Drafted {
 }
 
 /// What a new value counts towards the quota, in a store whose score index `is_compact` or not.
-pub(super) fn size(row: &[u8], new: Option<&NewValue>, is_compact: bool) -> u64 {
+pub(super) fn size(row: &[u8], new: Option<NewValue<'_>>, is_compact: bool) -> u64 {
     match new {
         Some(_) if is_compact && is_score_row(row) => score_index::charge(row),
         Some(new) => charge(row, new.value.len()),

@@ -46,27 +46,23 @@ impl Keyspace<'_> {
     }
 
     /// Sets an element. The caller keeps the length.
-    pub(super) fn put_element(&mut self, object: &mut Object, name: &[u8], value: Bytes) {
-        if let Some(pack) = self.pack(object).and_then(|pack| pack.with(name, Some(&value))) {
-            return self.draft.put(Pack::row(object.id), pack);
+    pub(super) fn put_element(&mut self, object: &mut Object, name: &[u8], value: &[u8]) {
+        if let Some(pack) = self.pack(object).and_then(|pack| pack.with(name, Some(value))) {
+            return self.draft.put(&Pack::row(object.id), &pack);
         }
         self.unpack(object);
-        let row = object.with_row(name, |row| self.draft.copied(row));
-        self.draft.put(row, value);
+        object.with_row(name, |row| self.draft.put(row, value));
     }
 
     /// Removes an element, and returns whether it existed. The caller keeps the length.
     pub(super) fn remove_element(&mut self, object: &Object, name: &[u8]) -> bool {
         let Some(pack) = self.pack(object) else {
-            let row = object.with_row(name, |row| self.draft.copied(row));
-            return self.draft.remove(row);
+            return object.with_row(name, |row| self.draft.remove(row));
         };
         match pack.get(name).and_then(|_| pack.with(name, None)) {
             None => return false,
-            Some(_) if pack.iter().nth(1).is_none() => {
-                self.draft.change(Pack::row(object.id), None)
-            }
-            Some(rest) => self.draft.put(Pack::row(object.id), rest),
+            Some(_) if pack.iter().nth(1).is_none() => self.draft.clear(&Pack::row(object.id)),
+            Some(rest) => self.draft.put(&Pack::row(object.id), &rest),
         }
         true
     }
@@ -77,9 +73,9 @@ impl Keyspace<'_> {
         let rows = pack.elements(object.id).into_iter();
         for (row, value) in Vec::from_iter(rows.map(|(row, it)| (row, Bytes::copy_from_slice(it))))
         {
-            self.draft.put(row, value);
+            self.draft.put(&row, &value);
         }
-        self.draft.remove(Pack::row(object.id));
+        self.draft.remove(&Pack::row(object.id));
         object.is_packed = false;
     }
 
@@ -96,7 +92,7 @@ impl Keyspace<'_> {
         let elements = self.draft.range(&rows, false).map(|(row, it)| (&row[prefix.len()..], it));
         if let Some(pack) = Pack::of_elements(object.kind, elements) {
             self.remove_all(prefix, usize::MAX);
-            self.draft.put(Pack::row(object.id), pack);
+            self.draft.put(&Pack::row(object.id), &pack);
             object.is_packed = true;
         }
     }

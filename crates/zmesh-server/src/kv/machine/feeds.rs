@@ -74,7 +74,7 @@ impl Draft<'_> {
 
     /// Returns the number of feeds removed.
     pub(super) fn delete_feed(&mut self, name: &[u8]) -> u64 {
-        u64::from(self.remove(row(name)))
+        u64::from(self.remove(&row(name)))
     }
 
     /// Runs one step of the initial copy. It needs no free space, because the relay asks for the
@@ -111,7 +111,7 @@ impl Draft<'_> {
     fn put_feed(&mut self, feed: &Feed) {
         let mut value = BytesMut::new();
         feed.write(&mut value);
-        self.put(row(feed.name.as_bytes()), value.freeze());
+        self.put(&row(feed.name.as_bytes()), &value);
     }
 }
 
@@ -119,7 +119,7 @@ impl KvMachine {
     /// Adds the entries for the keys that `changes` are about to change.
     pub(super) fn feed(&self, revision: u64, changes: &mut RowChanges) {
         let (feeds, stamp) = (&self.index.feeds, EntryStamp::new(revision, self.time));
-        let keys = changes.keys().filter_map(|row| Row::of(row).key());
+        let keys = changes.rows().filter_map(|row| Row::of(row).key());
         let keys = BTreeSet::from_iter(keys.filter(|key| feeds.of(key).next().is_some()));
         let (mut ordinals, mut entries) = (BTreeMap::new(), Vec::new());
         for change in keys.into_iter().filter_map(|key| self.change_of(revision, key, changes)) {
@@ -130,8 +130,9 @@ impl KvMachine {
                 *ordinal += 1;
             }
         }
-        let new = |value| Some(NewValue { value, lease: 0, is_new: true });
-        changes.extend(entries.into_iter().map(|(row, value)| (row, new(value))));
+        for (row, value) in entries {
+            changes.insert(&row, Some(NewValue { is_new: true, ..NewValue::of(&value) }));
+        }
     }
 
     /// Whether the key and the feed's topic are both mirrors, so that the source's feed reports it.
@@ -159,7 +160,7 @@ impl KvMachine {
     ) -> Option<FedChange<'a>> {
         let stored = |row: &[u8]| self.store.get(row).map(Version::value);
         let after = |row: &[u8]| match changes.get(row) {
-            Some(new) => new.as_ref().map(|new| &new.value[..]),
+            Some(new) => new.map(|new| new.value),
             None => stored(row),
         };
         let [former, header] = [stored(&header_row(key)), after(&header_row(key))]
@@ -167,7 +168,7 @@ impl KvMachine {
         let was_collection = former.is_some_and(|former| former.is_collection());
         let (kind, content) = match (header.filter(Header::is_collection), after(key)) {
             (Some(header), _) => ("set", Some(FedContent::Collection(header))),
-            (None, Some(value)) if changes.contains_key(key) || was_collection => {
+            (None, Some(value)) if changes.contains(key) || was_collection => {
                 let chunks = header.filter(|it| it.has_chunks() && value.is_empty());
                 let chunks = chunks.map(|it| read_chunks(&it, 0..usize::MAX, after));
                 ("set", Some(FedContent::String(chunks.map_or(Cow::Borrowed(value), Cow::Owned))))

@@ -121,16 +121,14 @@ impl<'a> Keyspace<'a> {
     /// Writes a header. An empty collection is deleted, unless it is a stream.
     pub(super) fn save(&mut self, object: &Object) {
         if object.is_needed() {
-            let row = with_name([HEADERS, &object.key], |row| self.draft.copied(row));
-            let header = self.draft.copied(&object.to_array());
-            self.draft.put(row, header)
+            with_name([HEADERS, &object.key], |row| self.draft.put_once(row, &object.to_array()))
         } else {
             self.remove_header(object)
         }
     }
 
     /// Sets a string, replacing any existing key of any type.
-    pub(super) fn set(&mut self, key: &Bytes, value: Bytes, expiry: Option<u64>) {
+    pub(super) fn set(&mut self, key: &Bytes, value: &[u8], expiry: Option<u64>) {
         self.set_leased(key, value, 0);
         if expiry.is_some() {
             self.expire(Object::string(key), expiry);
@@ -138,9 +136,9 @@ impl<'a> Keyspace<'a> {
     }
 
     /// Like [`set`](Self::set), with a lease instead of an expiry.
-    pub(super) fn set_leased(&mut self, key: &Bytes, value: Bytes, lease: u64) {
+    pub(super) fn set_leased(&mut self, key: &Bytes, value: &[u8], lease: u64) {
         self.header(key).inspect(|former| self.remove(former));
-        self.draft.put_leased(key.clone(), value, lease);
+        self.draft.put_leased(key, value, lease);
     }
 
     /// Saves an object with a new expiry.
@@ -148,10 +146,10 @@ impl<'a> Keyspace<'a> {
         if expiry.is_some_and(|expiry| expiry <= self.now) {
             return self.remove(&object);
         }
-        self.expiry_row(&object).map(|row| self.draft.remove(row));
+        self.expiry_row(&object).map(|row| self.draft.remove(&row));
         object.expiry = expiry;
         if let Some(row) = self.expiry_row(&object) {
-            self.draft.put(row, Bytes::new());
+            self.draft.put(&row, &[]);
         }
         self.save(&object);
     }
@@ -187,11 +185,11 @@ impl<'a> Keyspace<'a> {
     pub(super) fn remove(&mut self, object: &Object) {
         self.remove_header(object);
         if object.is_packed {
-            self.draft.remove(Pack::row(object.id));
+            self.draft.remove(&Pack::row(object.id));
             return;
         }
         if !object.is_collection() {
-            self.draft.remove(object.key.clone());
+            self.draft.remove(&object.key);
         }
         let is_logical = self.draft.supports(Feature::LogicalKeys);
         // A staged collection has the header of a string, with an id.
@@ -201,23 +199,23 @@ impl<'a> Keyspace<'a> {
             && ((is_logical && is_large)
                 || self.remove_all(object.element(&[]), REMOVED_MAX) == REMOVED_MAX)
         {
-            self.draft.put([GARBAGE, &object.id.to_be_bytes()].concat().into(), Bytes::new());
+            self.draft.put(&[GARBAGE, &object.id.to_be_bytes()].concat(), &[]);
         }
     }
 
     pub(super) fn remove_header(&mut self, object: &Object) {
-        self.draft.remove(header_row(&object.key));
-        self.expiry_row(object).map(|row| self.draft.remove(row));
+        self.draft.remove(&header_row(&object.key));
+        self.expiry_row(object).map(|row| self.draft.remove(&row));
         if self.draft.supports(Feature::LogicalKeys) && object.is_collection() {
             // Earlier releases could leave a string beneath a collection.
-            self.draft.remove(object.key.clone());
+            self.draft.remove(&object.key);
         }
     }
 
     /// Deletes up to `max` rows with this prefix, and returns their number.
     pub(super) fn remove_all(&mut self, prefix: Bytes, max: usize) -> usize {
         let rows = self.first_rows(&KeyRange::prefix(prefix), max);
-        rows.into_iter().filter(|row| self.draft.remove(row.clone())).count()
+        rows.into_iter().filter(|row| self.draft.remove(row)).count()
     }
 
     /// Deletes up to `max` rows of garbage, or twice that of a sorted set. Returns false if there is
@@ -232,7 +230,7 @@ impl<'a> Keyspace<'a> {
     pub(super) fn reclaim_collection(&mut self, max: usize) -> bool {
         let Some(row) = self.first_rows(&KeyRange::prefix(GARBAGE), 1).pop() else { return false };
         if self.remove_all([ELEMENTS, &row[GARBAGE.len()..]].concat().into(), max) < max {
-            self.draft.remove(row);
+            self.draft.remove(&row);
         }
         true
     }

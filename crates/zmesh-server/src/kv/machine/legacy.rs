@@ -51,14 +51,16 @@ impl KvMachine {
         effects: &Effects,
     ) {
         if self.index.inner_rows > 0 && self.features().allows(Feature::RedisBatches, effects) {
-            let has_expiry = |key: &Bytes, header: &Bytes| {
+            let has_expiry = |key: &[u8], header: &[u8]| {
                 let row = self.store.get(header);
                 row.is_some_and(|it| is_inner(header, it.value())) && self.store.get(key).is_some()
             };
-            let headers = changes.keys().map(|key| (key, header_row(key)));
+            let headers = changes.rows().map(|key| (key, header_row(key)));
             let headers = headers.filter(|(key, header)| has_expiry(key, header)).map(|it| it.1);
             for header in Vec::from_iter(headers) {
-                changes.entry(header).or_insert(None);
+                if !changes.contains(&header) {
+                    changes.insert(&header, None);
+                }
             }
         }
         self.commit(revision, changes, CommitMode::default());
@@ -81,8 +83,8 @@ impl KvMachine {
                 continue;
             }
             tracing::warn!(%key, %to, "a string had the name of a collection, and was renamed");
-            keys.set_leased(&name, Bytes::copy_from_slice(string.value()), string.lease);
-            keys.draft.remove(Bytes::copy_from_slice(collection.key));
+            keys.set_leased(&name, string.value(), string.lease);
+            keys.draft.remove(collection.key);
         }
         let drafted = keys.draft.finish();
         self.commit_draft(revision, drafted);
@@ -95,8 +97,8 @@ impl Draft<'_> {
         if self.fits_easily() || !self.spend(self.changes.len() * LOOKUP) {
             return true;
         }
-        let added = self.changes.iter().map(|(row, new)| size(row, new.as_ref(), false));
-        let removed = self.changes.keys().filter_map(|row| Some(self.store.get(row)?.charge()));
+        let added = self.changes.iter().map(|(row, new)| size(row, new, false));
+        let removed = self.changes.rows().filter_map(|row| Some(self.store.get(row)?.charge()));
         self.store.fits_quota(added.sum(), removed.sum())
     }
 }

@@ -26,7 +26,7 @@ impl Keyspace<'_> {
             return false;
         }
         for (part, value) in elements {
-            self.draft.put(element_row(id, part), value.clone());
+            self.draft.put(&element_row(id, part), value);
         }
         let header = Header { id, expiry: Some(self.now + STAGED_TTL), ..Header::default() };
         self.save(&Object::new(key, header));
@@ -60,8 +60,8 @@ impl Keyspace<'_> {
         self.unpack(&mut object);
         for (part, value) in elements {
             match value {
-                Some(value) => self.draft.put(object.element(&[part]), value.clone()),
-                None => self.draft.remove_stored(object.element(&[part])),
+                Some(value) => self.draft.put(&object.element(&[part]), value),
+                None => self.draft.remove_stored(&object.element(&[part])),
             }
         }
         trims.iter().for_each(|(start, end)| self.draft.trim(object.id, start, end));

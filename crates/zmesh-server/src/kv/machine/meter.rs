@@ -72,6 +72,7 @@ impl QuotaMeter {
     }
 
     /// Updates the sizes when a row changes.
+    #[inline]
     pub(super) fn changed(&mut self, event: &HistoryEvent) {
         if self.segments.is_empty() {
             return;
@@ -151,10 +152,9 @@ impl QuotaMeter {
     ) -> Vec<(&'a [u8], i128)> {
         let (mut keys, mut elements) = (Vec::new(), BTreeMap::<u64, i128>::new());
         // Elements sort before headers, so their growth is complete when a header needs it.
-        for (row, new) in changes {
-            let (before, after) = (store.get(row), new.as_ref().map(|new| &new.value[..]));
-            let growth =
-                i128::from(size(row, new.as_ref(), is_compact)) - i128::from(store.charge_of(row));
+        for (row, new) in changes.iter() {
+            let (before, after) = (store.get(row), new.map(|new| new.value));
+            let growth = i128::from(size(row, new, is_compact)) - i128::from(store.charge_of(row));
             match Row::of(row) {
                 Row::Element { id, .. } => *elements.entry(id).or_default() += growth,
                 Row::Header { key } => {
@@ -168,8 +168,8 @@ impl QuotaMeter {
             }
         }
         for (id, growth) in elements {
-            let unchanged = keys_of(&self.collections, id)
-                .filter(|key| !changes.contains_key(&header_row(key)));
+            let unchanged =
+                keys_of(&self.collections, id).filter(|key| !changes.contains(&header_row(key)));
             keys.extend(unchanged.map(|key| (key, growth)));
         }
         keys

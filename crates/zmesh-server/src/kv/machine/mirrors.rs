@@ -81,8 +81,12 @@ mod tests {
         let mut store = KeyStore::default();
         for (revision, prefix) in (1..).zip(prefixes) {
             let key = Bytes::from([MARKS, prefix.as_bytes()].concat());
-            let new = NewValue { value: Bytes::new(), lease: 0, is_new: false };
-            store.commit(revision, [(key, Some(new))], Default::default(), |_| {});
+            store.commit(
+                revision,
+                [(&key[..], Some(NewValue::of(&[])))],
+                Default::default(),
+                |_| {},
+            );
         }
         store
     }

@@ -115,13 +115,13 @@ impl Draft<'_> {
     /// Gives the store its id in the log, unless it has one.
     pub(super) fn adopt_source(&mut self, source: u64) {
         if !self.has(SOURCE) {
-            self.put(SOURCE.into(), Bytes::copy_from_slice(&source.to_le_bytes()));
+            self.put(SOURCE, &source.to_le_bytes());
         }
     }
 
     pub(super) fn enqueue(&mut self, stamp: EntryStamp, ordinal: u64, item: LaneItem) {
         let (row, value) = stamp.entry(ordinal, item);
-        self.put(row, value);
+        self.put(&row, &value);
     }
 
     /// Removes a lane's first entries, up to a sequence number. Returns the number of records.
@@ -130,10 +130,10 @@ impl Draft<'_> {
         let (store, mut records) = (self.store, 0);
         for row in store.range(&KeyRange::between(entry_row(lane, 0), end)).take(ENTRIES_MAX) {
             records += LaneEntry::count(row.value());
-            self.change(Bytes::copy_from_slice(row.key()), None);
+            self.clear(row.key());
         }
         if records > 0 {
-            self.remove(lane_row(BLOCKED, lane).freeze());
+            self.remove(&lane_row(BLOCKED, lane));
         }
         records
     }
@@ -182,7 +182,7 @@ impl KvMachine {
     pub(super) fn block(&mut self, revision: u64, command: BlockLane) -> Maintained {
         self.maintain(revision, |machine, draft| {
             if machine.index.backlogs.has(&command.lane) {
-                draft.put(lane_row(BLOCKED, &command.lane).freeze(), command.reason.into());
+                draft.put(&lane_row(BLOCKED, &command.lane), command.reason.as_bytes());
             }
             Ok(0)
         })
@@ -210,7 +210,7 @@ impl KvMachine {
         self.maintain(revision, |_, draft| {
             let last = draft.get(&row).and_then(|it| it.try_into().ok()).map(u128::from_le_bytes);
             if last.is_none_or(|last| sequence > last) {
-                draft.put(row, sequence.to_bytes());
+                draft.put(&row, &sequence.to_bytes());
                 draft.adopt_source(source);
                 match due {
                     Some(due) => draft.delay(stamp, 0, DelayedParcel { due: Due::At(due), parcel }),

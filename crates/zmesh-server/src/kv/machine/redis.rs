@@ -27,12 +27,13 @@ use zmesh_base::feature::Feature;
 use super::capacity::SpacePriority;
 use super::draft::{self, DraftAccess, DraftLimit, Drafted, Purge};
 use super::keyspace::Keyspace;
+use super::spool::{Spool, content_bytes_max};
 use crate::kv::command::VALUE_BYTES_MAX;
 use args::Args;
 use batch::{BatchEnd, Outcome, RedisBatch};
 use db::Db;
 use reply::{Error, OK, Reply};
-use scripts::Scripting;
+use scripts::{ScriptMode, Scripting};
 
 /// The reply size after which the rest of a pipeline is deferred to another batch.
 pub(super) const REPLIES_BYTES: usize = 128 << 10;
@@ -51,48 +52,64 @@ pub(super) fn run(
     keyspace: Keyspace<'_>,
     batch: &RedisBatch,
     may_write: bool,
-    replies_bytes_max: usize,
+    spool: &Spool,
     scripting: &mut Scripting,
 ) -> (Drafted, Outcome) {
     let mut db = Db::new(keyspace, batch.seed);
     db.is_query = !may_write;
+    let (is_resp3, allows_spooling) = (batch.is_resp3, batch.allows_spooling);
+    // The spool may hold a script's own batch, so a script must not wait for that memory.
+    let spooled = if matches!(scripting.mode, ScriptMode::Refuse) { spool.bytes() } else { 0 };
+    let mut bytes_max = REPLIES_BYTES_MAX;
     if may_write {
         db.draft.expect_commands(batch.commands.len());
     }
+    match (allows_spooling, may_write) {
+        (false, _) => {}
+        (true, false) => db.draft.limit_to_query(),
+        (true, true) => {
+            db.draft.limit_beside_spool(spooled);
+            bytes_max = bytes_max.max(spool.free_bytes(db.draft.store, 0));
+        }
+    }
     db.draft.database = batch.database.unwrap_or(0);
-    let (is_resp3, allows_spooling) = (batch.is_resp3, batch.allows_spooling);
     let mut replies = BatchReplies {
         is_resp3,
         allows_spooling,
         all: Vec::with_capacity(batch.commands.len()),
-        bytes_max: replies_bytes_max,
+        bytes_max,
         ..BatchReplies::default()
     };
     let end = match &batch.watched {
         None => pipeline(&mut db, &batch.commands, may_write, &mut replies, scripting),
         Some(watched) => {
             let end = transaction(&mut db, watched, &batch.commands, &mut replies, scripting);
-            let end =
-                if may_write || !db.draft.has_written_since(0) { end } else { BatchEnd::Writes };
-            if matches!(end, BatchEnd::Failed(_) | BatchEnd::Writes) {
-                db.draft.roll_back(0);
-                replies.all.clear();
-                scripting.published.clear();
-            }
-            end
+            if may_write || !db.draft.has_written_since(0) { end } else { BatchEnd::Writes }
         }
     };
-    // Only a command can spool its replies.
-    let end = if replies.has_overflowed && allows_spooling && !may_write {
-        replies.all.clear();
-        BatchEnd::Writes
-    } else {
-        end
+    let is_first = batch.watched.is_some() || replies.is_first_refused;
+    let lacks_memory = db.draft.limit() == Some(DraftLimit::Memory);
+    let is_large = replies.needed > 0 || lacks_memory;
+    let awaits_spool = (1..=content_bytes_max(db.draft.store)).contains(&replies.needed)
+        || (lacks_memory && spooled > 0);
+    let postponed = match (allows_spooling && is_first, may_write) {
+        // Only a command has the memory for a large reply, and can spool it.
+        (true, false) => is_large.then_some(BatchEnd::Writes),
+        (true, true) => awaits_spool.then_some(BatchEnd::Again),
+        (false, _) => None,
     };
+    let is_postponed = postponed.is_some();
+    let end = postponed.unwrap_or(end);
+    let has_failed = matches!(end, BatchEnd::Failed(_) | BatchEnd::Writes);
+    if is_postponed || (has_failed && batch.watched.is_some()) {
+        db.draft.roll_back(0);
+        replies.all.clear();
+        scripting.published.clear();
+    }
     let (numbered, published) = (db.numbered, std::mem::take(&mut scripting.published));
     let lookups = if batch.database.is_some() { db.lookups.counts } else { [0; 2] };
     let mut drafted = db.keyspace.draft.finish();
-    drafted.was_limited |= replies.has_overflowed && end != BatchEnd::Writes;
+    drafted.was_limited = !is_postponed && (drafted.was_limited || (is_first && is_large));
     (drafted, Outcome { replies: replies.all, numbered, end, published, lookups })
 }
 
@@ -127,7 +144,7 @@ fn pipeline(
             };
         }
         if let Err(limit) = reply.and_then(|reply| replies.push(&reply)) {
-            replies.has_overflowed &= replies.all.is_empty();
+            replies.is_first_refused = replies.all.is_empty();
             db.draft.roll_back(mark);
             scripting.published.truncate(published);
             // The command reached a batch limit. If it was the first in the batch, reply with the
@@ -213,8 +230,10 @@ struct BatchReplies {
     all: Vec<Bytes>,
     bytes: usize,
     bytes_max: usize,
-    /// Whether the first command or the transaction has failed for the size of its replies.
-    has_overflowed: bool,
+    /// The size that the replies would have had, if that was too much.
+    needed: usize,
+    /// Whether the first command of a pipeline has reached a limit.
+    is_first_refused: bool,
     buffer: BytesMut,
 }
 
@@ -234,7 +253,7 @@ impl BatchReplies {
     fn push_encoded(&mut self, encoded: Bytes) -> Result<(), Error> {
         let bytes = self.bytes + size_of::<u32>() + encoded.len();
         if bytes > self.bytes_max {
-            self.has_overflowed = true;
+            self.needed = bytes;
             return Err(if self.allows_spooling { TOO_LARGE_TO_SPOOL } else { TOO_LARGE });
         }
         self.bytes = bytes;

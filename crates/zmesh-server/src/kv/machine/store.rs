@@ -15,8 +15,6 @@
 
 mod rows;
 
-use bytes::Bytes;
-
 use super::super::command::ceiling::Ceiling;
 use super::super::command::{Failure, KeyRange, Limits, Position, State};
 use super::archive::Archive;
@@ -27,7 +25,7 @@ use super::merge::{directed, merged};
 use super::score_index::ScoreIndex;
 use super::spans::KeySpans;
 use super::version::{Version, VersionNumbers};
-use crate::cow::Map;
+use crate::cow::{Map, MapPath};
 use crate::kv::layout::{HEADERS, Row};
 
 /// Maximum history changes that one command drops, unless the store exceeds its ceiling. This keeps
@@ -67,13 +65,21 @@ pub(super) struct KeyStore {
 }
 
 /// The new value of a key.
-#[derive(Clone, Debug, Eq, PartialEq)]
-pub(super) struct NewValue {
-    pub(super) value: Bytes,
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct NewValue<'a> {
+    pub(super) value: &'a [u8],
     /// The lease to attach, or 0 for none.
     pub(super) lease: u64,
     /// Whether the key counts as created now, because its earlier value has expired.
     pub(super) is_new: bool,
+    /// Where the command has found the key.
+    pub(super) path: Option<MapPath>,
+}
+
+impl<'a> NewValue<'a> {
+    pub(super) fn of(value: &'a [u8]) -> Self {
+        Self { value, ..Self::default() }
+    }
 }
 
 /// How a command's changes are committed.
@@ -103,6 +109,10 @@ impl KeyStore {
 
     pub(super) fn get(&self, key: &[u8]) -> Option<&Version> {
         self.live.get(key).map(|latest| &latest.version)
+    }
+
+    pub(super) fn find(&self, key: &[u8]) -> Option<(&Version, MapPath)> {
+        self.live.find(key).map(|(latest, path)| (&latest.version, path))
     }
 
     /// Prefetches the current versions of these keys into the CPU cache, unless the store is small.
@@ -240,24 +250,26 @@ impl KeyStore {
 
     /// Commits one command's changes, which must be in key order with at most one per key, and passes
     /// each to `changed`. The caller then [trims](Self::trim) the history.
-    pub(super) fn commit(
+    pub(super) fn commit<'c>(
         &mut self,
         revision: u64,
-        changes: impl IntoIterator<Item = (Bytes, Option<NewValue>)>,
+        changes: impl IntoIterator<Item = (&'c [u8], Option<NewValue<'c>>)>,
         mode: CommitMode,
         mut changed: impl FnMut(&HistoryEvent),
     ) {
         for (key, new) in changes {
             let event = match new {
-                _ if self.is_unversioned(&key, mode.is_compact) => {
-                    self.change_unversioned(&key, new.is_some(), revision)
+                _ if self.is_unversioned(key, mode.is_compact) => {
+                    self.change_unversioned(key, new.is_some(), revision)
                 }
-                Some(new) => Some(self.put(&key, |before| next(revision, &key, before, &new))),
+                Some(new) => {
+                    Some(self.put(key, new.path, |before| next(revision, key, before, &new)))
+                }
                 None => self
-                    .clear(&key, |before| Version::cleared(before.key.clone(), revision))
+                    .clear(key, |before| Version::cleared(before.key.clone(), revision))
                     .or_else(|| {
-                        (mode.leaves_traces && Row::of(&key).key().is_some())
-                            .then(|| self.trace(Version::cleared(Key::new(&key), revision)))
+                        (mode.leaves_traces && Row::of(key).key().is_some())
+                            .then(|| self.trace(Version::cleared(Key::new(key), revision)))
                     }),
             };
             let Some(mut event) = event else { continue };
@@ -287,8 +299,16 @@ impl KeyStore {
     }
 
     /// Stores a new version of a key, built by `make` from the current one.
-    fn put(&mut self, key: &[u8], make: impl FnOnce(Option<&Version>) -> Version) -> HistoryEvent {
+    fn put(
+        &mut self,
+        key: &[u8],
+        path: Option<MapPath>,
+        make: impl FnOnce(Option<&Version>) -> Version,
+    ) -> HistoryEvent {
         let (number, cleared, mut event) = (self.events.next(), &mut self.cleared, None);
+        if let Some(latest) = path.and_then(|path| self.live.get_mut_at(path, key)) {
+            return latest.change(make(Some(&latest.version)), number);
+        }
         self.live.upsert(key, |found| {
             if let Some(latest) = found {
                 event = Some(latest.change(make(Some(&latest.version)), number));
@@ -477,7 +497,7 @@ impl KeyStore {
         let event = if version.is_clear() {
             self.clear(version.key(), |_| made)
         } else {
-            Some(self.put(version.key(), |_| made))
+            Some(self.put(version.key(), None, |_| made))
         };
         let has_existed = event.is_some();
         let event = event.unwrap_or_else(|| self.trace(version));
@@ -487,12 +507,12 @@ impl KeyStore {
 }
 
 /// Builds the version that follows `before`, or a key's first version.
-fn next(revision: u64, key: &[u8], before: Option<&Version>, new: &NewValue) -> Version {
+fn next(revision: u64, key: &[u8], before: Option<&Version>, new: &NewValue<'_>) -> Version {
     let (key, created, version) = match before.filter(|_| !new.is_new) {
         Some(before) => (before.key.clone(), before.created, before.version + 1),
         None => (Key::new(key), revision, 1),
     };
-    Version::new(key, &new.value, VersionNumbers { revision, created, version, lease: new.lease })
+    Version::new(key, new.value, VersionNumbers { revision, created, version, lease: new.lease })
 }
 
 /// Compares logical state only, because changes are renumbered when a snapshot is restored.

@@ -135,9 +135,9 @@ impl<'a> Transactor<'a> {
                 }
                 self.named.push(key.clone());
                 if self.is_logical() {
-                    self.keys.set_leased(key, value.clone(), lease);
+                    self.keys.set_leased(key, value, lease);
                 } else {
-                    self.keys.draft.put_leased(key.clone(), value.clone(), lease);
+                    self.keys.draft.put_leased(key, value, lease);
                 }
                 StepResult::Set { previous }
             }
@@ -166,7 +166,7 @@ impl<'a> Transactor<'a> {
         };
         let sum = number.checked_add(delta).ok_or(Failure::NotNumber)?;
         self.named.push(key.clone());
-        self.keys.draft.put_leased(key.clone(), sum.to_string().into(), lease);
+        self.keys.draft.put_leased(key, sum.to_string().as_bytes(), lease);
         Ok(StepResult::Added(sum))
     }
 
@@ -177,7 +177,7 @@ impl<'a> Transactor<'a> {
             return self.keys.delete(key);
         }
         let was_there = self.keys.draft.has(key);
-        self.keys.draft.change(key.clone(), None);
+        self.keys.draft.clear(key);
         was_there
     }
 
@@ -220,14 +220,14 @@ impl<'a> Transactor<'a> {
 
     /// The keys in a range that the transaction has changed so far, in order.
     fn changed(&self, range: &KeyRange) -> Vec<Bytes> {
-        let keys = self.keys.draft.changes.keys().filter_map(|row| {
-            if self.is_logical() {
-                Row::of(row).key().map(|key| row.slice_ref(key))
-            } else {
-                Some(row.clone())
-            }
-        });
-        let mut keys: Vec<Bytes> = keys.filter(|key| range.contains(key)).collect();
+        let keys = self
+            .keys
+            .draft
+            .changes
+            .rows()
+            .filter_map(|row| if self.is_logical() { Row::of(row).key() } else { Some(row) });
+        let mut keys =
+            Vec::from_iter(keys.filter(|key| range.contains(key)).map(Bytes::copy_from_slice));
         keys.sort_unstable();
         keys.dedup();
         keys
@@ -293,7 +293,7 @@ impl<'a> Transactor<'a> {
         } else {
             Bytes::copy_from_slice(draft.get(&row)?)
         };
-        let Some(new) = draft.changes.get(&row).and_then(Option::as_ref) else {
+        let Some(new) = draft.changes.get(&row).flatten() else {
             return Some(Entry {
                 key: key.clone(),
                 value,

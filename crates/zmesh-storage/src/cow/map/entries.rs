@@ -15,11 +15,13 @@ use super::SortKey;
 
 /// A node that reaches this many entries is split.
 pub(super) const FULL: usize = 32;
+/// A node has space for a multiple of this many entries. Doubling it would waste up to half, and
+/// exact sizes would leave holes that no other node fits into.
+const CAPACITY_STEP: usize = 8;
 /// The longest prefix that is stored. Keys that share more than this and their head all tie.
 const PREFIX_BYTES_MAX: usize = 48;
 
 /// Entries in the order of their keys. The owner splits them when there are [`FULL`].
-#[derive(Clone)]
 pub(super) struct SortedEntries<K, T> {
     list: Vec<(K, T)>,
     prefix: [u8; PREFIX_BYTES_MAX],
@@ -37,6 +39,7 @@ impl<K: SortKey, T> SortedEntries<K, T> {
 
     pub(super) fn insert(&mut self, at: usize, key: K, value: T) {
         let head = self.head(key.sort_bytes().as_ref());
+        self.reserve(1);
         self.list.insert(at, (key, value));
         let Ok(head) = head else { return self.reindex() };
         self.heads.copy_within(at..FULL - 1, at + 1);
@@ -59,6 +62,7 @@ impl<K: SortKey, T> SortedEntries<K, T> {
 
     /// Moves all entries of the right neighbour here.
     pub(super) fn append(&mut self, right: &mut Self) {
+        self.reserve(right.len());
         self.list.append(&mut right.list);
         self.reindex();
     }
@@ -154,6 +158,13 @@ impl<K: SortKey, T> SortedEntries<K, T> {
         }
     }
 
+    fn reserve(&mut self, more: usize) {
+        let len = self.list.len();
+        if len + more > self.list.capacity() {
+            self.list.reserve_exact((len + more).next_multiple_of(CAPACITY_STEP) - len);
+        }
+    }
+
     fn reindex(&mut self) {
         let Some((first, last)) = self.list.first().zip(self.list.last()) else { return };
         let (first, last) = (first.0.sort_bytes(), last.0.sort_bytes());
@@ -195,6 +206,15 @@ fn padded(bytes: &[u8]) -> u32 {
         [a] => [a, 0, 0, 0],
         [] => [0; 4],
     })
+}
+
+impl<K: Clone, T: Clone> Clone for SortedEntries<K, T> {
+    /// A node is copied in order to be changed, so the copy has space for another entry.
+    fn clone(&self) -> Self {
+        let mut list = Vec::with_capacity((self.list.len() + 1).next_multiple_of(CAPACITY_STEP));
+        list.extend_from_slice(&self.list);
+        Self { list, ..*self }
+    }
 }
 
 impl<K, T> Default for SortedEntries<K, T> {

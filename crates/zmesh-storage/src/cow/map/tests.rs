@@ -72,10 +72,18 @@ fn exercise<K: Clone + fmt::Debug + SortKey>(seed: u64, count: u64, key_of: fn(u
         let order = rng.usize(..3);
         for step in 0..count {
             let key = key_of([step, count - 1 - step, rng.u64(..count)][order]);
+            let other = key_of(rng.u64(..count));
+            let path = map.find(&other).map(|(_, path)| path);
+            if let Some(path) = path {
+                assert_eq!(map.get_mut_at(path, &other), model.get_mut(&other));
+            }
             if rng.u8(..10) < inserts {
                 assert_eq!(map.insert(key.clone(), step), model.insert(key, step));
             } else {
                 assert_eq!(map.remove(&key), model.remove_entry(&key));
+            }
+            if let Some(found) = path.and_then(|outdated| map.get_mut_at(outdated, &other)) {
+                assert_eq!(Some(found), model.get_mut(&other));
             }
             let key = key_of(rng.u64(..count));
             map.get_mut(&key).into_iter().chain(model.get_mut(&key)).for_each(|it| *it += 1);

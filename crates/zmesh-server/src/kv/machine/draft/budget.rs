@@ -12,8 +12,9 @@ use zmesh_base::limit::REDIS_MEMORY_BYTES_MIN;
 
 use super::super::features::StoreFeatures;
 use super::super::index::StoreIndex;
-use super::super::store::{KeyStore, NewValue};
+use super::super::store::KeyStore;
 use super::{Draft, DraftAccess, DraftLimit};
+use crate::kv::command::VALUE_BYTES_MAX;
 
 /// The work of advancing to the next row, looking up a row, and changing a row.
 pub(in crate::kv::machine) const STEP: usize = 64;
@@ -23,8 +24,15 @@ const CHANGE: usize = 8 * STEP;
 const FIXED_WORK_MAX: usize = 64 << 20;
 /// The work after which a batch starts no further commands.
 const WORK_ENOUGH: usize = FIXED_WORK_MAX / 8;
-/// The memory of a change and its undo record, without the name and the value.
-const CHANGE_BYTES: usize = 200;
+/// The memory of a change without its name and value, and what the first change of a row adds: its
+/// place in the draft, a version, an event in the history, and a part of the copied nodes.
+const CHANGE_BYTES: usize = 56;
+const ROW_BYTES: usize = 240;
+/// A query may run beside a command, so it gets one of this many parts of the memory. One that needs
+/// more runs as a command.
+const QUERY_PARTS: usize = 4;
+/// What a batch keeps when it shares the memory: enough for the largest message.
+const SHARE_BYTES_MIN: usize = 4 * VALUE_BYTES_MAX;
 
 #[derive(Clone)]
 pub(super) struct WorkBudget {
@@ -54,13 +62,17 @@ impl WorkBudget {
     }
 }
 
-/// The memory that a batch may use from feature level 5 on.
-pub(in crate::kv::machine) fn memory_max(store: &KeyStore) -> usize {
-    usize::try_from(store.limits.bytes_max).unwrap_or(usize::MAX).max(REDIS_MEMORY_BYTES_MIN)
+/// The memory that a batch may use from feature level 5 on. A member has memory for two copies of
+/// the store, and queries need a part of the second.
+fn memory_max(store: &KeyStore) -> usize {
+    let bytes_max = store.limits.bytes_max;
+    let bytes = (bytes_max / 4 * 3).saturating_add(bytes_max.saturating_sub(store.bytes()));
+    usize::try_from(bytes).unwrap_or(usize::MAX).max(REDIS_MEMORY_BYTES_MIN)
 }
 
 impl Draft<'_> {
     /// Counts work that allocates nothing, and returns whether the command may continue.
+    #[inline]
     pub(in crate::kv::machine) fn visit(&self, work: usize) -> bool {
         let budget = &self.budget;
         let total =
@@ -73,22 +85,41 @@ impl Draft<'_> {
     }
 
     /// Like [`visit`](Self::visit), for work that may allocate as many bytes.
+    #[inline]
     pub(in crate::kv::machine) fn spend(&self, work: usize) -> bool {
-        if self.access == DraftAccess::Redis {
-            let WorkBudget { command_bytes, changed_bytes, memory_max, .. } = &self.budget;
-            command_bytes.set(command_bytes.get().saturating_add(work));
-            if command_bytes.get().saturating_add(*changed_bytes) > *memory_max {
-                self.fail(DraftLimit::Memory);
-            }
-        }
-        self.visit(work)
+        self.hold(work) & self.visit(work)
     }
 
-    /// Deletions are not limited by memory, because there are no more of them than rows.
-    pub(super) fn spend_on_change(&mut self, row: &[u8], new: Option<&NewValue>) -> bool {
-        self.budget.changed_bytes +=
-            new.map_or(0, |new| CHANGE_BYTES + row.len() + new.value.len());
-        self.spend(0) && self.visit(CHANGE + row.len())
+    /// Counts memory that the running command is about to allocate, and returns whether it may.
+    #[inline]
+    pub(in crate::kv::machine) fn hold(&self, bytes: usize) -> bool {
+        let WorkBudget { command_bytes, changed_bytes, memory_max, .. } = &self.budget;
+        command_bytes.set(command_bytes.get().saturating_add(bytes));
+        if command_bytes.get().saturating_add(*changed_bytes) > *memory_max {
+            self.fail(DraftLimit::Memory);
+        }
+        self.limit.get().is_none()
+    }
+
+    pub(super) fn visit_change(&self, row: &[u8]) -> bool {
+        self.visit(CHANGE + row.len())
+    }
+
+    /// Counts a change that writes `bytes`. The name of a deleted row does not count, so that a
+    /// collection of a few large members can be deleted although it fills the store.
+    pub(super) fn hold_change(&mut self, bytes: usize, is_first: bool) {
+        self.budget.changed_bytes += CHANGE_BYTES + bytes + if is_first { ROW_BYTES } else { 0 };
+        self.hold(0);
+    }
+
+    /// Leaves most of the memory to commands.
+    pub(in crate::kv::machine) fn limit_to_query(&mut self) {
+        self.budget.memory_max = (self.budget.memory_max / QUERY_PARTS).max(SHARE_BYTES_MIN);
+    }
+
+    /// Leaves `bytes` of the memory to the spool.
+    pub(in crate::kv::machine) fn limit_beside_spool(&mut self, bytes: usize) {
+        self.budget.memory_max = self.budget.memory_max.saturating_sub(bytes).max(SHARE_BYTES_MIN);
     }
 
     /// Starts a command. What the previous one has allocated is free again.

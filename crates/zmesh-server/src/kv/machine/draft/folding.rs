@@ -25,19 +25,25 @@ impl Draft<'_> {
     }
 
     /// Follows a change that is about to be made.
+    #[inline]
     pub(super) fn fold(&mut self, row: &[u8], value: Option<&[u8]>) {
         self.fold_if_due();
         self.folded.iter_mut().for_each(|folded| folded.overwrite(row, value));
     }
 
+    #[inline]
     pub(super) fn fold_if_due(&mut self) {
-        if self.passed.get() > PASSED_MIN + PASSES_MAX * self.changes.len()
-            && self.folded.is_none()
-            && self.supports(Feature::LargeRedis)
-        {
+        if self.passed.get() > PASSED_MIN + PASSES_MAX * self.changes.len() {
+            self.start_folding();
+        }
+    }
+
+    #[cold]
+    fn start_folding(&mut self) {
+        if self.folded.is_none() && self.supports(Feature::LargeRedis) {
             let folded = self.folded.insert(self.store.clone());
-            for (row, new) in &self.changes {
-                folded.overwrite(row, new.as_ref().map(|new| &new.value[..]));
+            for (row, new) in self.changes.iter() {
+                folded.overwrite(row, new.map(|new| new.value));
             }
         }
     }

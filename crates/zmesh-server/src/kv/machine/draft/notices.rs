@@ -1,6 +1,6 @@
 //! Collects the [keyspace notifications](super::super::notifications) of a draft.
 //!
-//! The undo log shows which keys a command has changed, so no command has to report them itself.
+//! The log of changes shows which keys a command has changed, so no command has to report them itself.
 //!
 //! Pure. While notifications are off, nothing here allocates or reads a row.
 
@@ -76,10 +76,10 @@ impl Draft<'_> {
     /// The keys that a client has changed since `mark`, in order.
     pub(in crate::kv::machine) fn key_changes(&self, mark: usize) -> Vec<KeyChange> {
         let (mut former, mut seen, mut keys) = (BTreeMap::new(), BTreeSet::new(), Vec::new());
-        for undo in self.undo[mark..].iter().filter(|undo| !undo.is_upkeep) {
-            if let Some(key) = Row::of(&undo.row).key() {
-                former.entry(&undo.row[..]).or_insert(undo.before.as_ref());
-                keys.extend(seen.insert(key).then(|| undo.row.slice_ref(key)));
+        for change in self.changes.since(mark).filter(|change| !change.is_upkeep) {
+            if let Some(key) = Row::of(change.row).key() {
+                former.entry(change.row).or_insert(change.before);
+                keys.extend(seen.insert(key).then(|| Bytes::copy_from_slice(key)));
             }
         }
         let value = |row: &[u8], is_before: bool| {
@@ -88,7 +88,7 @@ impl Draft<'_> {
                 Some(_) | None => self.changes.get(row),
             };
             match drafted {
-                Some(new) => new.as_ref().map(|new| &new.value[..]),
+                Some(new) => new.map(|new| new.value),
                 None => self.store.get(row).map(Version::value),
             }
         };
@@ -119,11 +119,11 @@ impl Draft<'_> {
             rows.push(row);
         }
         for old in self.store.range(&KeyRange::prefix(NOTIFICATIONS)) {
-            self.changes.insert(Bytes::copy_from_slice(old.key()), None);
+            self.changes.insert(old.key(), None);
         }
         for (number, row) in (0_u32..).zip(rows) {
-            let new = NewValue { value: row.freeze(), lease: 0, is_new: false };
-            self.changes.insert([NOTIFICATIONS, &number.to_be_bytes()].concat().into(), Some(new));
+            let name = [NOTIFICATIONS, &number.to_be_bytes()].concat();
+            self.changes.insert(&name, Some(NewValue::of(&row)));
         }
     }
 

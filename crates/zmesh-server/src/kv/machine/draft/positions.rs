@@ -9,7 +9,7 @@
 
 use std::convert::identity;
 use std::iter::from_fn;
-use std::ops::{Bound, Range};
+use std::ops::Range;
 
 use super::super::merge::directed;
 use super::{Draft, STEP};
@@ -105,7 +105,7 @@ impl<'a> Draft<'a> {
         let order = store.order_of(start);
         let position = |row: &[u8]| order.position(row).unwrap_or_else(identity);
         let mut rest = self.visit(STEP).then(|| position(start)..position(end));
-        let changes = changes.range::<[u8], _>((Bound::Included(start), Bound::Excluded(end)));
+        let changes = changes.range(start, end);
         let (mut changes, mut drafted) = (directed(changes, is_reverse), None);
         from_fn(move || {
             if let Some(row) = drafted.take() {
@@ -121,7 +121,7 @@ impl<'a> Draft<'a> {
                 Err(at) => (start..at, at..end),
             };
             let (next, later) = if is_reverse { (after, before) } else { (before, after) };
-            (rest, drafted) = (Some(later), new.as_ref().map(|_| &row[..]));
+            (rest, drafted) = (Some(later), new.map(|_| row));
             Some(RowRun::Stored(next))
         })
     }

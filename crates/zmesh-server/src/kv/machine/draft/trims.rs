@@ -99,7 +99,7 @@ impl<'a> Draft<'a> {
         let overlapping: Vec<_> = self.trim_at(id, &start).into_iter().chain(inside).collect();
         let mut whole = TrimmedParts { id, start, end };
         for other in overlapping {
-            self.remove(trim_row(id, &other.start));
+            self.remove(&trim_row(id, &other.start));
             (whole.start, whole.end) = (whole.start.min(other.start), whole.end.max(other.end));
         }
         self.put_trim(whole);
@@ -116,13 +116,13 @@ impl<'a> Draft<'a> {
         let rows = trim.iter().flat_map(|trim| self.stored_range(&trim.rows(), false)).take(max);
         let rows: Vec<Bytes> = rows.map(|(row, _)| Bytes::copy_from_slice(row)).collect();
         if rows.len() < max {
-            self.change(row, None);
+            self.clear(&row);
         }
         for row in rows {
             if let Some(member) = self.member_of(&row) {
-                self.change(member, None);
+                self.clear(&member);
             }
-            self.change(row, None);
+            self.clear(&row);
         }
         true
     }
@@ -133,9 +133,9 @@ impl<'a> Draft<'a> {
 
     /// Makes way for an element that is about to be written.
     pub(super) fn split_trim(&mut self, row: &[u8]) {
-        let Some(trim) = self.has_trims.then(|| self.trim_over(row)).flatten() else { return };
+        let Some(trim) = self.trim_over(row) else { return };
         let Row::Element { part, .. } = Row::of(row) else { return };
-        self.remove(trim_row(trim.id, &trim.start));
+        self.remove(&trim_row(trim.id, &trim.start));
         self.put_trim(TrimmedParts { end: Bytes::copy_from_slice(part), ..trim.clone() });
         self.put_trim(TrimmedParts { start: [part, &[0]].concat().into(), ..trim });
     }
@@ -145,7 +145,7 @@ impl<'a> Draft<'a> {
         let first = self.stored_range(&trim.rows(), false).next().map(|(row, _)| Row::of(row));
         if let Some(Row::Element { id, part }) = first {
             let row = trim_row(id, part);
-            self.put(row, trim.end);
+            self.put(&row, &trim.end);
         }
     }
 

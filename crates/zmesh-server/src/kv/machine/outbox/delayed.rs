@@ -31,7 +31,7 @@ impl Draft<'_> {
         // A stamp is rounded down.
         let due = time.now + delay.min(longest) + 1;
         let entry = LaneEntry { time: time.to_wall(due), item: LaneItem::Records(delayed.parcel) };
-        self.put(delayed_row(due, sequence(stamp.revision, ordinal)), entry.to_bytes());
+        self.put(&delayed_row(due, sequence(stamp.revision, ordinal)), &entry.to_bytes());
     }
 
     /// Moves the first entries that are due to their lanes.
@@ -39,7 +39,7 @@ impl Draft<'_> {
         let (store, mut bytes) = (self.store, 0);
         let due = KeyRange::between(DELAYED, delayed_row(time.now + 1, 0));
         for (ordinal, row) in (0..).zip(store.range(&due).take(ENTRIES_MAX)) {
-            self.change(Bytes::copy_from_slice(row.key()), None);
+            self.clear(row.key());
             if let Ok(entry) = LaneEntry::from_bytes(Bytes::copy_from_slice(row.value())) {
                 self.enqueue(EntryStamp::new(revision, time), ordinal, entry.item);
             }
@@ -70,7 +70,7 @@ impl KvMachine {
         self.maintain(revision, |machine, draft| {
             let rows = machine.store.range(&KeyRange::prefix(DELAYED));
             let discard = |row: &Version| {
-                draft.change(Bytes::copy_from_slice(row.key()), None);
+                draft.clear(row.key());
                 LaneEntry::count(row.value())
             };
             Ok(rows

@@ -62,7 +62,7 @@ pub(super) fn is_overtaken(
 /// Records the revocations that a transaction knew of. Only a recovery of the log lowers them.
 pub(super) fn note_revocations(draft: &mut Draft<'_>, group: &GroupId, revocations: u64) {
     if draft.get(&mark(group)).is_some_and(|value| number(Some(value)) != revocations) {
-        draft.put(mark(group), Bytes::copy_from_slice(&revocations.to_le_bytes()));
+        draft.put(&mark(group), &revocations.to_le_bytes());
     }
 }
 
@@ -92,7 +92,7 @@ pub(super) fn insert(draft: &mut Draft<'_>, group: &GroupId, run: &Run) {
         return;
     }
     if !is_known(draft, group) {
-        draft.put(mark(group), Bytes::new());
+        draft.put(&mark(group), &[]);
     }
     let (prefix, new) = (prefix(group, run.epoch), &run.offsets);
     let runs_max = if draft.supports(Feature::LargeRedis) { ROW_RUNS_MAX } else { 1 };
@@ -110,10 +110,10 @@ pub(super) fn insert(draft: &mut Draft<'_>, group: &GroupId, run: &Run) {
     let touching = runs.extract_if(.., |it| it.end >= new.start && it.start <= new.end);
     let merged = touching.fold(new.clone(), |all, it| all.start.min(it.start)..all.end.max(it.end));
     runs.insert(runs.partition_point(|it| it.start < merged.start), merged);
-    replaced.into_iter().for_each(|row| draft.change(row, None));
+    replaced.into_iter().for_each(|row| draft.clear(&row));
     // Equal parts, so that runs which are added in the middle leave no nearly empty rows.
     for part in runs.chunks(runs.len().div_ceil(runs.len().div_ceil(runs_max))) {
-        draft.put(row(&prefix, part[0].start), runs_value(&part[0], &part[1..]));
+        draft.put(&row(&prefix, part[0].start), &runs_value(&part[0], &part[1..]));
     }
 }
 
@@ -148,10 +148,10 @@ pub(super) fn forget(draft: &mut Draft<'_>, group: &GroupId, revision: u64) -> u
     let rows = draft.range(&KeyRange::prefix(mark(group)), false).take(FORGOTTEN_MAX);
     let rows = Vec::from_iter(rows.map(|(row, _)| Bytes::copy_from_slice(row)));
     if !rows.is_empty() {
-        draft.put(FORGOTTEN.into(), Bytes::copy_from_slice(&revision.to_le_bytes()));
+        draft.put(FORGOTTEN, &revision.to_le_bytes());
     }
     let count = rows.len() as u64;
-    rows.into_iter().for_each(|row| draft.change(row, None));
+    rows.into_iter().for_each(|row| draft.clear(&row));
     count
 }
 

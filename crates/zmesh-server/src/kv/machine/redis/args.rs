@@ -88,6 +88,11 @@ impl<'a> Args<'a> {
         Some(name)
     }
 
+    /// Whether the next word starts with a digit, so that it is no option.
+    pub(crate) fn is_at_number(&self) -> bool {
+        self.rest.first().and_then(|word| word.first()).is_some_and(u8::is_ascii_digit)
+    }
+
     /// Consumes the next word if it matches `name`, ignoring case.
     pub fn flag(&mut self, name: &'static str) -> bool {
         self.option(&[name]).is_some()
@@ -134,14 +139,29 @@ pub fn parsed<T: std::str::FromStr>(word: &[u8]) -> Option<T> {
     str::from_utf8(word).ok()?.parse().ok()
 }
 
+/// Parses the usual number, which has only digits, and so few that a double holds it exactly.
+fn digits(word: &[u8]) -> Option<i64> {
+    if !(1..=f64::DIGITS as usize).contains(&word.len()) {
+        return None;
+    }
+    let mut number = 0;
+    for digit in word.iter().map(|byte| byte.wrapping_sub(b'0')) {
+        if digit > 9 {
+            return None;
+        }
+        number = 10 * number + i64::from(digit);
+    }
+    Some(number)
+}
+
 /// Parses an integer in canonical form: no plus sign, spaces or leading zeros.
 pub fn integer(word: &[u8]) -> Answer<i64> {
     let is_plain = matches!(word, [b'0'] | [b'1'..=b'9', ..] | [b'-', b'1'..=b'9', ..]);
-    parsed(word).filter(|_| is_plain).ok_or(NOT_INTEGER)
+    digits(word).or_else(|| parsed(word)).filter(|_| is_plain).ok_or(NOT_INTEGER)
 }
 
 pub(super) fn float(word: &[u8]) -> Answer<f64> {
-    parsed(word)
+    (digits(word).map(|number| number as f64).or_else(|| parsed(word)))
         .filter(|it: &f64| !it.is_nan())
         .ok_or_else(|| "ERR value is not a valid float".into())
 }

@@ -94,8 +94,8 @@ pub enum BatchEnd {
     /// The batch ran as a query, and the next command writes.
     #[wire(tag = 1)]
     Writes,
-    /// The next command, a `FLUSHALL` at feature level 3, ran partially and continues when it is
-    /// resent.
+    /// The next command must be resent. At feature level 3, it is a `FLUSHALL` that ran partially.
+    /// From level 5 on, it had no effect, because the spool takes the space or memory that it needs.
     #[wire(tag = 2)]
     Again,
     /// A watched key has changed.

@@ -2,6 +2,7 @@
 //!
 //! Pure.
 
+use std::cell::Cell;
 use std::ops::{Deref, DerefMut};
 
 use bytes::Bytes;
@@ -16,7 +17,7 @@ use super::super::merge::merged;
 use super::batch::{BatchEnd, Blocked, size};
 use super::glob::Glob;
 use super::lookups::LookupCounter;
-use super::reply::{Answer, Error, require};
+use super::reply::{Answer, Error, ListedStrings, Listing, Reply, require};
 pub(super) use crate::kv::command::Kind;
 use crate::kv::command::{KeyRange, RESERVED, VALUE_BYTES_MAX};
 use crate::kv::layout::{
@@ -30,13 +31,19 @@ use crate::restriction::within;
 /// its keys.
 const BLOCKED_BYTES_MAX: usize = 1 << 20;
 
+/// The memory of an element without its bytes: while a command refers to it, in a copy with its
+/// [`Reply`], and in RESP.
+const BORROWED_BYTES: usize = 32;
+const COPIED_BYTES: usize = 96;
+const ENCODED_BYTES: usize = 8;
+
 pub(super) const WRONG_TYPE: Error =
     Error::new("WRONGTYPE Operation against a key holding the wrong kind of value");
 
 /// The execution context of a command.
 pub(crate) struct Db<'a> {
     pub(super) keyspace: Keyspace<'a>,
-    pub(super) seed: u64,
+    pub(super) seed: Cell<u64>,
     /// How much of the reserve the running command may use.
     pub(super) priority: SpacePriority,
     pub(super) numbered: Vec<(u64, Bytes)>,
@@ -55,7 +62,7 @@ impl<'a> Db<'a> {
     pub(super) fn new(keyspace: Keyspace<'a>, seed: u64) -> Self {
         Self {
             keyspace,
-            seed,
+            seed: Cell::new(seed),
             priority: SpacePriority::Ordinary,
             numbered: Vec::new(),
             end: BatchEnd::Done,
@@ -91,12 +98,12 @@ impl<'a> Db<'a> {
 
     /// Returns the next pseudo-random number from SplitMix64. The generator is implemented here
     /// because a library's may change, and all releases must produce the same sequence.
-    pub(super) fn random(&mut self) -> u64 {
-        self.seed = self.seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        mixed(self.seed)
+    pub(super) fn random(&self) -> u64 {
+        self.seed.set(self.seed.get().wrapping_add(0x9e37_79b9_7f4a_7c15));
+        mixed(self.seed.get())
     }
 
-    pub(super) fn random_below(&mut self, bound: usize) -> usize {
+    pub(super) fn random_below(&self, bound: usize) -> usize {
         usize::try_from(self.random() % bound.max(1) as u64).unwrap_or(0)
     }
 
@@ -160,7 +167,7 @@ impl<'a> Db<'a> {
     pub(super) fn put_edited(&mut self, key: &Bytes, value: Vec<u8>) {
         let is_large = (CHUNKED_BYTES_MIN..=VALUE_BYTES_MAX).contains(&value.len());
         if !is_large || !self.draft.supports(Feature::LargeRedis) {
-            return self.draft.put(key.clone(), value.into());
+            return self.draft.put(key, &value);
         }
         let string = self.chunked(key).unwrap_or_else(|| {
             let expiry = self.header(key).and_then(|string| string.expiry);
@@ -192,9 +199,38 @@ impl<'a> Db<'a> {
         found.map(move |(row, value)| (row.get(prefix.len()..).unwrap_or_default(), value))
     }
 
-    /// Copies bytes returned by [`elements`](Self::elements), counting them as work.
+    /// Counts reading an element that the command keeps a reference to.
+    pub(super) fn borrowed<'e>(&self, bytes: &'e [u8]) -> &'e [u8] {
+        self.draft.hold(BORROWED_BYTES);
+        self.draft.visit(bytes.len());
+        bytes
+    }
+
+    /// Copies an element whose reading is counted. Beyond a limit, the copy is empty.
+    pub(super) fn owned(&self, bytes: &[u8]) -> Bytes {
+        let fits = self.draft.hold(COPIED_BYTES + bytes.len());
+        if fits { Bytes::copy_from_slice(bytes) } else { Bytes::new() }
+    }
+
+    /// Counts reading an element, and copies it.
     pub(super) fn copy(&self, bytes: &[u8]) -> Bytes {
-        if self.draft.spend(bytes.len()) { Bytes::copy_from_slice(bytes) } else { Bytes::new() }
+        self.draft.visit(bytes.len());
+        self.owned(bytes)
+    }
+
+    /// Replies with elements whose reading is counted. Each is in memory twice while the reply is
+    /// encoded.
+    pub(super) fn listed(
+        &self,
+        listing: Listing,
+        elements: impl IntoIterator<Item: AsRef<[u8]>>,
+    ) -> Reply {
+        let fits = |bytes: &[u8]| self.draft.hold(2 * (ENCODED_BYTES + bytes.len()));
+        let mut strings = ListedStrings::default();
+        for element in elements.into_iter().take_while(|it| fits(it.as_ref())) {
+            strings.push(element.as_ref());
+        }
+        Reply::Listed(listing, strings)
     }
 
     /// Iterates over the selected database's keys in a range, with their types. The type is `None`
@@ -253,11 +289,9 @@ impl<'a> Db<'a> {
         let counts = |row: &[u8], value: &[u8]| {
             !is_inner(row, value) && Row::of(row).key().is_none_or(is_selected)
         };
-        let added = changes
-            .iter()
-            .filter(|(row, new)| new.as_ref().is_some_and(|it| counts(row, &it.value)));
+        let added = changes.iter().filter(|(row, new)| new.is_some_and(|it| counts(row, it.value)));
         let removed =
-            changes.keys().filter(|row| store.get(row).is_some_and(|it| counts(row, it.value())));
+            changes.rows().filter(|row| store.get(row).is_some_and(|it| counts(row, it.value())));
         let (stored, mut hidden) = match draft.database {
             0 => (store.live.len(), index.inner_rows + index.foreign_keys + self.system_keys()),
             database => (index.databases[usize::from(database)].keys, 0),

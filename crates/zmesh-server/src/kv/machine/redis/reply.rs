@@ -4,7 +4,7 @@
 
 use std::borrow::Cow;
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::codec::Sink;
 
@@ -36,6 +36,56 @@ pub enum Reply {
     Encoded(Bytes),
     /// An array of this many elements, in runs that may each encode several of them.
     Runs(usize, Vec<Self>),
+    /// The elements of a collection.
+    Listed(Listing, ListedStrings),
+}
+
+/// The type of a reply that consists of strings.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum Listing {
+    Array,
+    /// Like [`Reply::Map`]: fields alternate with their values.
+    Map,
+    /// Like [`Reply::Pairs`]: members alternate with their scores, as text.
+    Scored,
+    Set,
+}
+
+/// Strings in one buffer, each behind its length. A [`Reply`] for each would take several times the
+/// memory of a short one.
+#[derive(Clone, Debug, Default)]
+pub struct ListedStrings {
+    count: usize,
+    bytes: Vec<u8>,
+}
+
+impl ListedStrings {
+    pub(super) fn push(&mut self, string: &[u8]) {
+        self.count += 1;
+        self.bytes.put_u32_le(u32::try_from(string.len()).expect("the size of a row is checked"));
+        self.bytes.extend_from_slice(string);
+    }
+
+    fn emit<S: Sink + ?Sized>(&self, listing: Listing, is_resp3: bool, out: &mut S) {
+        let (kind, count) = match (listing, is_resp3) {
+            (Listing::Map, true) => (b"%", self.count / 2),
+            (Listing::Scored, true) => (b"*", self.count / 2),
+            (Listing::Set, true) => (b"~", self.count),
+            (Listing::Array, true) | (_, false) => (b"*", self.count),
+        };
+        number_line(out, kind, count as u64);
+        let (has_pairs, mut rest) = (is_resp3 && listing == Listing::Scored, &self.bytes[..]);
+        for number in 0..self.count {
+            let length = rest.get_u32_le();
+            match (has_pairs, number % 2) {
+                (true, 0) => number_line(out, b"*2\r\n$", length.into()),
+                (true, _) => out.copy(b","),
+                (false, _) => number_line(out, b"$", length.into()),
+            }
+            out.copy(rest.split_off(..length as usize).unwrap_or_default());
+            out.copy(b"\r\n");
+        }
+    }
 }
 
 /// An error reply: an uppercase error code followed by a message.
@@ -79,6 +129,10 @@ impl Reply {
     }
 
     pub fn write(&self, is_resp3: bool, out: &mut BytesMut) {
+        if let Self::Listed(_, ListedStrings { count, bytes }) = self {
+            // Growing in steps would leave as much memory behind as the reply takes.
+            out.reserve(bytes.len() + 6 * (count + 1));
+        }
         self.emit(is_resp3, out);
     }
 
@@ -122,6 +176,7 @@ impl Reply {
                 pairs(out, b'*', it.len(), b"*2\r\n", it)
             }
             (Self::Encoded(bytes), _) => out.share(bytes),
+            (Self::Listed(listing, strings), _) => strings.emit(*listing, is_resp3, out),
             (Self::Runs(count, runs), _) => {
                 number_line(out, b"*", *count as u64);
                 runs.iter().for_each(|run| run.emit(is_resp3, out));
@@ -138,7 +193,7 @@ fn line<S: Sink + ?Sized>(out: &mut S, kind: u8, text: &str) {
 
 /// Writes a line with a number behind its `kind`. It is in almost every reply, so it avoids `fmt`.
 fn number_line<S: Sink + ?Sized>(out: &mut S, kind: &[u8], mut number: u64) {
-    let mut line = *b"..01234567890123456789\r\n";
+    let mut line = *b".....01234567890123456789\r\n";
     let mut start = line.len() - 2;
     loop {
         start -= 1;

@@ -72,10 +72,10 @@ pub(super) fn insert(db: &mut Db<'_>, script: &CachedScript) -> Answer<()> {
     let mut victims = others.into_iter().filter(|(is_loaded, ..)| script.is_loaded || !is_loaded);
     while count > SCRIPTS_MAX || bytes > bytes_max {
         let (.., row, size) = victims.next().ok_or(TOO_LARGE)?;
-        db.draft.remove(row);
+        db.draft.remove(&row);
         (count, bytes) = (count - 1, bytes - size);
     }
-    db.draft.put(own, value.into());
+    db.draft.put(&own, &value);
     db.check(mark)
 }
 

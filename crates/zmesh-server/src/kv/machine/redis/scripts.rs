@@ -140,6 +140,8 @@ impl ScriptRecord {
 pub fn needs_lua(words: &[Bytes]) -> bool {
     let is = |word: &Bytes, name: &str| word.eq_ignore_ascii_case(name.as_bytes());
     match words {
+        // This is asked of every command, several times.
+        [name, ..] if !matches!(name.first(), Some(b'e' | b'E' | b's' | b'S')) => false,
         [name, verb, _] if is(name, "script") => is(verb, "load"),
         [name, _, _, ..] => {
             ["eval", "eval_ro", "evalsha", "evalsha_ro"].iter().any(|it| is(name, it))

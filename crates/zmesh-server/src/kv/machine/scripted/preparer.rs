@@ -9,6 +9,7 @@ use super::super::moment::Moment;
 use super::super::redis::batch::RedisBatch;
 use super::super::redis::scripts::recorder::{ROUND_TIME, ScriptRecorder};
 use super::super::redis::scripts::{ScriptMode, Scripting};
+use super::super::spool::Spool;
 use super::super::{KvMachine, redis};
 use crate::codec::{Feature, Row as _};
 use crate::kv::command::LogTime;
@@ -90,8 +91,9 @@ impl KvMachine {
         let moment = Moment::new(self.time, None);
         let mut keyspace = self.keyspace(&moment, DraftAccess::Redis);
         keyspace.draft.restriction = self.restriction.as_ref();
+        // Whether the spool has space is decided when the batch is applied.
         let (drafted, outcome) =
-            redis::run(keyspace, &batch, true, self.replies_bytes_max(&batch), &mut scripting);
+            redis::run(keyspace, &batch, true, &Spool::default(), &mut scripting);
         if batch.watched.is_none() {
             batch.commands.truncate(outcome.replies.len());
         }
@@ -107,7 +109,8 @@ impl KvMachine {
 
     fn commit_copy(&mut self, drafted: Drafted) {
         let (mode, Self { store, index, .. }) = (self.commit_mode(), self);
-        store.commit(store.revision + 1, drafted.changes, mode, |event| index.changed(event));
+        store
+            .commit(store.revision + 1, drafted.changes.iter(), mode, |event| index.changed(event));
         store.trim();
     }
 }

@@ -113,6 +113,7 @@ impl KeyStore {
     }
 
     /// Whether a change of a row is made only in the score index.
+    #[inline]
     pub(super) fn is_unversioned(&self, row: &[u8], is_compact: bool) -> bool {
         is_score_row(row)
             && (is_compact || self.scores.contains(row))

@@ -6,7 +6,8 @@ use zmesh_base::limit::SPOOL_TTL;
 use super::super::redis::batch::{BatchEnd, Outcome, PART_BYTES, RedisBatch, SpooledOutcome};
 use super::timed::{Timed, numbers};
 use crate::codec::Row;
-use crate::kv::table::{ReadSpooled, RunSpooled, SpoolPart};
+use crate::kv::table::{DropSpooled, ReadSpooled, RunSpooled, SpoolPart};
+use crate::kv::{Command, Limits};
 use crate::replica::{Machine, NoAppliedLog};
 
 #[test]
@@ -74,6 +75,70 @@ fn work_limit_is_a_setting_and_counts_its_refusals() {
     assert!(world.redis(&many).contains("CONFIG SET work-limit"));
     assert_eq!(world.machine.limited.load(std::sync::atomic::Ordering::Relaxed), 1);
     assert_eq!(world.redis(&format!("_work.set 50; {many}")), "+OK :150000");
+}
+
+#[test]
+fn large_pop_is_a_trim() {
+    let mut world = Timed::new();
+    world.redis(&format!("rpush l {0}; zadd z {0}", numbers(0..2_000)));
+    let before = world.usage().state.history_changes;
+    assert!(world.redis("rpop l 1500").starts_with("*1500 $4 1999 $4 1998 "));
+    assert!(world.redis("zpopmin z 700").starts_with("*1400 $1 1 $1 0 $1 3 $1 2 "));
+    assert!(world.usage().state.history_changes - before < 10);
+    let rest = world.redis("rpush l x; lrange l -2 -1; zadd z 0 1; zrange z 0 1");
+    assert_eq!(rest, ":501 *2 $3 499 $1 x :1 *2 $1 1 $4 1401");
+    assert!(world.redis("lpop l 9999").ends_with("$3 499 $1 x"));
+    assert!(world.redis("zpopmax z 9999").ends_with("$1 1 $1 0"));
+    world.settle();
+    assert!(world.machine.is_empty());
+}
+
+#[test]
+fn copy_continues_behind_each_step() {
+    let mut world = Timed::new();
+    world.redis(&format!("zadd z {}; zremrangebyrank z 300 699", numbers(0..3_000)));
+    assert_eq!(world.redis("copy z y; zscore y 2999; zcard y"), ":1 $4 2998 :1100");
+    assert_eq!(world.redis("zrange y 0 -1 withscores"), world.redis("zrange z 0 -1 withscores"));
+}
+
+/// A store with a limit of 80 MiB, and this many MiB in the list `l`.
+fn with_list(mebibytes: usize) -> Timed {
+    let (mut world, push) = (Timed::new(), format!("rpush l {}", "j".repeat(1 << 20)));
+    world.command(&Command::Limits(Limits { bytes_max: 80 << 20, ..Limits::default() }));
+    let push = world.batch(&push);
+    (0..mebibytes).for_each(|_| drop(world.outcome(&push)));
+    world
+}
+
+#[test]
+fn memory_limits_every_command_but_leaves_a_way_out() {
+    let mut world = with_list(78);
+    assert_eq!(world.redis("lpush l x; rpush l x"), ":79 :80");
+    for command in ["lrange l 0 -1", "copy l m", "lrem l 0 x"] {
+        assert!(world.redis(command).contains("the members' memory"), "{command}");
+    }
+    assert_eq!(world.redis("lrem l 1 x; ltrim l 77 -1; llen l; del l"), ":1 +OK :2 :1");
+}
+
+#[test]
+fn large_read_runs_as_a_command_and_waits_for_space_in_the_spool() {
+    let mut world = with_list(19);
+    let read = RedisBatch { allows_spooling: true, ..world.batch("lrange l 0 -1") };
+    let asked = Outcome::decode(world.machine.query(&read.encode(), &NoAppliedLog)).unwrap();
+    assert_eq!((asked.end, asked.replies.len()), (BatchEnd::Writes, 0));
+    let [first, _] =
+        [(); 2].map(|()| SpooledOutcome::decode(&world.apply(&read.encode())).unwrap());
+
+    let pop = RedisBatch { allows_spooling: true, ..world.batch("lpop l 19") };
+    for batch in [pop.clone(), RedisBatch { watched: Some(Vec::new()), ..pop.clone() }] {
+        let outcome = world.outcome(&batch);
+        assert_eq!((outcome.end, outcome.replies.len()), (BatchEnd::Again, 0));
+    }
+    assert_eq!(world.redis("llen l"), ":19");
+    assert_eq!(world.machine.limited.load(std::sync::atomic::Ordering::Relaxed), 0);
+    world.apply(&DropSpooled { id: first.id }.request().unwrap());
+    assert!(SpooledOutcome::decode(&world.apply(&pop.encode())).unwrap().bytes > 19 << 20);
+    assert_eq!(world.redis("llen l"), ":0");
 }
 
 fn spool(world: &mut Timed, id: u64, batch: &Bytes) {

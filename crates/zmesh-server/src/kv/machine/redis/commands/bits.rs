@@ -152,7 +152,7 @@ fn combine(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let length = result.len();
     db.delete(target);
     if length > 0 {
-        db.set(target, result.into(), None);
+        db.set(target, &result, None);
     }
     Ok(length.into())
 }

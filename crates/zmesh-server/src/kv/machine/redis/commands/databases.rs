@@ -2,7 +2,6 @@
 //!
 //! Pure.
 
-use bytes::Bytes;
 use zmesh_base::feature::Feature;
 
 use super::super::args::Args;
@@ -27,6 +26,9 @@ pub(super) const COMMANDS: &[Command] = &[
 ];
 
 /// Selects a database for the rest of the batch.
+/// The memory of a key that `SWAPDB` has taken out, without its name and value.
+const TAKEN_BYTES: usize = 192;
+
 fn select(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     db.draft.database = database(args)?;
     Ok(OK)
@@ -50,13 +52,15 @@ fn swap(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     }
     let taken = [first, second].map(|database| {
         db.within(database, |db| {
-            let keys: Vec<Bytes> = visible(db).collect();
+            let keys = Vec::from_iter(
+                visible(db).take_while(|key| db.draft.hold(TAKEN_BYTES + key.len())),
+            );
             Vec::from_iter(keys.iter().filter_map(|key| {
                 let object = db.find(key)?;
                 let string = db.draft.get(key).filter(|_| !object.is_collection());
                 let string = string.map(|value| (db.copy(value), db.draft.lease(key)));
                 db.remove_header(&object);
-                db.draft.remove(key.clone());
+                db.draft.remove(key);
                 Some((object, string))
             }))
         })
@@ -67,7 +71,7 @@ fn swap(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
                 // This also deletes an expired key of the same name.
                 db.header(&object.key);
                 if let Some((value, lease)) = string {
-                    db.draft.put_leased(object.key.clone(), value, lease);
+                    db.draft.put_leased(&object.key, &value, lease);
                 }
                 db.save(&object);
             }

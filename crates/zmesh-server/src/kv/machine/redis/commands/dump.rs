@@ -23,16 +23,20 @@ fn dump(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let key = args.word()?;
     let Some(object) = db.find(key) else { return Ok(Reply::Null) };
     let value = match object.kind {
-        Kind::Hash => RdbValue::Hash(members::all(db, &object).into_iter().collect()),
-        Kind::List => RdbValue::List(lists::all(db, &object)),
-        Kind::Set => RdbValue::Set(members::all(db, &object).into_keys().collect()),
-        Kind::SortedSet => {
-            RdbValue::SortedSet(ScoreRange::first(usize::MAX, false).of(db, &object))
+        Kind::Hash => {
+            let fields = members::all(db, &object).into_iter();
+            RdbValue::Hash(fields.map(|(it, value)| (db.owned(it), db.owned(value))).collect())
         }
+        Kind::List => RdbValue::List(lists::all(db, &object)),
+        Kind::Set => RdbValue::Set(members::names(db, &object)),
+        Kind::SortedSet => RdbValue::SortedSet(scores::owned(
+            db,
+            ScoreRange::first(usize::MAX, false).of(db, &object),
+        )),
         Kind::Stream => RdbValue::Stream(export_stream(db, key)?),
         Kind::String | _ => RdbValue::String(db.copy(&db.value_of(key))),
     };
-    Ok(value.encode().into())
+    Ok(db.draft.limit().is_none().then(|| value.encode()).into())
 }
 
 fn export_stream(db: &mut Db<'_>, key: &Bytes) -> Answer<rdb::RdbStream> {
@@ -94,14 +98,14 @@ fn import(db: &mut Db<'_>, key: &Bytes, value: RdbValue) -> Answer<Object> {
     Ok(match value {
         RdbValue::Hash(fields) => {
             filled(db, key, Kind::Hash, fields, |db, hash, (field, value)| {
-                members::put(db, hash, &field, value);
+                members::put(db, hash, &field, &value);
             })
         }
         RdbValue::List(values) => filled(db, key, Kind::List, values, |db, list, value| {
             lists::append(db, list, [value]);
         }),
         RdbValue::Set(all) => filled(db, key, Kind::Set, all, |db, set, member| {
-            members::put(db, set, &member, Bytes::new());
+            members::put(db, set, &member, &[]);
         }),
         RdbValue::SortedSet(all) => {
             filled(db, key, Kind::SortedSet, all, |db, set, (it, score)| {
@@ -117,7 +121,7 @@ fn import(db: &mut Db<'_>, key: &Bytes, value: RdbValue) -> Answer<Object> {
             stream.object
         }
         RdbValue::String(value) => {
-            db.set(key, value, None);
+            db.set(key, &value, None);
             Object::string(key)
         }
     })

@@ -32,9 +32,9 @@ const OF_XGROUP: [&str; 5] = [
 fn configure(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let flags = Flags::parse(args.word()?).ok_or(Error::SYNTAX)?;
     if flags == Flags::default() {
-        db.draft.remove(NOTIFIED.into());
+        db.draft.remove(NOTIFIED);
     } else if flags != db.draft.index.notified {
-        db.draft.put(NOTIFIED.into(), flags.to_string().into());
+        db.draft.put(NOTIFIED, flags.to_string().as_bytes());
     }
     if !flags.is_on() {
         db.remove_all(NOTIFICATIONS.into(), usize::MAX);

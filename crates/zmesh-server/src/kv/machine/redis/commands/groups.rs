@@ -109,7 +109,7 @@ impl StreamGroup {
         let read = read.or_else(|| (!self.is_uncounted(db)).then_some(UNKNOWN));
         let read = read.map(u64::to_be_bytes);
         db.draft
-            .put(self.key(), packed(&[last.time, last.sequence], read.as_slice().as_flattened()));
+            .put(&self.key(), &packed(&[last.time, last.sequence], read.as_slice().as_flattened()));
     }
 
     /// Moves the group from `last` past the entries `ids`.
@@ -131,7 +131,7 @@ impl StreamGroup {
         let key = self.element(b'c', consumer);
         let [_, active] = numbers(db.draft.get(&key).unwrap_or_default());
         let times = packed(&[db.now, if is_active { db.now } else { active }], &[]);
-        db.draft.put(key, times);
+        db.draft.put(&key, &times);
     }
 
     /// Like [`touch`](Self::touch), for a command that creates a missing consumer implicitly.
@@ -146,7 +146,7 @@ impl StreamGroup {
 
     /// Adds a consumer with its seen time and active time.
     pub(super) fn put_consumer(&self, db: &mut Db<'_>, consumer: &[u8], times: [u64; 2]) {
-        db.draft.put(self.element(b'c', consumer), packed(&times, &[]));
+        db.draft.put(&self.element(b'c', consumer), &packed(&times, &[]));
     }
 
     pub(super) fn consumers<'a, 'd>(
@@ -185,13 +185,14 @@ impl StreamGroup {
         PendingEntry { id, time, deliveries, consumer }: PendingEntry,
     ) {
         if db.draft.spend(consumer.len()) {
-            db.draft.put(self.element(b'p', &id.encode()), packed(&[time, deliveries], &consumer));
+            db.draft
+                .put(&self.element(b'p', &id.encode()), &packed(&[time, deliveries], &consumer));
         }
     }
 
     /// Removes an entry from the pending list. Returns whether it was pending.
     fn settle(&self, db: &mut Db<'_>, id: Id) -> bool {
-        db.draft.remove(self.element(b'p', &id.encode()))
+        db.draft.remove(&self.element(b'p', &id.encode()))
     }
 }
 
@@ -268,14 +269,14 @@ fn manage(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
         "DESTROY" => {
             db.remove_all(group.element(b'c', &[]), usize::MAX);
             db.remove_all(group.element(b'p', &[]), usize::MAX);
-            db.draft.remove(group.key()).into()
+            db.draft.remove(&group.key()).into()
         }
         "CREATECONSUMER" => (!db.draft.has(&group.element(b'c', argument)))
             .then(|| group.touch(db, argument, false))
             .is_some()
             .into(),
         _ => {
-            db.draft.remove(group.element(b'c', argument));
+            db.draft.remove(&group.element(b'c', argument));
             let ids = group.pending_by_consumer(db).remove(argument).unwrap_or_default();
             ids.into_iter().filter(|id| group.settle(db, *id)).count().into()
         }

@@ -2,13 +2,11 @@
 //!
 //! Pure.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use bytes::Bytes;
+use std::collections::BTreeSet;
 
 use super::super::args::{Args, float, integer};
 use super::super::db::{Db, Kind, Object};
-use super::super::reply::{Answer, OK, Reply, require};
+use super::super::reply::{Answer, Listing, OK, Reply, require};
 use super::command::{Command, read, shrink, write};
 use super::{members, strings};
 
@@ -27,9 +25,9 @@ pub(super) const COMMANDS: &[Command] = &[
     read("hstrlen", 3, |db, args| Ok(field(db, args)?.map_or(0, <[u8]>::len).into())),
     read("hmget", -3, get_many),
     read("hlen", 2, |db, args| Ok(open(db, args)?.length.into())),
-    read("hkeys", 2, |db, args| Ok(Reply::array(all(db, args)?.into_keys()))),
-    read("hvals", 2, |db, args| Ok(Reply::array(all(db, args)?.into_values()))),
-    read("hgetall", 2, get_all),
+    read("hkeys", 2, |db, args| all(db, args, Listing::Array, |[field, _]| [field])),
+    read("hvals", 2, |db, args| all(db, args, Listing::Array, |[_, value]| [value])),
+    read("hgetall", 2, |db, args| all(db, args, Listing::Map, |both| both)),
     read("hrandfield", -2, |db, args| {
         members::random(db, args, Kind::Hash, &["WITHVALUES"], Reply::Bulk)
     }),
@@ -47,14 +45,15 @@ fn field<'a>(db: &'a mut Db<'_>, args: &mut Args<'_>) -> Answer<Option<&'a [u8]>
     Ok(members::get(db, &hash, args.word()?))
 }
 
-fn all(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer<BTreeMap<Bytes, Bytes>> {
-    open(db, args).map(|hash| members::all(db, &hash))
-}
-
-fn get_all(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    Ok(Reply::Map(
-        all(db, args)?.into_iter().map(|(field, value)| (field.into(), value.into())).collect(),
-    ))
+/// Replies with the `parts` of each field and its value.
+fn all<const COUNT: usize>(
+    db: &mut Db<'_>,
+    args: &mut Args<'_>,
+    listing: Listing,
+    parts: fn([&[u8]; 2]) -> [&[u8]; COUNT],
+) -> Answer {
+    let hash = open(db, args)?;
+    Ok(db.listed(listing, members::all(db, &hash).into_iter().flat_map(|it| parts(it.into()))))
 }
 
 fn get_many(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
@@ -65,10 +64,8 @@ fn get_many(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
 fn set(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let (key, pairs) = (args.word()?, args.pairs()?);
     let mut hash = db.open(key, Kind::Hash)?;
-    let new = pairs
-        .iter()
-        .filter(|[field, value]| members::put(db, &mut hash, field, value.clone()))
-        .count();
+    let new =
+        pairs.iter().filter(|[field, value]| members::put(db, &mut hash, field, value)).count();
     db.save(&hash);
     Ok(new.into())
 }
@@ -94,7 +91,7 @@ fn add(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let (mut hash, field, delta) = (open(db, args)?, args.word()?, args.integer()?);
     let old = members::get(db, &hash, field).map_or(Ok(0), integer);
     let sum = strings::sum(old.map_err(|_| "ERR hash value is not an integer")?, delta)?;
-    members::put(db, &mut hash, field, sum.to_string().into());
+    members::put(db, &mut hash, field, sum.to_string().as_bytes());
     db.save(&hash);
     Ok(sum.into())
 }
@@ -104,7 +101,7 @@ fn add_float(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     require(delta.is_finite(), "ERR value is NaN or Infinity")?;
     let old = members::get(db, &hash, field).map_or(Ok(0.0), float);
     let sum = strings::decimal_sum(old.map_err(|_| "ERR hash value is not a float")?, delta)?;
-    members::put(db, &mut hash, field, sum.clone());
+    members::put(db, &mut hash, field, &sum);
     db.save(&hash);
     Ok(sum.into())
 }

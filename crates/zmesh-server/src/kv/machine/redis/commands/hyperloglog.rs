@@ -197,13 +197,13 @@ fn add(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let (mut has_changed, mut sketch) = (found.is_none(), found.unwrap_or_else(Sketch::new));
     args.rest().iter().for_each(|element| has_changed |= sketch.add(element));
     if has_changed {
-        db.draft.put(key.clone(), sketch.encode());
+        db.draft.put(key, &sketch.encode());
     }
     Ok(has_changed.into())
 }
 
 fn merge(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let (target, union) = (args.clone().word()?, union(db, args.rest())?);
-    db.draft.put(target.clone(), union.encode());
+    db.draft.put(target, &union.encode());
     Ok(OK)
 }

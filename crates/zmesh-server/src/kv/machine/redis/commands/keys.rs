@@ -8,11 +8,11 @@ use zmesh_base::feature::Feature;
 use super::super::args::{Args, parsed};
 use super::super::db::{Db, Kind, Object};
 use super::super::glob::Glob;
-use super::super::reply::{Answer, Error, OK, Reply, require};
+use super::super::reply::{Answer, Error, Listing, OK, Reply, require};
 use super::command::{Command, consume, read, shrink, write};
 use super::streams::admit_name;
 use crate::kv::command::KeyRange;
-use crate::kv::layout::{DATABASE_COUNT, WORK_LIMIT};
+use crate::kv::layout::{DATABASE_COUNT, PART_START, WORK_LIMIT};
 use crate::kv::machine::version::cost;
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -44,6 +44,8 @@ pub fn database(args: &mut Args<'_>) -> Answer<u8> {
 
 /// Maximum keys that `RANDOMKEY` chooses from.
 const KEYS_MAX: usize = 4_096;
+/// How many elements `COPY` reads before it writes them.
+const COPY_STEP: usize = 1_024;
 
 fn delete(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     Ok(args.rest().iter().filter(|key| db.delete(key)).count().into())
@@ -72,7 +74,7 @@ pub(super) fn relocate(db: &mut Db<'_>, mut object: Object, database: u8, to: &B
         let lease = db.draft.lease(&object.key);
         if lease != 0 && db.draft.supports(Feature::LogicalKeys) {
             let value = db.copy(&db.value_of(&object.key));
-            db.within(database, |db| db.draft.put_leased(to.clone(), value, lease));
+            db.within(database, |db| db.draft.put_leased(to, &value, lease));
         }
         db.delete(&object.key);
     } else {
@@ -112,24 +114,30 @@ pub(super) fn copies_to_other_database(words: &[Bytes]) -> bool {
 fn duplicate(db: &mut Db<'_>, source: &Object, database: u8, to: &Bytes) {
     if source.kind == Kind::String {
         let value = db.copy(&db.value_of(&source.key));
-        return db.within(database, |db| db.set(to, value, source.expiry));
+        return db.within(database, |db| db.set(to, &value, source.expiry));
     }
     db.within(database, |db| db.delete(to));
     let mut target = db.empty(to, source.kind);
     (target.length, target.head) = (source.length, source.head);
-    let elements = db.elements(source.element(&[]), &KeyRange::all(), false);
-    let elements: Vec<_> =
-        elements.map(|(key, value)| (target.element(&[key]), db.copy(value))).collect();
-    elements.into_iter().for_each(|(key, value)| db.draft.put(key, value));
+    let mut rest = KeyRange::all();
+    loop {
+        let elements = db.elements(source.element(&[]), &rest, false).take(COPY_STEP);
+        let elements = elements
+            .filter(|(part, value)| db.draft.hold(part.len()) && db.draft.spend(value.len()));
+        let elements =
+            Vec::from_iter(elements.map(|(part, it)| (target.element(&[part]), it.to_vec())));
+        elements.iter().for_each(|(row, value)| db.draft.put(row, value));
+        let Some((last, _)) = elements.get(COPY_STEP - 1) else { break };
+        rest.start = KeyRange::key(last.slice(PART_START..)).end;
+    }
     db.within(database, |db| db.expire(target, source.expiry));
 }
 
 fn keys(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let glob = Glob::new(args.word()?)?;
     let keys = db.keys(&KeyRange::prefix(glob.prefix()));
-    Ok(Reply::array(
-        keys.filter(|(key, kind)| kind.is_some() && db.matches(&glob, key)).map(|(key, _)| key),
-    ))
+    let keys = keys.filter(|(key, kind)| kind.is_some() && db.matches(&glob, key));
+    Ok(db.listed(Listing::Array, keys.map(|(key, _)| key)))
 }
 
 /// `MEMORY USAGE`: the bytes that a key counts against the store's limit.
@@ -168,7 +176,7 @@ fn watch(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
 fn set_work_limit(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     require(db.draft.supports(Feature::LargeRedis), super::unknown(args.all))?;
     let millions = parsed::<u32>(args.word()?).filter(|it| *it > 0).ok_or(Error::SYNTAX)?;
-    db.draft.put(WORK_LIMIT.into(), millions.to_le_bytes().to_vec().into());
+    db.draft.put(WORK_LIMIT, &millions.to_le_bytes());
     Ok(OK)
 }
 

@@ -36,7 +36,7 @@ pub(super) fn sweep(db: &mut Db<'_>) -> bool {
         if !is_reserved(&key) && !db.draft.is_mirrored(&key) {
             db.header(&key);
         }
-        db.draft.remove(entry);
+        db.draft.remove(&entry);
     }
     db.reclaim_collection(SWEPT_MAX);
     db.draft.mark() > mark

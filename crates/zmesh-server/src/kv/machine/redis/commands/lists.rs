@@ -9,7 +9,7 @@ use zmesh_base::feature::Feature;
 
 use super::super::args::{Args, positions};
 use super::super::db::{Db, Kind, Object};
-use super::super::reply::{Answer, Error, OK, Reply, require};
+use super::super::reply::{Answer, Error, Listing, OK, Reply, require};
 use super::command::{Command, consume, read, shrink, write};
 use super::pops::Pop;
 use crate::kv::command::KeyRange;
@@ -103,29 +103,47 @@ fn put(
     db: &mut Db<'_>,
     list: &mut Object,
     side: ListSide,
-    values: impl IntoIterator<Item = Bytes>,
+    values: impl IntoIterator<Item: AsRef<[u8]>>,
 ) {
     for value in values {
         list.head = list.head.wrapping_sub((side == Left).into());
         let name = number(list, if side == Left { 0 } else { list.length });
-        db.put_element(list, &name, value);
+        db.put_element(list, &name, value.as_ref());
         list.length += 1;
     }
 }
 
-fn take(db: &mut Db<'_>, list: &mut Object, side: ListSide, count: usize) -> Vec<Bytes> {
-    let taken: Vec<Bytes> =
-        values(db, list, 0..list.length, side).take(count).map(|it| db.copy(it)).collect();
-    for _ in &taken {
+fn copies(db: &Db<'_>, list: &Object, side: ListSide, count: usize) -> Vec<Bytes> {
+    values(db, list, 0..list.length, side).take(count).map(|it| db.copy(it)).collect()
+}
+
+/// Removes elements one by one, so that their numbers can be written again.
+fn remove_each(db: &mut Db<'_>, list: &mut Object, side: ListSide, count: usize) {
+    for _ in 0..count {
         list.shrink(1);
         db.remove_element(list, &number(list, if side == Left { 0 } else { list.length }));
         list.head = list.head.wrapping_add((side == Left).into());
     }
+}
+
+fn take(db: &mut Db<'_>, list: &mut Object, side: ListSide, count: usize) -> Vec<Bytes> {
+    let taken = copies(db, list, side, count);
+    remove_each(db, list, side, taken.len());
+    taken
+}
+
+/// Like [`take`], but many elements leave with a trim.
+fn take_popped(db: &mut Db<'_>, list: &mut Object, side: ListSide, count: usize) -> Vec<Bytes> {
+    if !db.trims(count.min(list.length)) || !db.draft.supports(Feature::LargeRedis) {
+        return take(db, list, side, count);
+    }
+    let taken = copies(db, list, side, count);
+    drop_elements(db, list, side, taken.len());
     taken
 }
 
 pub(super) fn all(db: &Db<'_>, list: &Object) -> Vec<Bytes> {
-    values(db, list, 0..list.length, Left).map(|value| db.copy(value)).collect()
+    copies(db, list, Left, usize::MAX)
 }
 
 pub(super) fn append(db: &mut Db<'_>, list: &mut Object, values: impl IntoIterator<Item = Bytes>) {
@@ -139,7 +157,7 @@ fn only(mut values: Vec<Bytes>) -> Reply {
 fn push(db: &mut Db<'_>, args: &mut Args<'_>, side: ListSide, creates: bool) -> Answer {
     let mut list = open(db, args)?;
     if creates || list.length > 0 {
-        put(db, &mut list, side, args.rest().iter().cloned());
+        put(db, &mut list, side, args.rest());
         db.save(&list);
     }
     Ok(list.length.into())
@@ -151,14 +169,14 @@ fn pop(db: &mut Db<'_>, args: &mut Args<'_>, side: ListSide) -> Answer {
     let Some(mut list) = db.existing(key, Kind::List)? else {
         return Ok(count.map(|_| Reply::NullArray).into());
     };
-    let taken = take(db, &mut list, side, count.unwrap_or(1));
+    let taken = take_popped(db, &mut list, side, count.unwrap_or(1));
     db.save(&list);
     Ok(if count.is_some() { Reply::array(taken) } else { only(taken) })
 }
 
 fn pop_any(db: &mut Db<'_>, pop: &Pop<'_>, reply: fn(Vec<Bytes>) -> Reply) -> Answer {
     let Some(mut list) = pop.source(db, Kind::List)? else { return Ok(Reply::NullArray) };
-    let taken = take(db, &mut list, ListSide::right_if(pop.is_last), pop.count);
+    let taken = take_popped(db, &mut list, ListSide::right_if(pop.is_last), pop.count);
     db.save(&list);
     Ok(Reply::pair(list.key, reply(taken)))
 }
@@ -179,7 +197,7 @@ fn move_element(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
         db.save(&list);
         list = db.open(target, Kind::List)?;
     }
-    put(db, &mut list, to, taken.clone());
+    put(db, &mut list, to, &taken);
     db.save(&list);
     Ok(only(taken))
 }
@@ -195,7 +213,7 @@ fn get(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
 fn range(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let list = open(db, args)?;
     let at = positions(args.integer()?, args.integer()?, list.length);
-    Ok(Reply::array(values(db, &list, at, Left).map(|it| db.copy(it))))
+    Ok(db.listed(Listing::Array, values(db, &list, at, Left).filter(|it| db.draft.visit(it.len()))))
 }
 
 fn set(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
@@ -203,7 +221,7 @@ fn set(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
         (db.existing(args.word()?, Kind::List)?.ok_or(Error::NO_KEY)?, args.integer()?);
     let at = positions(at, at, list.length).next().ok_or("ERR index out of range")?;
     let name = number(&list, at);
-    db.put_element(&mut list, &name, args.word()?.clone());
+    db.put_element(&mut list, &name, args.word()?);
     db.save(&list);
     Ok(OK)
 }
@@ -267,11 +285,12 @@ fn trim(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     Ok(OK)
 }
 
-/// Like [`take`], without reading the elements.
+/// Like [`take`], without copying the elements.
 fn drop_elements(db: &mut Db<'_>, list: &mut Object, side: ListSide, count: usize) {
     if !db.trims(count) {
-        take(db, list, side, count);
-        return;
+        let found = values(db, list, 0..list.length, side).take(count);
+        let count = found.filter(|it| db.draft.visit(it.len())).count();
+        return remove_each(db, list, side, count);
     }
     let start = if side == Left { 0 } else { list.length - count };
     let [first, last] =

@@ -28,7 +28,7 @@ fn acquire(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     if keys.iter().any(|key| db.find(key).is_some()) {
         return Ok(false.into());
     }
-    keys.iter().for_each(|key| db.set(key, token.clone(), Some(until)));
+    keys.iter().for_each(|key| db.set(key, token, Some(until)));
     Ok(keys.len().into())
 }
 
@@ -57,7 +57,7 @@ fn renew(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
             return Ok(false.into());
         }
     }
-    keys.iter().for_each(|key| db.set(key, token.clone(), Some(until)));
+    keys.iter().for_each(|key| db.set(key, token, Some(until)));
     Ok(keys.len().into())
 }
 

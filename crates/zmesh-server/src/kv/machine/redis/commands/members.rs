@@ -28,7 +28,7 @@ pub(super) fn get<'a>(db: &'a Db<'_>, object: &Object, member: &[u8]) -> Option<
 }
 
 /// Sets a member's value. Returns whether the member is new.
-pub(super) fn put(db: &mut Db<'_>, object: &mut Object, member: &[u8], value: Bytes) -> bool {
+pub(super) fn put(db: &mut Db<'_>, object: &mut Object, member: &[u8], value: &[u8]) -> bool {
     let is_new = !db.has_element(object, member);
     db.put_element(object, member, value);
     object.length += usize::from(is_new);
@@ -76,38 +76,47 @@ fn from<'a, 'd>(
 }
 
 /// All members with their values, sorted.
-pub(super) fn all(db: &Db<'_>, object: &Object) -> BTreeMap<Bytes, Bytes> {
-    let all = from(db, object, 0).take_while(|_| db.draft.spend(2 * STEP));
-    all.map(|(_, member, value)| (db.copy(member), db.copy(value))).collect()
+pub(super) fn all<'a>(db: &'a Db<'_>, object: &Object) -> Vec<(&'a [u8], &'a [u8])> {
+    let all = from(db, object, 0).take_while(|_| db.draft.visit(2 * STEP));
+    let all = all.map(|(_, member, value)| (db.borrowed(member), value));
+    let mut all = Vec::from_iter(all.inspect(|(_, value)| _ = db.draft.visit(value.len())));
+    all.sort_unstable();
+    // A member is there twice only if its rows are corrupt.
+    all.dedup_by_key(|(member, _)| *member);
+    all
+}
+
+/// Copies of all members, sorted.
+pub(super) fn names(db: &Db<'_>, object: &Object) -> Vec<Bytes> {
+    all(db, object).into_iter().map(|(member, _)| db.owned(member)).collect()
 }
 
 /// Picks up to `count` distinct members. A negative `count` picks that many, with repetition.
-pub(super) fn sample(db: &mut Db<'_>, object: &Object, count: i64) -> Answer<Vec<(Bytes, Bytes)>> {
+pub(super) fn sample(db: &Db<'_>, object: &Object, count: i64) -> Answer<Vec<(Bytes, Bytes)>> {
     require(count > i64::MIN / 2, "ERR value is out of range")?;
     let wanted = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
     let is_loaded = object.length <= FEW || wanted > object.length / 4;
-    let mut pool: Vec<_> =
-        if is_loaded { all(db, object).into_iter().collect() } else { Vec::new() };
+    let mut pool = if is_loaded { all(db, object) } else { Vec::new() };
     let (mut chosen, mut seen) = (Vec::new(), BTreeSet::new());
     while chosen.len() < wanted && !(is_loaded && pool.is_empty()) {
         let (at, hash) = (db.random_below(pool.len()), (db.random() >> 32) as u32);
         let (member, value) = match (is_loaded, count < 0) {
-            (true, true) => pool[at].clone(),
+            (true, true) => pool[at],
             (true, false) => pool.swap_remove(at),
             // A member that follows a large gap between hashes is more likely to be found. Skipping
             // a few members reduces that bias.
             (false, _) => {
                 match from(db, object, hash).chain(from(db, object, 0)).nth(hash as usize % 8) {
-                    Some((_, member, value)) => (db.copy(member), db.copy(value)),
+                    Some((_, member, value)) => (db.borrowed(member), db.borrowed(value)),
                     None => break,
                 }
             }
         };
-        if !db.draft.spend(STEP + member.len() + value.len()) {
+        if !db.draft.visit(STEP + member.len() + value.len()) {
             break;
         }
-        if count < 0 || seen.insert(member.clone()) {
-            chosen.push((member, value));
+        if count < 0 || is_loaded || seen.insert(member) {
+            chosen.push((db.owned(member), db.owned(value)));
         }
     }
     Ok(chosen)
@@ -180,7 +189,7 @@ pub(super) fn scan(
             next = hash;
             break;
         }
-        if db.matches(&scan.glob, member) {
+        if db.matches(&scan.glob, member) && db.draft.hold(member.len()) {
             bytes += member.len() + value.len();
             found.insert(member, scan.wants_values.then(|| db.copy(value)));
         }

@@ -45,12 +45,9 @@ fn scan(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let is_shown = |key: &[u8]| readable.is_none_or(|keys| keys.contains(key));
     let (stored, next) = order.page(from, scan.count, is_shown);
     db.draft.spend(db.draft.changes.len() * STEP);
-    let drafted =
-        db.draft.changes.keys().filter_map(|row| ScanPlace::of(row)).filter(|(place, _)| {
-            place.database == from.database
-                && *place >= from
-                && next.is_none_or(|it| place.cursor < it)
-        });
+    let drafted = db.draft.changes.rows().filter_map(ScanPlace::of).filter(|(place, _)| {
+        place.database == from.database && *place >= from && next.is_none_or(|it| place.cursor < it)
+    });
     let mut keys: BTreeSet<Bytes> =
         drafted.map(|(_, key)| Bytes::copy_from_slice(key)).chain(stored).collect();
     keys.retain(|key| {

@@ -58,8 +58,8 @@ pub(super) fn put(db: &mut Db<'_>, set: &mut Object, member: &[u8], score: f64) 
         return replace(db, set, member, old, score);
     }
     remove(db, set, member);
-    members::put(db, set, member, sort_key(score, &[]).into());
-    db.draft.put(entry(set, score, member), Bytes::new());
+    members::put(db, set, member, &sort_key(score, &[]));
+    db.draft.put(&entry(set, score, member), &[]);
 }
 
 /// Like [`put`], for a member whose `old` score is known.
@@ -73,30 +73,28 @@ pub(super) fn replace(
     if !db.draft.supports(Feature::LargeRedis) {
         return put(db, set, member, score);
     }
-    let id = set.id.to_be_bytes();
-    let entry = |db: &mut Db<'_>, score: f64| {
-        let score = sortable(score).to_be_bytes();
-        with_name([ELEMENTS, &id, b"s", &score, member], |row| db.draft.copied(row))
-    };
-    if let Some(old) = old.filter(|_| !set.is_packed) {
-        let row = entry(db, old);
-        db.draft.change(row, None);
+    let (id, score) = (set.id.to_be_bytes(), sortable(score).to_be_bytes());
+    if let Some(old) = old.filter(|_| !set.is_packed).map(|old| sortable(old).to_be_bytes()) {
+        with_name([ELEMENTS, &id, b"s", &old, member], |row| db.draft.clear(row));
     }
     // A new score takes no more space, so only a new member can unpack the set.
-    let value = db.draft.copied(&sortable(score).to_be_bytes());
-    db.put_element(set, member, value);
+    db.put_element(set, member, &score);
     set.length += usize::from(old.is_none());
     if !set.is_packed {
-        let row = entry(db, score);
-        db.draft.put(row, Bytes::new());
+        with_name([ELEMENTS, &id, b"s", &score, member], |row| db.draft.put(row, &[]));
     }
+}
+
+/// Copies members, so that the command can go on to write.
+pub(super) fn owned(db: &Db<'_>, found: Vec<(&[u8], f64)>) -> Vec<(Bytes, f64)> {
+    found.into_iter().map(|(member, score)| (db.owned(member), score)).collect()
 }
 
 /// Removes a member. Returns whether it existed.
 pub(super) fn remove(db: &mut Db<'_>, set: &mut Object, member: &[u8]) -> bool {
     let Some(score) = get(db, set, member) else { return false };
     if !set.is_packed {
-        db.draft.remove(entry(set, score, member));
+        db.draft.remove(&entry(set, score, member));
     }
     members::remove(db, set, member)
 }
@@ -195,7 +193,7 @@ impl ScoreRange {
         Ok(Self { range, ..Self::first(usize::MAX, is_reverse) })
     }
 
-    pub(super) fn of(&self, db: &Db<'_>, set: &Object) -> Vec<(Bytes, f64)> {
+    pub(super) fn of<'a>(&self, db: &'a Db<'_>, set: &Object) -> Vec<(&'a [u8], f64)> {
         let (mut range, mut skip) = (self.range.clone(), self.skip);
         if has_positions(db, set) && skip > 0 {
             let Some([b's', first @ ..]) = self.part(db, set, 0) else { return Vec::new() };
@@ -208,7 +206,7 @@ impl ScoreRange {
             skip = 0;
         }
         let found = ordered(db, set, &range, self.is_reverse).skip(skip).take(self.count);
-        let mut found: Vec<_> = found.map(|(member, score)| (db.copy(member), score)).collect();
+        let mut found: Vec<_> = found.map(|(member, score)| (db.borrowed(member), score)).collect();
         if self.is_turned {
             found.reverse();
         }

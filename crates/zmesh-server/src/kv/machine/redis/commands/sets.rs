@@ -3,14 +3,12 @@
 //!
 //! Pure.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use zmesh_base::feature::Feature;
 
 use super::super::args::Args;
 use super::super::db::{Db, Kind, Object};
-use super::super::reply::{Answer, Reply, require};
+use super::super::reply::{Answer, Listing, Reply, require};
 use super::command::{Command, read, shrink, write};
 use super::members;
 use Combination::{Difference, Intersection, Union};
@@ -27,10 +25,10 @@ pub(super) const COMMANDS: &[Command] = &[
     read("scard", 2, |db, args| Ok(open(db, args)?.length.into())),
     read("sismember", 3, |db, args| Ok(has_each(db, args)?.pop().into())),
     read("smismember", -3, |db, args| has_each(db, args).map(Reply::array)),
-    read("smembers", 2, |db, args| combine(db, args.rest(), Union).map(reply)),
-    read("sunion", -2, |db, args| combine(db, args.rest(), Union).map(reply)),
-    read("sinter", -2, |db, args| combine(db, args.rest(), Intersection).map(reply)),
-    read("sdiff", -2, |db, args| combine(db, args.rest(), Difference).map(reply)),
+    read("smembers", 2, |db, args| list(db, args, Union)),
+    read("sunion", -2, |db, args| list(db, args, Union)),
+    read("sinter", -2, |db, args| list(db, args, Intersection)),
+    read("sdiff", -2, |db, args| list(db, args, Difference)),
     write("sunionstore", -3, |db, args| store(db, args, Union)),
     write("sinterstore", -3, |db, args| store(db, args, Intersection)),
     write("sdiffstore", -3, |db, args| store(db, args, Difference)),
@@ -49,17 +47,22 @@ pub(super) enum Combination {
 
 impl Combination {
     /// The members of the result, sorted.
-    pub(super) fn of(self, db: &Db<'_>, sets: &[Object]) -> Vec<Bytes> {
-        let all = |set: &Object| members::all(db, set).into_keys();
-        let has = |set: &Object, member: &Bytes| members::get(db, set, member).is_some();
+    pub(super) fn of<'a>(self, db: &'a Db<'_>, sets: &[Object]) -> Vec<&'a [u8]> {
+        let all = |set: &Object| members::all(db, set).into_iter().map(|(member, _)| member);
+        let has = |set: &Object, member: &[u8]| members::get(db, set, member).is_some();
         match self {
-            Union => sets.iter().flat_map(all).collect::<BTreeSet<_>>().into_iter().collect(),
+            Union => {
+                let mut members = Vec::from_iter(sets.iter().flat_map(all));
+                members.sort();
+                members.dedup();
+                members
+            }
             Intersection => {
                 let fewest = sets.iter().min_by_key(|set| set.length).into_iter().flat_map(all);
                 fewest.filter(|member| sets.iter().all(|set| has(set, member))).collect()
             }
             Difference => {
-                let first = sets.iter().take(1).flat_map(all).take_while(|_| db.draft.spend(0));
+                let first = sets.iter().take(1).flat_map(all).take_while(|_| db.draft.visit(0));
                 first.filter(|member| !sets[1..].iter().any(|set| has(set, member))).collect()
             }
         }
@@ -78,20 +81,16 @@ fn count_common(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let count = args.at_least(1, "ERR numkeys should be greater than 0")?;
     let is_short = count > args.len() && db.draft.supports(Feature::ExtendedRedis);
     require(!is_short, "ERR Number of keys can't be greater than number of args")?;
-    let keys = args.words(count)?;
-    limited(combine(db, keys, Intersection)?.len(), args)
+    let sets = open_all(db, args.words(count)?)?;
+    limited(Intersection.of(db, &sets).len(), args)
 }
 
 fn open(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer<Object> {
     db.open(args.word()?, Kind::Set)
 }
 
-fn reply(members: Vec<Bytes>) -> Reply {
-    Reply::Set(members.into_iter().map(Reply::Bulk).collect())
-}
-
 fn add(db: &mut Db<'_>, set: &mut Object, member: &[u8]) -> bool {
-    members::get(db, set, member).is_none() && members::put(db, set, member, Bytes::new())
+    members::get(db, set, member).is_none() && members::put(db, set, member, &[])
 }
 
 fn has_each(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer<Vec<bool>> {
@@ -116,16 +115,21 @@ fn pop(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let chosen = members::sample(db, &set, count.unwrap_or(1).try_into().unwrap_or(i64::MAX))?;
     let mut chosen: Vec<Bytes> = chosen.into_iter().map(|(member, _)| member).collect();
     members::change_each(db, set, &chosen, members::remove);
-    Ok(if count.is_some() { reply(chosen) } else { chosen.pop().into() })
+    Ok(if count.is_some() { db.listed(Listing::Set, chosen) } else { chosen.pop().into() })
 }
 
-fn combine(db: &mut Db<'_>, keys: &[Bytes], how: Combination) -> Answer<Vec<Bytes>> {
-    let sets = keys.iter().map(|key| db.open(key, Kind::Set)).collect::<Answer<Vec<_>>>()?;
-    Ok(how.of(db, &sets))
+fn open_all(db: &mut Db<'_>, keys: &[Bytes]) -> Answer<Vec<Object>> {
+    keys.iter().map(|key| db.open(key, Kind::Set)).collect()
+}
+
+fn list(db: &mut Db<'_>, args: &mut Args<'_>, how: Combination) -> Answer {
+    let sets = open_all(db, args.rest())?;
+    Ok(db.listed(Listing::Set, how.of(db, &sets)))
 }
 
 fn store(db: &mut Db<'_>, args: &mut Args<'_>, how: Combination) -> Answer {
-    let (key, result) = (args.word()?, combine(db, args.rest(), how)?);
+    let (key, sets) = (args.word()?, open_all(db, args.rest())?);
+    let result = Vec::from_iter(how.of(db, &sets).into_iter().map(|member| db.owned(member)));
     db.delete(key);
     let set = db.empty(key, Kind::Set);
     Ok(members::change_each(db, set, &result, add))

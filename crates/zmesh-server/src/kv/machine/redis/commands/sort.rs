@@ -141,10 +141,10 @@ fn elements(db: &mut Db<'_>, key: &Bytes) -> Answer<Vec<Bytes>> {
     let Some(object) = db.find(key) else { return Ok(Vec::new()) };
     Ok(match object.kind {
         Kind::List => lists::all(db, &object),
-        Kind::Set => members::all(db, &object).into_keys().collect(),
+        Kind::Set => members::names(db, &object),
         Kind::SortedSet => {
             let scored = ScoreRange::first(usize::MAX, false).of(db, &object);
-            scored.into_iter().map(|(member, _)| member).collect()
+            scored.into_iter().map(|(member, _)| db.owned(member)).collect()
         }
         Kind::Hash | Kind::Stream | Kind::String | _ => return Err(WRONG_TYPE),
     })

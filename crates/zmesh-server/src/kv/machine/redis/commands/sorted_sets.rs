@@ -2,11 +2,14 @@
 //!
 //! Pure.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
+use zmesh_base::feature::Feature;
 
 use super::super::args::{Args, float};
 use super::super::db::{Db, Kind, Object};
-use super::super::reply::{Answer, Error, Reply, double, require};
+use super::super::reply::{Answer, Error, Listing, Reply, double, require};
 use super::command::{Command, read, shrink, write};
 use super::members;
 use super::pops::Pop;
@@ -36,22 +39,38 @@ pub(super) const COMMANDS: &[Command] = &[
     read("zrevrank", -3, |db, args| rank(db, args, true)),
     read("zcount", 4, |db, args| count(db, args, By::Score)),
     read("zlexcount", 4, |db, args| count(db, args, By::Member)),
-    read("zrange", -4, |db, args| range(db, args, None).map(reply)),
-    read("zrevrange", -4, |db, args| range(db, args, Some((By::Rank, true))).map(reply)),
-    read("zrangebyscore", -4, |db, args| range(db, args, Some((By::Score, false))).map(reply)),
-    read("zrevrangebyscore", -4, |db, args| range(db, args, Some((By::Score, true))).map(reply)),
-    read("zrangebylex", -4, |db, args| range(db, args, Some((By::Member, false))).map(reply)),
-    read("zrevrangebylex", -4, |db, args| range(db, args, Some((By::Member, true))).map(reply)),
-    read("zunion", -3, |db, args| combine(db, args, Union).map(reply)),
-    read("zinter", -3, |db, args| combine(db, args, Intersection).map(reply)),
-    read("zdiff", -3, |db, args| combine(db, args, Difference).map(reply)),
+    read("zrange", -4, |db, args| range(db, args, None).map(FoundMembers::reply)),
+    read("zrevrange", -4, |db, args| {
+        range(db, args, Some((By::Rank, true))).map(FoundMembers::reply)
+    }),
+    read("zrangebyscore", -4, |db, args| {
+        range(db, args, Some((By::Score, false))).map(FoundMembers::reply)
+    }),
+    read("zrevrangebyscore", -4, |db, args| {
+        range(db, args, Some((By::Score, true))).map(FoundMembers::reply)
+    }),
+    read("zrangebylex", -4, |db, args| {
+        range(db, args, Some((By::Member, false))).map(FoundMembers::reply)
+    }),
+    read("zrevrangebylex", -4, |db, args| {
+        range(db, args, Some((By::Member, true))).map(FoundMembers::reply)
+    }),
+    read("zunion", -3, |db, args| combine(db, args, Union).map(FoundMembers::reply)),
+    read("zinter", -3, |db, args| combine(db, args, Intersection).map(FoundMembers::reply)),
+    read("zdiff", -3, |db, args| combine(db, args, Difference).map(FoundMembers::reply)),
     read("zintercard", -3, |db, args| {
         sources(db, args).and_then(|sets| limited(Intersection.of(db, &sets).len(), args))
     }),
-    write("zrangestore", -5, |db, args| store(args.word()?, range(db, args, None)?, db)),
-    write("zunionstore", -4, |db, args| store(args.word()?, combine(db, args, Union)?, db)),
-    write("zinterstore", -4, |db, args| store(args.word()?, combine(db, args, Intersection)?, db)),
-    write("zdiffstore", -4, |db, args| store(args.word()?, combine(db, args, Difference)?, db)),
+    write("zrangestore", -5, |db, args| store(args.word()?, range(db, args, None)?.owned()?, db)),
+    write("zunionstore", -4, |db, args| {
+        store(args.word()?, combine(db, args, Union)?.owned()?, db)
+    }),
+    write("zinterstore", -4, |db, args| {
+        store(args.word()?, combine(db, args, Intersection)?.owned()?, db)
+    }),
+    write("zdiffstore", -4, |db, args| {
+        store(args.word()?, combine(db, args, Difference)?.owned()?, db)
+    }),
     read("zrandmember", -2, |db, args| {
         members::random(db, args, Kind::SortedSet, &["WITHSCORES"], |it| scores::decode(&it).into())
     }),
@@ -65,22 +84,35 @@ pub(super) const COMMANDS: &[Command] = &[
 const ENDS: [&str; 2] = ["MIN", "MAX"];
 
 type Scored = Vec<(Bytes, f64)>;
-/// Members, and whether scores were requested.
-type Found = (Scored, bool);
+
+/// The members that a command has selected.
+struct FoundMembers<'a, 'd> {
+    db: &'a Db<'d>,
+    members: Vec<(&'a [u8], f64)>,
+    with_scores: bool,
+}
+
+impl FoundMembers<'_, '_> {
+    fn reply(self) -> Reply {
+        if self.with_scores {
+            with_scores(self.db, self.members)
+        } else {
+            self.db.listed(Listing::Array, self.members.into_iter().map(|(member, _)| member))
+        }
+    }
+
+    fn owned(self) -> Answer<Scored> {
+        require(!self.with_scores, Error::SYNTAX).map(|()| scores::owned(self.db, self.members))
+    }
+}
 
 fn open(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer<Object> {
     db.open(args.word()?, Kind::SortedSet)
 }
 
-fn reply(members: Found) -> Reply {
-    let (found, with_scores) = members;
-    if with_scores {
-        Reply::Pairs(
-            found.into_iter().map(|(member, score)| (member.into(), score.into())).collect(),
-        )
-    } else {
-        Reply::array(found.into_iter().map(|(member, _)| member))
-    }
+fn with_scores<'a>(db: &Db<'_>, members: impl IntoIterator<Item = (&'a [u8], f64)>) -> Reply {
+    let both = |(member, score)| [Cow::Borrowed(member), Cow::Owned(double(score).into_bytes())];
+    db.listed(Listing::Scored, members.into_iter().flat_map(both))
 }
 
 fn flat(found: Scored) -> Vec<Reply> {
@@ -95,7 +127,9 @@ fn add(db: &mut Db<'_>, args: &mut Args<'_>, implied: &[&'static str]) -> Answer
     const OPTIONS: [&str; 6] = ["NX", "XX", "GT", "LT", "CH", "INCR"];
     let key = args.word()?;
     let mut options = [false; OPTIONS.len()];
-    for given in std::iter::from_fn(|| args.option(&OPTIONS)).chain(implied.iter().copied()) {
+    let given =
+        std::iter::from_fn(|| if args.is_at_number() { None } else { args.option(&OPTIONS) });
+    for given in given.chain(implied.iter().copied()) {
         options.iter_mut().zip(OPTIONS).for_each(|(is_set, name)| *is_set |= name == given);
     }
     let [only_new, only_old, greater, less, counts_changes, adds] = options;
@@ -146,7 +180,11 @@ fn count(db: &mut Db<'_>, args: &mut Args<'_>, by: By) -> Answer {
 }
 
 /// Selects a range. `fixed` is its kind and direction, for commands whose name implies them.
-fn range(db: &mut Db<'_>, args: &mut Args<'_>, fixed: Option<(By, bool)>) -> Answer<Found> {
+fn range<'a, 'd>(
+    db: &'a mut Db<'d>,
+    args: &mut Args<'_>,
+    fixed: Option<(By, bool)>,
+) -> Answer<FoundMembers<'a, 'd>> {
     let (set, ends) = (open(db, args)?, [args.word()?, args.word()?]);
     let ((mut by, mut is_reverse), mut limit, mut with_scores) =
         (fixed.unwrap_or((By::Rank, false)), None, false);
@@ -170,11 +208,16 @@ fn range(db: &mut Db<'_>, args: &mut Args<'_>, fixed: Option<(By, bool)>) -> Ans
         require(by != By::Rank, "ERR syntax error, LIMIT needs BYSCORE or BYLEX")?;
         [selection.skip, selection.count] = limit.map(|it| it.try_into().unwrap_or(usize::MAX));
     }
-    Ok((selection.of(db, &set), with_scores))
+    Ok(FoundMembers { db, members: selection.of(db, &set), with_scores })
 }
 
-fn take(db: &mut Db<'_>, set: Object, selection: &ScoreRange) -> Scored {
-    let found = selection.of(db, &set);
+fn take(db: &mut Db<'_>, mut set: Object, selection: &ScoreRange) -> Scored {
+    let found = scores::owned(db, selection.of(db, &set));
+    let trims = db.trims(found.len()) && db.draft.supports(Feature::LargeRedis);
+    if trims && selection.trim(db, &mut set).is_some() {
+        db.save(&set);
+        return found;
+    }
     let names: Vec<Bytes> = found.iter().map(|(member, _)| member.clone()).collect();
     members::change_each(db, set, &names, scores::remove);
     found
@@ -195,7 +238,10 @@ fn pop(db: &mut Db<'_>, args: &mut Args<'_>, is_last: bool) -> Answer {
     args.end()?;
     let set = db.open(key, Kind::SortedSet)?;
     let taken = take(db, set, &ScoreRange::first(count.unwrap_or(1), is_last));
-    Ok(if count.is_some() { reply((taken, true)) } else { Reply::Array(flat(taken)) })
+    Ok(match count {
+        Some(_) => with_scores(db, taken.iter().map(|(member, score)| (&member[..], *score))),
+        None => Reply::Array(flat(taken)),
+    })
 }
 
 fn pop_any(db: &mut Db<'_>, pop: &Pop<'_>, shape: fn(Scored) -> Vec<Reply>) -> Answer {
@@ -218,7 +264,11 @@ fn sources(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer<Vec<Object>> {
         .collect()
 }
 
-fn combine(db: &mut Db<'_>, args: &mut Args<'_>, how: Combination) -> Answer<Found> {
+fn combine<'a, 'd>(
+    db: &'a mut Db<'d>,
+    args: &mut Args<'_>,
+    how: Combination,
+) -> Answer<FoundMembers<'a, 'd>> {
     let sets = sources(db, args)?;
     let (mut weights, mut aggregate, mut with_scores) = (vec![1.0; sets.len()], "SUM", false);
     while let Some(name) = args.option(&["WITHSCORES", "WEIGHTS", "AGGREGATE"]) {
@@ -239,7 +289,7 @@ fn combine(db: &mut Db<'_>, args: &mut Args<'_>, how: Combination) -> Answer<Fou
         let all = sets
             .iter()
             .zip(&weights)
-            .filter_map(|(set, weight)| Some(number(scores::get(db, set, &member)? * weight)));
+            .filter_map(|(set, weight)| Some(number(scores::get(db, set, member)? * weight)));
         let score = all.reduce(|one, other| match aggregate {
             "SUM" => number(one + other),
             "MIN" => one.min(other),
@@ -247,14 +297,12 @@ fn combine(db: &mut Db<'_>, args: &mut Args<'_>, how: Combination) -> Answer<Fou
         });
         Some((member, score?))
     });
-    let mut scored: Scored = scored.collect();
-    scored.sort_by(|one, other| one.1.total_cmp(&other.1));
-    Ok((scored, with_scores))
+    let mut members = Vec::from_iter(scored);
+    members.sort_by(|one, other| one.1.total_cmp(&other.1));
+    Ok(FoundMembers { db, members, with_scores })
 }
 
-fn store(key: &Bytes, members: Found, db: &mut Db<'_>) -> Answer {
-    let (found, with_scores) = members;
-    require(!with_scores, Error::SYNTAX)?;
+fn store(key: &Bytes, found: Scored, db: &mut Db<'_>) -> Answer {
     db.delete(key);
     let mut set = db.empty(key, Kind::SortedSet);
     found.iter().for_each(|(member, score)| scores::put(db, &mut set, member, *score));

@@ -58,8 +58,8 @@ impl RedisStream {
     pub(super) fn save(&self, db: &mut Db<'_>) {
         let Self { object, last, last_deleted: deleted, added } = self;
         db.draft.put(
-            object.element(&[b"i"]),
-            packed(&[last.time, last.sequence, deleted.time, deleted.sequence, *added], &[]),
+            &object.element(&[b"i"]),
+            &packed(&[last.time, last.sequence, deleted.time, deleted.sequence, *added], &[]),
         );
         db.save(object);
     }
@@ -122,12 +122,12 @@ impl RedisStream {
     pub(super) fn put(&mut self, db: &mut Db<'_>, id: Id, fields: &[Bytes]) {
         let mut value = BytesMut::new();
         batch::put_words(&mut value, fields);
-        db.draft.put(self.key(id), value.freeze());
+        db.draft.put(&self.key(id), &value);
         self.object.length += 1;
     }
 
     fn remove(&mut self, db: &mut Db<'_>, id: Id) -> bool {
-        db.draft.remove(self.key(id)).then(|| self.object.shrink(1)).is_some()
+        db.draft.remove(&self.key(id)).then(|| self.object.shrink(1)).is_some()
     }
 
     /// Parses or generates the id for `XADD`.

@@ -107,19 +107,19 @@ fn set(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
         db.priority = SpacePriority::Transient;
     }
     if holds {
-        db.set(key, value.clone(), until);
+        db.set(key, value, until);
     }
     Ok(reply)
 }
 
 fn set_for(db: &mut Db<'_>, args: &mut Args<'_>, form: &str) -> Answer {
     let (key, until) = (args.word()?, parse_expiry(db, args, form, 1)?);
-    db.set(key, args.word()?.clone(), Some(until));
+    db.set(key, args.word()?, Some(until));
     Ok(OK)
 }
 
 fn set_many(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
-    args.pairs()?.iter().for_each(|[key, value]| db.set(key, value.clone(), None));
+    args.pairs()?.iter().for_each(|[key, value]| db.set(key, value, None));
     Ok(OK)
 }
 
@@ -136,7 +136,7 @@ fn set_many_for(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     }
     for [key, value] in pairs {
         let until = if keeps { db.header(key).and_then(|object| object.expiry) } else { until };
-        db.set(key, value.clone(), until);
+        db.set(key, value, until);
     }
     Ok(true.into())
 }
@@ -202,15 +202,14 @@ fn splice(db: &mut Db<'_>, key: &Bytes, at: Option<usize>, bytes: &[u8]) -> Answ
 
 fn add(db: &mut Db<'_>, key: &Bytes, delta: i64) -> Answer {
     let sum = sum(db.string(key)?.map_or(Ok(0), integer)?, delta)?;
-    let value = db.draft.copied(itoa::Buffer::new().format(sum).as_bytes());
-    db.draft.put(key.clone(), value);
+    db.draft.put(key, itoa::Buffer::new().format(sum).as_bytes());
     Ok(sum.into())
 }
 
 fn add_float(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let key = args.word()?;
     let sum = decimal_sum(db.string(key)?.map_or(Ok(0.0), float)?, float(args.word()?)?)?;
-    db.draft.put(key.clone(), sum.clone());
+    db.draft.put(key, &sum);
     Ok(sum.into())
 }
 

@@ -18,7 +18,7 @@ use zmesh_base::memory::Reservation;
 use super::super::reply::Error;
 use super::Invocation;
 use super::random::Rand48;
-use crate::kv::machine::draft::{Draft, memory_max};
+use crate::kv::machine::draft::Draft;
 
 /// The limit below feature level 5, where two attempts must fit into the timeout of a request.
 const FIXED_TIME_MAX: Duration = Duration::from_secs(2);
@@ -98,7 +98,8 @@ fn cpu_time() -> Duration {
 impl ScriptLimits {
     pub(in super::super) fn of(draft: &Draft<'_>) -> Self {
         if draft.supports(Feature::LargeRedis) {
-            let bytes = (memory_max(draft.store) / 2).max(REDIS_MEMORY_BYTES_MIN);
+            let half = usize::try_from(draft.store.limits.bytes_max / 2).unwrap_or(usize::MAX / 2);
+            let bytes = half.max(REDIS_MEMORY_BYTES_MIN);
             Self { time: SCRIPT_TIME_PER_MILLION * draft.index.work_limit(), bytes }
         } else {
             Self { time: FIXED_TIME_MAX, bytes: REDIS_MEMORY_BYTES_MIN }

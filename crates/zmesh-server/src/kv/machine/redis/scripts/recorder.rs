@@ -222,7 +222,7 @@ impl Recording<'_, '_> {
 
     /// Undoes a step if it fails.
     fn atomically<T>(&mut self, step: impl FnOnce(&mut Self) -> Answer<T>) -> Answer<T> {
-        let (savepoint, seed) = (self.db.draft.savepoint(), self.db.seed);
+        let (savepoint, seed) = (self.db.draft.savepoint(), self.db.seed.clone());
         let bytes_left = self.bytes_left;
         step(self).inspect_err(|_| {
             let limit = self.db.draft.limit().or_else(|| self.db.draft.exhausted());

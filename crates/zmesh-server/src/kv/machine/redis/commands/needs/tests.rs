@@ -62,7 +62,7 @@ fn no_command_uses_a_key_that_it_does_not_declare() {
             let moment = Moment::new(store.time, None);
             store.run_batch(&mut batch, None, &moment, true, &mut Scripting::default())
         });
-        let is_written = drafted.changes.keys().any(|it| Row::of(it).key() == Some(&b"secret"[..]));
+        let is_written = drafted.changes.rows().any(|it| Row::of(it).key() == Some(&b"secret"[..]));
         assert!(declares(WRITE) || !is_written, "{words:?} writes");
         assert!(declares(BOTH) || one == other, "{words:?} reads");
     }

@@ -1,0 +1,64 @@
+"""A member stays within `--memory-max`, whatever is done to a collection that fills its store."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import re
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+from nodes import Cluster
+from redis import Redis, ResponseError
+
+MEBIBYTES = 512
+STEP = 1_000
+
+# For each type: how to add an element, how to read all, and further commands that handle many.
+TYPES: dict[str, tuple[str, Callable[[int], list[object]], str, list[str]]] = {
+    "zset": (
+        "ZADD",
+        lambda it: [it, f"member:{it}"],
+        "ZRANGE k 0 -1 WITHSCORES",
+        ["ZUNIONSTORE y 1 k", "ZUNION 1 k", "ZRANDMEMBER k -2000000", "ZPOPMIN k 300000"],
+    ),
+    "hash": ("HSET", lambda it: [f"field:{it}", it], "HGETALL k", ["HRANDFIELD k 500000 WITHVALUES"]),
+    "set": ("SADD", lambda it: [f"member:{it}"], "SMEMBERS k", ["SORT k ALPHA", "SPOP k 900000"]),
+    "list": ("RPUSH", lambda it: [it % 2], "LRANGE k 0 -1", ["SORT k", "LREM k 0 1", "LPOP k 500000"]),
+}
+
+
+def peak_mebibytes(cluster: Cluster) -> int:
+    """Without the pages of the binary, which the kernel drops when memory is short."""
+    status = Path(f"/proc/{cluster.processes['n1'].pid}/status").read_text()
+    peak, binary = (int(re.findall(rf"{it}:\s*(\d+)", status)[0]) for it in ["VmHWM", "RssFile"])
+    return (peak - binary) // 1024
+
+
+@pytest.mark.parametrize("kind", TYPES)
+def test_collection_that_fills_the_store(tmp_path: Path, kind: str) -> None:
+    add, element, read, others = TYPES[kind]
+    with Cluster(tmp_path, ["n1"], f"--memory-max={MEBIBYTES}MiB") as cluster:
+        client = Redis("127.0.0.1", cluster.ports["n1"], protocol=2, socket_timeout=120)
+        client.response_callbacks.clear()
+        count = 0
+        with contextlib.suppress(ResponseError):
+            for start in itertools.count(0, STEP):
+                words = (word for it in range(start, start + STEP) for word in element(it))
+                client.execute_command(add, "k", *words)
+                count += STEP
+        assert count >= 600_000
+
+        with ThreadPoolExecutor() as pool:
+            lengths = set(pool.map(lambda _: len(client.execute_command(*read.split())), range(4)))
+        assert lengths == {count * len(element(0))}
+        assert peak_mebibytes(cluster) <= MEBIBYTES
+        for command in ["COPY k y", "DUMP k", *others]:
+            try:
+                client.execute_command(*command.split())
+            except ResponseError as error:
+                assert re.search("--memory-max|kv limits", str(error)), command  # noqa: PT017
+            assert peak_mebibytes(cluster) <= MEBIBYTES, command
+        assert client.execute_command("DEL", "k") == 1
