@@ -44,6 +44,10 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 const SILENT_TIMEOUTS: u32 = 5;
 /// The log bytes that a second of applying counts for, since a restart repeats that work.
 const WORK_BYTES_PER_SECOND: u128 = 16 << 20;
+/// That time counts once it is this many times the duration of the last snapshot, or at the latest
+/// the second. Otherwise a slow machine would spend much of its time on snapshots.
+const WORK_FACTOR: u32 = 20;
+const LONG_REPLAY: Duration = Duration::from_secs(60);
 /// Space is freed from one snapshot to the next. So on a small disk, each covers at most one of
 /// this many parts of the spare space, or the minimum.
 const SPARE_PARTS: u64 = 64;
@@ -102,6 +106,9 @@ pub(super) struct SnapshotKeeper {
     replay: ReplayCost,
     /// The point of the snapshot being written, and the value of `replay` when it was taken.
     writing: Option<(Point, ReplayCost)>,
+    /// When the running job began, and how long it took to write the last snapshot.
+    job_began: Time,
+    write_time: Duration,
     pressure: DiskPressure,
     /// The largest size of the state since the newest snapshot.
     state_peak: u64,
@@ -146,6 +153,8 @@ impl SnapshotKeeper {
             newest,
             replay: ReplayCost::default(),
             writing: None,
+            job_began: Time::ZERO,
+            write_time: Duration::ZERO,
             pressure: DiskPressure::default(),
             jobs: VecDeque::new(),
             busy: false,
@@ -251,7 +260,9 @@ impl SnapshotKeeper {
         if self.wanted || (is_needed && entries > 0) {
             return true;
         }
-        let work = self.replay.time.as_millis() * WORK_BYTES_PER_SECOND / 1_000;
+        let is_worth_it = self.replay.time >= (self.write_time * WORK_FACTOR).min(LONG_REPLAY);
+        let millis = if is_worth_it { self.replay.time.as_millis() } else { 0 };
+        let work = millis * WORK_BYTES_PER_SECOND / 1_000;
         let cost = self.replay.bytes.max(work.try_into().unwrap_or(u64::MAX));
         let over_threshold = entries >= options.snapshot_entries || cost >= options.snapshot_bytes;
         // Rewriting a large state after only a few entries would wear out the disk.
@@ -303,6 +314,7 @@ impl SnapshotKeeper {
             }
         };
         self.taken += 1;
+        self.write_time = now - self.job_began;
         self.refused = None;
         if self.newest.as_ref().is_none_or(|newest| newest.point.index <= point.index) {
             self.retention.put(snapshot.clone());
@@ -392,7 +404,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         let may_begin =
             |job: &Job| !matches!(job, Job::Write { point, .. } if point.index > written);
         let at = self.snapshots.jobs.iter().position(may_begin)?;
-        self.snapshots.busy = true;
+        (self.snapshots.busy, self.snapshots.job_began) = (true, self.now);
         self.snapshots.jobs.remove(at)
     }
 
