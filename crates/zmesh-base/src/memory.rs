@@ -119,6 +119,21 @@ impl Budget {
         self.pool.share(bytes, |bytes| Ok(self.try_reserve(bytes.len(), priority)?.attach(bytes)))
     }
 
+    /// Like [`share`](Self::share), but waits in order of arrival until the bytes are free. The caller
+    /// adds a deadline.
+    ///
+    /// # Errors
+    ///
+    /// As for [`reserve`](Self::reserve).
+    pub async fn share_in_turn(
+        &self,
+        bytes: Bytes,
+        priority: Priority,
+    ) -> Result<Bytes, Exhausted> {
+        let reserved = self.reserve(bytes.len(), priority).await?;
+        self.pool.share(bytes, |bytes| Ok(reserved.attach(bytes)))
+    }
+
     /// The size of the whole budget, in bytes.
     pub fn limit(&self) -> usize {
         self.shares.iter().map(|share| share.limit).sum()

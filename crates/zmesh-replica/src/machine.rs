@@ -298,6 +298,7 @@ pub struct Effects {
     pub(super) is_awaited: bool,
     /// What a session caches, if that is not the response.
     pub(super) cached_response: Option<Bytes>,
+    pub(super) work: u64,
     pub(super) level: u32,
     /// The offset added to a log index to get the command's [number](Self::number).
     pub(super) lift: u64,
@@ -320,6 +321,7 @@ impl Effects {
             is_stale: false,
             is_awaited: true,
             cached_response: None,
+            work: 0,
             level,
             lift: 0,
         }
@@ -354,6 +356,12 @@ impl Effects {
     /// Makes the replicas compare their states after this command.
     pub fn mark(&mut self) {
         self.marked = true;
+    }
+
+    /// Reports that the command has taken as long as applying `bytes` of ordinary commands. A
+    /// restart repeats that work, so it brings the next snapshot forward.
+    pub fn count_work(&mut self, bytes: u64) {
+        self.work = self.work.saturating_add(bytes);
     }
 
     /// Reports that a prepared command has changed nothing, because it does not fit the state. Its

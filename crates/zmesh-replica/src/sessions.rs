@@ -414,6 +414,7 @@ impl<M: Machine> Sessions<M> {
         inner.is_awaited = effects.is_awaited;
         let response = change(&mut self.inner, &mut inner);
         (effects.is_stale, effects.cached_response) = (inner.is_stale, inner.cached_response);
+        effects.count_work(inner.work);
         if inner.marked {
             effects.mark();
         }

@@ -171,7 +171,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             position += 1;
             self.apply_next();
             let ended = self.stopwatch.read();
-            self.spent_applying(ended - std::mem::replace(&mut began, ended));
+            self.applier.turn_time += ended - std::mem::replace(&mut began, ended);
             if self.applier.count_in_turn().is_multiple_of(PAUSE_AFTER) {
                 pause();
             }
@@ -252,11 +252,6 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.applier.count_in_turn() >= APPLIED_MAX || self.applier.turn_time > self.turn_time_max()
     }
 
-    fn spent_applying(&mut self, time: Duration) {
-        self.applier.turn_time += time;
-        self.snapshots.worked(time);
-    }
-
     fn finish_applying(&mut self, awaited_clock: bool) {
         self.consensus.applied(self.applier.index());
         // Commands that waited for the start of log time, or for a slow command, are proposed in
@@ -301,7 +296,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     fn record_applied(&mut self, entry: &wal::Entry, response: Bytes) {
         let point = wal::Point { index: entry.index, term: entry.term };
         self.applier.applied = point;
-        self.snapshots.applied(entry);
+        self.snapshots.applied(entry, std::mem::take(&mut self.applier.effects.work));
         self.timers.take(self.now, &mut self.applier.effects);
         if std::mem::take(&mut self.applier.effects.marked) {
             self.mark(point);

@@ -42,12 +42,8 @@ const RETRY_PARTS: u64 = 64;
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// A transfer fails when the receiver has been silent for this many election timeouts.
 const SILENT_TIMEOUTS: u32 = 5;
-/// The log bytes that a second of applying counts for, since a restart repeats that work.
+/// The log bytes that a second of slow commands counts for, since a restart repeats that work.
 const WORK_BYTES_PER_SECOND: u128 = 16 << 20;
-/// That time counts once it is this many times the duration of the last snapshot, or at the latest
-/// the second. Otherwise a slow machine would spend much of its time on snapshots.
-const WORK_FACTOR: u32 = 20;
-const LONG_REPLAY: Duration = Duration::from_secs(60);
 /// Space is freed from one snapshot to the next. So on a small disk, each covers at most one of
 /// this many parts of the spare space, or the minimum.
 const SPARE_PARTS: u64 = 64;
@@ -84,6 +80,8 @@ impl DiskPressure {
 #[derive(Clone, Copy, Debug, Default)]
 struct ReplayCost {
     bytes: u64,
+    /// What the commands have [reported](crate::Effects::count_work), and the time of the slow ones.
+    work: u64,
     time: Duration,
     /// The memory that the state has gained. Small rows take more than their entries.
     growth: u64,
@@ -106,9 +104,6 @@ pub(super) struct SnapshotKeeper {
     replay: ReplayCost,
     /// The point of the snapshot being written, and the value of `replay` when it was taken.
     writing: Option<(Point, ReplayCost)>,
-    /// When the running job began, and how long it took to write the last snapshot.
-    job_began: Time,
-    write_time: Duration,
     pressure: DiskPressure,
     /// The largest size of the state since the newest snapshot.
     state_peak: u64,
@@ -153,8 +148,6 @@ impl SnapshotKeeper {
             newest,
             replay: ReplayCost::default(),
             writing: None,
-            job_began: Time::ZERO,
-            write_time: Duration::ZERO,
             pressure: DiskPressure::default(),
             jobs: VecDeque::new(),
             busy: false,
@@ -183,11 +176,12 @@ impl SnapshotKeeper {
         self.jobs.push_back(job);
     }
 
-    pub(super) fn applied(&mut self, entry: &Entry) {
+    pub(super) fn applied(&mut self, entry: &Entry, work: u64) {
+        self.replay.work = self.replay.work.saturating_add(work);
         self.replay.bytes += entry.data.len() as u64 + ENTRY_BYTES;
     }
 
-    /// Counts the time that applying entries took.
+    /// Counts the time that a slow command took.
     pub(super) fn worked(&mut self, time: Duration) {
         self.replay.time += time;
     }
@@ -260,10 +254,8 @@ impl SnapshotKeeper {
         if self.wanted || (is_needed && entries > 0) {
             return true;
         }
-        let is_worth_it = self.replay.time >= (self.write_time * WORK_FACTOR).min(LONG_REPLAY);
-        let millis = if is_worth_it { self.replay.time.as_millis() } else { 0 };
-        let work = millis * WORK_BYTES_PER_SECOND / 1_000;
-        let cost = self.replay.bytes.max(work.try_into().unwrap_or(u64::MAX));
+        let slow = self.replay.time.as_millis() * WORK_BYTES_PER_SECOND / 1_000;
+        let cost = self.replay.bytes.max(self.replay.work).max(slow.try_into().unwrap_or(u64::MAX));
         let over_threshold = entries >= options.snapshot_entries || cost >= options.snapshot_bytes;
         // Rewriting a large state after only a few entries would wear out the disk.
         let newest = self.newest.as_ref().map_or(0, |newest| newest.bytes);
@@ -314,12 +306,12 @@ impl SnapshotKeeper {
             }
         };
         self.taken += 1;
-        self.write_time = now - self.job_began;
         self.refused = None;
         if self.newest.as_ref().is_none_or(|newest| newest.point.index <= point.index) {
             self.retention.put(snapshot.clone());
             self.newest = Some(snapshot);
             self.replay.bytes = self.replay.bytes.saturating_sub(covered.bytes);
+            self.replay.work = self.replay.work.saturating_sub(covered.work);
             self.replay.time = self.replay.time.saturating_sub(covered.time);
             self.replay.growth = self.replay.growth.saturating_sub(covered.growth);
             self.wanted = false;
@@ -404,7 +396,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         let may_begin =
             |job: &Job| !matches!(job, Job::Write { point, .. } if point.index > written);
         let at = self.snapshots.jobs.iter().position(may_begin)?;
-        (self.snapshots.busy, self.snapshots.job_began) = (true, self.now);
+        self.snapshots.busy = true;
         self.snapshots.jobs.remove(at)
     }
 

@@ -46,6 +46,7 @@ impl KvMachine {
         let reads = batch.commands.split_off(count);
         let (drafted, outcome) =
             self.run_batch(&mut batch, self.restriction.as_ref(), &moment, true, &mut scripting);
+        effects.count_work(drafted.steps);
         if scripting.is_stale {
             effects.reject_as_stale();
             return Ok(outcome.encode());

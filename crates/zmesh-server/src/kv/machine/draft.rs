@@ -465,8 +465,8 @@ impl<'a> Draft<'a> {
             |row: &&Bytes| matches!(Row::of(row), Row::Header { .. }) && self.changes.contains(row);
         let expired = (self.ended.iter().filter(is_ended).count() as u64).saturating_sub(evicted);
         let was_limited = matches!(self.limit(), Some(DraftLimit::Memory | DraftLimit::Work));
-        let (changes, purge) = (self.changes, self.purge);
-        Drafted { changes, purge, evicted, expired, was_rejected, was_limited }
+        let (changes, purge, steps) = (self.changes, self.purge, self.budget.steps());
+        Drafted { changes, purge, steps, evicted, expired, was_rejected, was_limited }
     }
 }
 
@@ -475,6 +475,8 @@ impl<'a> Draft<'a> {
 pub(super) struct Drafted {
     pub(super) changes: RowChanges,
     pub(super) purge: Option<Purge>,
+    /// The work, in units of [`STEP`].
+    pub(super) steps: u64,
     pub(super) evicted: u64,
     pub(super) expired: u64,
     /// Whether a write was rejected for lack of space.

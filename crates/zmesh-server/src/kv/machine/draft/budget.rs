@@ -8,7 +8,6 @@
 use std::cell::Cell;
 
 use zmesh_base::feature::Feature;
-use zmesh_base::limit::REDIS_MEMORY_BYTES_MIN;
 
 use super::super::features::StoreFeatures;
 use super::super::index::StoreIndex;
@@ -31,8 +30,8 @@ const ROW_BYTES: usize = 240;
 /// A query may run beside a command, so it gets one of this many parts of the memory. One that needs
 /// more runs as a command.
 const QUERY_PARTS: usize = 4;
-/// What a batch keeps when it shares the memory: enough for the largest message.
-const SHARE_BYTES_MIN: usize = 4 * VALUE_BYTES_MAX;
+/// What a batch may always use: enough for the largest message.
+const MEMORY_BYTES_MIN: usize = 4 * VALUE_BYTES_MAX;
 
 #[derive(Clone)]
 pub(super) struct WorkBudget {
@@ -57,17 +56,22 @@ impl WorkBudget {
         Self { work_max, memory_max, work, free_work, changed_bytes, command_bytes }
     }
 
+    pub(super) fn steps(&self) -> u64 {
+        (self.all_work() / STEP) as u64
+    }
+
     fn all_work(&self) -> usize {
         self.work.get().saturating_add(self.free_work.get())
     }
 }
 
 /// The memory that a batch may use from feature level 5 on. A member has memory for two copies of
-/// the store, and queries need a part of the second.
+/// the store. The second is unused, like the free space of both, and a quarter is left to queries.
 fn memory_max(store: &KeyStore) -> usize {
     let bytes_max = store.limits.bytes_max;
-    let bytes = (bytes_max / 4 * 3).saturating_add(bytes_max.saturating_sub(store.bytes()));
-    usize::try_from(bytes).unwrap_or(usize::MAX).max(REDIS_MEMORY_BYTES_MIN)
+    let free = bytes_max.saturating_sub(store.bytes());
+    let bytes = bytes_max.saturating_add(free.saturating_mul(2)) / 4 * 3;
+    usize::try_from(bytes).unwrap_or(usize::MAX).max(MEMORY_BYTES_MIN)
 }
 
 impl Draft<'_> {
@@ -114,12 +118,12 @@ impl Draft<'_> {
 
     /// Leaves most of the memory to commands.
     pub(in crate::kv::machine) fn limit_to_query(&mut self) {
-        self.budget.memory_max = (self.budget.memory_max / QUERY_PARTS).max(SHARE_BYTES_MIN);
+        self.budget.memory_max = (self.budget.memory_max / QUERY_PARTS).max(MEMORY_BYTES_MIN);
     }
 
     /// Leaves `bytes` of the memory to the spool.
     pub(in crate::kv::machine) fn limit_beside_spool(&mut self, bytes: usize) {
-        self.budget.memory_max = self.budget.memory_max.saturating_sub(bytes).max(SHARE_BYTES_MIN);
+        self.budget.memory_max = self.budget.memory_max.saturating_sub(bytes).max(MEMORY_BYTES_MIN);
     }
 
     /// Starts a command. What the previous one has allocated is free again.

@@ -9,7 +9,7 @@ use super::super::moment::Moment;
 use super::super::redis::batch::RedisBatch;
 use super::super::redis::scripts::recorder::{ROUND_TIME, ScriptRecorder};
 use super::super::redis::scripts::{ScriptMode, Scripting};
-use super::super::spool::Spool;
+use super::super::spool::{Spool, content_bytes_max};
 use super::super::{KvMachine, redis};
 use crate::codec::{Feature, Row as _};
 use crate::kv::command::LogTime;
@@ -49,13 +49,17 @@ impl KvMachine {
             // A restriction that cannot be read allows nothing.
             copy.restriction =
                 (!envelope.is_empty()).then(|| Restriction::detach(command).unwrap_or_default().0);
-            let batch = match StoreCommand::read(&inner, |_| true) {
-                Ok(StoreCommand::RunSpooledScripted(it)) => copy.spooled_batch(it.id, it.seed).ok(),
-                _ => RedisBatch::decode(inner.slice(1..)).ok(),
+            // A prepared batch that finds the spool occupied is stale, and runs again. Scripts that
+            // occupy it themselves must not wait for each other that way.
+            let (batch, spool_bytes) = match StoreCommand::read(&inner, |_| true) {
+                Ok(StoreCommand::RunSpooledScripted(it)) => {
+                    (copy.spooled_batch(it.id, it.seed).ok(), copy.spool.free_bytes(&copy.store, 0))
+                }
+                _ => (RedisBatch::decode(inner.slice(1..)).ok(), content_bytes_max(&copy.store)),
             };
             let Some(batch) = batch else { return Some(Attempt::Prepared(command.clone())) };
             let bytes_max = if batch.allows_spooling && copy.features().has(Feature::LargeRedis) {
-                copy.spool.free_bytes(&copy.store, 0).max(bytes_max)
+                spool_bytes.max(bytes_max)
             } else {
                 bytes_max
             };

@@ -94,6 +94,13 @@ fn large_pop_is_a_trim() {
 }
 
 #[test]
+fn pop_of_no_element_is_no_write() {
+    let mut world = Timed::new();
+    world.redis("rpush k x");
+    assert!(world.commits(|world| assert_eq!(world.redis("lpop k 0"), "*0")));
+}
+
+#[test]
 fn copy_continues_behind_each_step() {
     let mut world = Timed::new();
     world.redis(&format!("zadd z {}; zremrangebyrank z 300 699", numbers(0..3_000)));

@@ -170,7 +170,10 @@ fn pop(db: &mut Db<'_>, args: &mut Args<'_>, side: ListSide) -> Answer {
         return Ok(count.map(|_| Reply::NullArray).into());
     };
     let taken = take_popped(db, &mut list, side, count.unwrap_or(1));
-    db.save(&list);
+    // Below feature level 5, a count of 0 writes too.
+    if count != Some(0) || !db.draft.supports(Feature::LargeRedis) {
+        db.save(&list);
+    }
     Ok(if count.is_some() { Reply::array(taken) } else { only(taken) })
 }
 

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use mlua::{AppDataRefMut, HookTriggers, Lua, Table, Value, VmState};
 use zmesh_base::feature::Feature;
-use zmesh_base::limit::{REDIS_MEMORY_BYTES_MIN, SCRIPT_TIME_PER_MILLION};
+use zmesh_base::limit::{LUA_BYTES_MIN, SCRIPT_TIME_PER_MILLION};
 use zmesh_base::memory::Reservation;
 
 use super::super::reply::Error;
@@ -36,7 +36,8 @@ pub(super) const MEMORY: Error = Error::new(
      was changed)",
 );
 const NO_BUDGET: Error = Error::new(
-    "BUSY the leader has no free memory for the script: retry, or do less at a time (nothing was changed)",
+    "BUSY the leader has no free memory for the script: retry, do less at a time, or raise \
+     --memory-max (nothing was changed)",
 );
 pub(super) const STACK: Error =
     Error::new("ERR the script's recursion caused a stack overflow (nothing was changed)");
@@ -99,10 +100,10 @@ impl ScriptLimits {
     pub(in super::super) fn of(draft: &Draft<'_>) -> Self {
         if draft.supports(Feature::LargeRedis) {
             let half = usize::try_from(draft.store.limits.bytes_max / 2).unwrap_or(usize::MAX / 2);
-            let bytes = half.max(REDIS_MEMORY_BYTES_MIN);
+            let bytes = half.max(LUA_BYTES_MIN);
             Self { time: SCRIPT_TIME_PER_MILLION * draft.index.work_limit(), bytes }
         } else {
-            Self { time: FIXED_TIME_MAX, bytes: REDIS_MEMORY_BYTES_MIN }
+            Self { time: FIXED_TIME_MAX, bytes: LUA_BYTES_MIN }
         }
     }
 }
@@ -167,7 +168,7 @@ pub(super) fn register(lua: &Lua, native: &Table) -> mlua::Result<()> {
 
 /// Starts to limit the memory and time of everything that runs, including coroutines.
 pub(super) fn enforce(lua: &Lua) -> mlua::Result<()> {
-    lua.set_memory_limit(REDIS_MEMORY_BYTES_MIN)?;
+    lua.set_memory_limit(LUA_BYTES_MIN)?;
     let triggers = HookTriggers::new().every_nth_instruction(HOOK_INSTRUCTIONS);
     lua.set_global_hook(triggers, |lua, _| check(lua).map(|()| VmState::Continue))
 }
@@ -193,7 +194,7 @@ pub(super) fn check(lua: &Lua) -> mlua::Result<()> {
 
 /// Fails if a native buffer of this size is too large.
 pub(super) fn check_size(lua: &Lua, bytes: usize) -> mlua::Result<()> {
-    let is_large = bytes > REDIS_MEMORY_BYTES_MIN / 4 && bytes > run_of(lua)?.limits.bytes / 4;
+    let is_large = bytes > LUA_BYTES_MIN / 4 && bytes > run_of(lua)?.limits.bytes / 4;
     if is_large { Err(exceed(lua, MEMORY)) } else { Ok(()) }
 }
 

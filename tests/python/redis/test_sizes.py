@@ -1,17 +1,20 @@
-"""A member stays within `--memory-max`, whatever is done to a collection that fills its store."""
+"""The memory and the work of commands that handle many elements."""
 
 from __future__ import annotations
 
 import contextlib
 import itertools
+import json
 import re
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from nodes import Cluster
+from nodes import Cluster, until
 from redis import Redis, ResponseError
+from redis.backoff import NoBackoff
+from redis.retry import Retry
 
 MEBIBYTES = 512
 STEP = 1_000
@@ -62,3 +65,26 @@ def test_collection_that_fills_the_store(tmp_path: Path, kind: str) -> None:
                 assert re.search("--memory-max|kv limits", str(error)), command  # noqa: PT017
             assert peak_mebibytes(cluster) <= MEBIBYTES, command
         assert client.execute_command("DEL", "k") == 1
+
+
+def test_concurrent_large_pops_wait_for_memory(tmp_path: Path) -> None:
+    jobs = [b"%06d" % it * 80_000 for it in range(240)]
+    script = "return redis.call('LPOP', KEYS[1], 20)"
+    with Cluster(tmp_path, ["n1"], f"--memory-max={MEBIBYTES}MiB") as cluster:
+        client = Redis("127.0.0.1", cluster.ports["n1"], socket_timeout=120, retry=Retry(NoBackoff(), 0))
+        for job in jobs:
+            client.rpush("q", job)
+        with ThreadPoolExecutor(12) as pool:
+            pops = pool.map(lambda it: client.lpop("q", 20) if it % 4 else client.eval(script, 1, "q"), range(12))
+            assert sorted(itertools.chain.from_iterable(pops)) == jobs
+
+
+def test_work_of_short_commands_makes_a_snapshot_due(tmp_path: Path) -> None:
+    """Otherwise a restart would repeat all of it."""
+    with Cluster(tmp_path, ["n1"], "--snapshot-bytes=1MiB") as cluster:
+        client = Redis("127.0.0.1", cluster.ports["n1"], socket_timeout=120)
+        client.sadd("a", *range(500))
+        client.sadd("b", *range(500, 1_000))
+        for _ in range(500):
+            client.sinterstore("both", ["a", "b"])
+        until(lambda: json.loads(cluster.run("status", "--json"))["replica"]["snapshot_bytes"])
