@@ -130,6 +130,9 @@ impl Budget {
         bytes: Bytes,
         priority: Priority,
     ) -> Result<Bytes, Exhausted> {
+        if let Ok(shared) = self.pool.share(bytes.clone(), |_| Err(())) {
+            return Ok(shared);
+        }
         let reserved = self.reserve(bytes.len(), priority).await?;
         self.pool.share(bytes, |bytes| Ok(reserved.attach(bytes)))
     }

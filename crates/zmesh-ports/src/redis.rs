@@ -19,6 +19,7 @@ mod notifications;
 mod plain_reads;
 mod port;
 mod replicas;
+mod reply_memory;
 mod request;
 mod requeue;
 mod scripts;

@@ -6,6 +6,7 @@ import contextlib
 import itertools
 import json
 import re
+import socket
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -75,8 +76,31 @@ def test_concurrent_large_pops_wait_for_memory(tmp_path: Path) -> None:
         for job in jobs:
             client.rpush("q", job)
         with ThreadPoolExecutor(12) as pool:
-            pops = pool.map(lambda it: client.lpop("q", 20) if it % 4 else client.eval(script, 1, "q"), range(12))
+            pops = pool.map(
+                lambda it: client.lpop("q", 20) if it % 4 else client.eval(script, 1, "q"), range(12)
+            )
             assert sorted(itertools.chain.from_iterable(pops)) == jobs
+
+
+def test_slow_consumers_lose_no_job(tmp_path: Path) -> None:
+    """Their unsent replies need more than the port's memory for replies."""
+    jobs = [b"%06d" % it * 1_000_000 for it in range(12)]
+    with Cluster(tmp_path, ["n1"], f"--memory-max={MEBIBYTES}MiB") as cluster:
+        client = Redis("127.0.0.1", cluster.ports["n1"], socket_timeout=120)
+        for job in jobs:
+            client.rpush("q", job)
+        consumers = [socket.create_connection(("127.0.0.1", cluster.ports["n1"]), 120) for _ in jobs]
+        for consumer in consumers:
+            consumer.sendall(b"LPOP q\r\n")
+        until(lambda: client.llen("q") <= len(jobs) // 3)
+
+        def receive(consumer: socket.socket) -> bytes:
+            with consumer, consumer.makefile("rb") as replies:
+                assert replies.readline() == b"$6000000\r\n"
+                return replies.read(6_000_000)
+
+        with ThreadPoolExecutor(len(jobs)) as pool:
+            assert sorted(pool.map(receive, consumers)) == jobs
 
 
 def test_work_of_short_commands_makes_a_snapshot_due(tmp_path: Path) -> None:

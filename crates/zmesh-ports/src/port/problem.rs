@@ -55,7 +55,8 @@ impl Problem {
 
     /// Marks this as the error of a read, which never has an effect.
     pub(crate) fn of_read(self) -> Self {
-        Self { effect: Effect::None, ..self }
+        let message = self.message.strip_prefix("the outcome is unknown: ").map(str::to_owned);
+        Self { effect: Effect::None, message: message.unwrap_or(self.message), ..self }
     }
 }
 

@@ -4,12 +4,13 @@ use bytes::{Bytes, BytesMut};
 use tokio::time::timeout;
 use zmesh_base::limit::SPOOL_TTL;
 
+use super::reply_memory;
 use crate::codec::{Row, Wire};
 use crate::error::{Effect, ErrorCode};
-use crate::kv::redis::batch::{Outcome, PART_BYTES, RedisBatch, SpooledOutcome};
+use crate::kv::redis::batch::{PART_BYTES, RedisBatch, SpooledOutcome};
 use crate::kv::table::{DropSpooled, ReadSpooled, RunSpooled, RunSpooledScripted, SpoolPart};
 use crate::kv::{self, VALUE_BYTES_MAX};
-use crate::memory::{Budget, Priority, SMALL_BYTES_MAX};
+use crate::memory::Priority;
 use crate::port::problem::Problem;
 use crate::replica::{Applied, Client};
 
@@ -81,19 +82,7 @@ async fn read(
         let part = ReadSpooled::response(&answer.map_err(kv::Error::from)?.1.response);
         whole.extend_from_slice(&part.filter(|it| !it.is_empty()).ok_or_else(expired)?);
     }
-    Ok(charged(client.node().budget(), whole.freeze()).await)
-}
-
-/// Waits for the memory in which the replies are sent. Writing them does not wait, and what a pop has
-/// taken would be lost. Small replies are copied then, so they get their memory at that time.
-async fn charged(budget: &Budget, outcome: Bytes) -> Bytes {
-    let replies = Outcome::decode(outcome.clone()).unwrap_or_default().replies;
-    let copied: usize = replies.iter().map(Bytes::len).filter(|it| *it <= SMALL_BYTES_MAX).sum();
-    if copied > PART_BYTES {
-        return outcome;
-    }
-    let shared = timeout(SPOOL_TTL, budget.share_in_turn(outcome.clone(), Priority::Reply)).await;
-    shared.ok().and_then(Result::ok).unwrap_or(outcome)
+    Ok(reply_memory::charged_in_time(client.node().budget(), whole.freeze()).await)
 }
 
 async fn command(client: &Client, command: &impl Row) -> Result<Applied, Problem> {

@@ -13,6 +13,7 @@ use zmesh_base::feature::Feature;
 use zmesh_node::__private::has_leader;
 
 use super::cursors::Cursors;
+use super::reply_memory::PopQueue;
 use super::requeue::scalars;
 use super::{plain_reads, spool};
 use crate::access::Identity;
@@ -22,6 +23,7 @@ use crate::kv::redis::batch::{BatchEnd, Outcome, RedisBatch, SpooledOutcome};
 use crate::kv::redis::reply::Answer;
 use crate::kv::redis::scripts::needs_lua;
 use crate::kv::redis::{commands, cost};
+use crate::memory::SMALL_BYTES_MAX;
 use crate::port::problem::Problem;
 use crate::replica::{Applied, Client, until_caller_leaves};
 
@@ -46,6 +48,7 @@ pub struct Store {
     level: Arc<AtomicU32>,
     /// How many keys the reads of this port have found, and missed.
     pub(super) lookups: Arc<[AtomicU64; 2]>,
+    pops: Arc<PopQueue>,
 }
 
 impl Store {
@@ -56,8 +59,9 @@ impl Store {
 
     /// Creates a handle whose random choices derive from `seed`.
     pub fn with_seed(kv: Kv, seed: u64) -> Self {
-        let (rng, (cursors, level, lookups)) = (fastrand::Rng::with_seed(seed), Default::default());
-        Self { kv, rng: Mutex::new(rng), cursors, level, lookups }
+        let (rng, (cursors, level, lookups, pops)) =
+            (fastrand::Rng::with_seed(seed), Default::default());
+        Self { kv, rng: Mutex::new(rng), cursors, level, lookups, pops }
     }
 
     pub(super) fn on_behalf_of(&self, identity: &Identity) -> Self {
@@ -67,6 +71,7 @@ impl Store {
             cursors: Arc::clone(&self.cursors),
             level: Arc::clone(&self.level),
             lookups: Arc::clone(&self.lookups),
+            pops: Arc::clone(&self.pops),
         }
     }
 
@@ -121,6 +126,7 @@ impl Store {
         }
         let (only_reads, mut has_started) = (!is_write, false);
         loop {
+            self.pops.take_turn(batch).await;
             let now = client.node().wall().unix_ms();
             // In the spool, the seed identifies a batch.
             let is_plain = !is_write
@@ -136,11 +142,15 @@ impl Store {
             } else {
                 exchange(client, batch, is_write).await
             };
-            let applied = applied.map_err(|problem| match problem {
+            let mut applied = applied.map_err(|problem| match problem {
                 problem if only_reads => problem.of_read(),
                 problem if has_started => problem.in_part(),
                 problem => problem,
             })?;
+            if !only_reads && applied.response.len() > SMALL_BYTES_MAX {
+                let secured = self.pops.secure(client.node().budget(), batch, applied.response);
+                applied.response = Box::pin(secured).await;
+            }
             let Ok(mut outcome) = Outcome::decode(applied.response) else {
                 let older = "ERR a member is of an earlier release, or has never started: see `zmesh status` (nothing was done)";
                 // The cluster may have been replaced by one of an earlier release.

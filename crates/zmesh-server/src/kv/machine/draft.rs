@@ -250,7 +250,7 @@ impl<'a> Draft<'a> {
 
     /// Makes space for the changes of some commands.
     pub(super) fn expect_commands(&mut self, count: usize) {
-        self.changes.reserve(count.min(1_024) * 2);
+        self.changes.reserve(count.min(1_024) * 4);
     }
 
     /// Like [`stored`](Self::stored), without counting work.

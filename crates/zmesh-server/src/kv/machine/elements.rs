@@ -3,6 +3,8 @@
 //!
 //! Pure. A collection that outgrows its pack is unpacked by the write that does not fit.
 
+use std::cell::OnceCell;
+
 use bytes::Bytes;
 use zmesh_base::feature::Feature;
 
@@ -10,15 +12,28 @@ use super::keyspace::{Keyspace, Object};
 use crate::kv::command::{KeyRange, Kind};
 use crate::kv::layout::{ELEMENTS, Pack, member_hash, with_name};
 
+/// The name of an element. A command that reads and then writes the element hashes it once.
+pub(super) struct ElementName<'a> {
+    pub(super) bytes: &'a [u8],
+    hash: OnceCell<u32>,
+}
+
+impl<'a> ElementName<'a> {
+    pub(super) fn of(bytes: &'a [u8]) -> Self {
+        Self { bytes, hash: OnceCell::new() }
+    }
+}
+
 impl Object {
     /// Passes on the row of an element.
     #[inline]
-    fn with_row<T>(&self, name: &[u8], take: impl FnOnce(&[u8]) -> T) -> T {
+    fn with_row<T>(&self, name: &ElementName<'_>, take: impl FnOnce(&[u8]) -> T) -> T {
         let id = self.id.to_be_bytes();
         if self.kind == Kind::List {
-            with_name([ELEMENTS, &id, b"l", name], take)
+            with_name([ELEMENTS, &id, b"l", name.bytes], take)
         } else {
-            with_name([ELEMENTS, &id, b"m", &member_hash(name).to_be_bytes(), name], take)
+            let hash = name.hash.get_or_init(|| member_hash(name.bytes));
+            with_name([ELEMENTS, &id, b"m", &hash.to_be_bytes(), name.bytes], take)
         }
     }
 }
@@ -31,23 +46,28 @@ impl Keyspace<'_> {
         Some(stored.and_then(Pack::decode).unwrap_or_else(|| Pack::empty(object.kind)))
     }
 
-    pub(super) fn get_element(&self, object: &Object, name: &[u8]) -> Option<&[u8]> {
+    pub(super) fn get_element(&self, object: &Object, name: &ElementName<'_>) -> Option<&[u8]> {
         match self.pack(object) {
-            Some(pack) => pack.get(name).filter(|value| self.draft.spend(value.len())),
+            Some(pack) => pack.get(name.bytes).filter(|value| self.draft.spend(value.len())),
             None => object.with_row(name, |row| self.draft.get(row)),
         }
     }
 
-    pub(super) fn has_element(&self, object: &Object, name: &[u8]) -> bool {
+    pub(super) fn has_element(&self, object: &Object, name: &ElementName<'_>) -> bool {
         match self.pack(object) {
-            Some(pack) => pack.get(name).is_some(),
+            Some(pack) => pack.get(name.bytes).is_some(),
             None => object.with_row(name, |row| self.draft.has(row)),
         }
     }
 
     /// Sets an element. The caller keeps the length.
-    pub(super) fn put_element(&mut self, object: &mut Object, name: &[u8], value: &[u8]) {
-        if let Some(pack) = self.pack(object).and_then(|pack| pack.with(name, Some(value))) {
+    pub(super) fn put_element(
+        &mut self,
+        object: &mut Object,
+        name: &ElementName<'_>,
+        value: &[u8],
+    ) {
+        if let Some(pack) = self.pack(object).and_then(|pack| pack.with(name.bytes, Some(value))) {
             return self.draft.put(&Pack::row(object.id), &pack);
         }
         self.unpack(object);
@@ -55,11 +75,11 @@ impl Keyspace<'_> {
     }
 
     /// Removes an element, and returns whether it existed. The caller keeps the length.
-    pub(super) fn remove_element(&mut self, object: &Object, name: &[u8]) -> bool {
+    pub(super) fn remove_element(&mut self, object: &Object, name: &ElementName<'_>) -> bool {
         let Some(pack) = self.pack(object) else {
             return object.with_row(name, |row| self.draft.remove(row));
         };
-        match pack.get(name).and_then(|_| pack.with(name, None)) {
+        match pack.get(name.bytes).and_then(|_| pack.with(name.bytes, None)) {
             None => return false,
             Some(_) if pack.iter().nth(1).is_none() => self.draft.clear(&Pack::row(object.id)),
             Some(rest) => self.draft.put(&Pack::row(object.id), &rest),

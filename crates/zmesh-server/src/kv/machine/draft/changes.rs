@@ -13,6 +13,8 @@ use crate::cow::MapPath;
 /// The sizes between which each block doubles that of the previous one.
 const FIRST_BLOCK_BYTES: usize = 1_000;
 const LATER_BLOCK_BYTES: usize = 1 << 20;
+/// What the first block provides for each change that is [expected](RowChanges::reserve).
+const USUAL_CHANGE_BYTES: usize = 64;
 /// A run of this length is split, so that an insertion moves few rows.
 const FULL_RUN: usize = 256;
 /// How much of a name is compared without reading it. That includes the start of an element's part.
@@ -206,7 +208,7 @@ impl RowChanges {
 
     fn add_row(&mut self, (run, at): RunIndex, row: DraftedRow) {
         if self.runs.is_empty() {
-            self.runs.push(Vec::with_capacity(FIRST_BLOCK_BYTES / size_of::<DraftedRow>()));
+            self.runs.push(Vec::with_capacity(self.log.capacity().min(FULL_RUN)));
         }
         self.rows += 1;
         self.runs[run].insert(at, row);
@@ -220,7 +222,8 @@ impl RowChanges {
     fn copy(&mut self, row: &[u8], value: &[u8]) -> (u32, [u32; 3]) {
         let bytes = row.len() + value.len();
         if self.blocks.last().is_none_or(|last| last.capacity() - last.len() < bytes) {
-            let usual = self.blocks.last().map_or(0, |last| 2 * last.len());
+            let expected = self.log.capacity() * USUAL_CHANGE_BYTES;
+            let usual = self.blocks.last().map_or(expected, |last| 2 * last.len());
             let usual = usual.clamp(FIRST_BLOCK_BYTES, LATER_BLOCK_BYTES);
             self.blocks.push(Vec::with_capacity(usual.max(bytes)));
         }
@@ -250,14 +253,15 @@ impl RowChanges {
             [_, later @ ..] => later.partition_point(|run| compare(&run[0]).is_ge()),
         };
         let run = &self.runs[number][..];
-        let (mut start, mut end) = (0, run.len());
+        // The last row is tried first: a header sorts after its elements, and rows often ascend.
+        let (mut start, mut end, mut tried) = (0, run.len(), run.len() - 1);
         while start < end {
-            let middle = (start + end) / 2;
-            match compare(&run[middle]) {
-                Ordering::Less => end = middle,
-                Ordering::Equal => return Ok((number, middle)),
-                Ordering::Greater => start = middle + 1,
+            match compare(&run[tried]) {
+                Ordering::Less => end = tried,
+                Ordering::Equal => return Ok((number, tried)),
+                Ordering::Greater => start = tried + 1,
             }
+            tried = (start + end) / 2;
         }
         Err((number, start))
     }

@@ -14,6 +14,7 @@ use super::command::{Command, consume, read, shrink, write};
 use super::pops::Pop;
 use crate::kv::command::KeyRange;
 use crate::kv::layout::Pack;
+use crate::kv::machine::elements::ElementName;
 use crate::kv::machine::merge::directed;
 use ListSide::{Left, Right};
 
@@ -108,7 +109,7 @@ fn put(
     for value in values {
         list.head = list.head.wrapping_sub((side == Left).into());
         let name = number(list, if side == Left { 0 } else { list.length });
-        db.put_element(list, &name, value.as_ref());
+        db.put_element(list, &ElementName::of(&name), value.as_ref());
         list.length += 1;
     }
 }
@@ -121,7 +122,8 @@ fn copies(db: &Db<'_>, list: &Object, side: ListSide, count: usize) -> Vec<Bytes
 fn remove_each(db: &mut Db<'_>, list: &mut Object, side: ListSide, count: usize) {
     for _ in 0..count {
         list.shrink(1);
-        db.remove_element(list, &number(list, if side == Left { 0 } else { list.length }));
+        let name = number(list, if side == Left { 0 } else { list.length });
+        db.remove_element(list, &ElementName::of(&name));
         list.head = list.head.wrapping_add((side == Left).into());
     }
 }
@@ -209,7 +211,7 @@ fn get(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let (list, at) = (open(db, args)?, args.integer()?);
     Ok(positions(at, at, list.length)
         .next()
-        .and_then(|at| db.get_element(&list, &number(&list, at)))
+        .and_then(|at| db.get_element(&list, &ElementName::of(&number(&list, at))))
         .into())
 }
 
@@ -224,7 +226,7 @@ fn set(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
         (db.existing(args.word()?, Kind::List)?.ok_or(Error::NO_KEY)?, args.integer()?);
     let at = positions(at, at, list.length).next().ok_or("ERR index out of range")?;
     let name = number(&list, at);
-    db.put_element(&mut list, &name, args.word()?);
+    db.put_element(&mut list, &ElementName::of(&name), args.word()?);
     db.save(&list);
     Ok(OK)
 }

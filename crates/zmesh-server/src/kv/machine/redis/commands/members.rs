@@ -16,6 +16,7 @@ use super::super::reply::{Answer, Reply, require};
 use crate::kv::command::{KeyRange, VALUE_BYTES_MAX};
 use crate::kv::layout::{Pack, member_hash};
 use crate::kv::machine::draft::STEP;
+use crate::kv::machine::elements::ElementName;
 
 /// The largest collection that a scan returns in one step, and for which random selection is always
 /// uniform.
@@ -24,20 +25,21 @@ const FEW: usize = 512;
 const SCANNED_MAX: usize = 10_000;
 
 pub(super) fn get<'a>(db: &'a Db<'_>, object: &Object, member: &[u8]) -> Option<&'a [u8]> {
-    db.get_element(object, member)
+    db.get_element(object, &ElementName::of(member))
 }
 
 /// Sets a member's value. Returns whether the member is new.
 pub(super) fn put(db: &mut Db<'_>, object: &mut Object, member: &[u8], value: &[u8]) -> bool {
-    let is_new = !db.has_element(object, member);
-    db.put_element(object, member, value);
+    let member = ElementName::of(member);
+    let is_new = !db.has_element(object, &member);
+    db.put_element(object, &member, value);
     object.length += usize::from(is_new);
     is_new
 }
 
 /// Removes a member. Returns whether it existed.
 pub(super) fn remove(db: &mut Db<'_>, object: &mut Object, member: &[u8]) -> bool {
-    db.remove_element(object, member).then(|| object.shrink(1)).is_some()
+    db.remove_element(object, &ElementName::of(member)).then(|| object.shrink(1)).is_some()
 }
 
 /// Applies `change` for each item, and replies with the number that changed the collection.

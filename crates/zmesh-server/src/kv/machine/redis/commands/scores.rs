@@ -16,6 +16,7 @@ use super::super::reply::Answer;
 use super::{legacy, members};
 use crate::kv::command::KeyRange;
 use crate::kv::layout::{ELEMENTS, PART_START, Pack, around, with_name};
+use crate::kv::machine::elements::ElementName;
 use crate::kv::machine::merge::directed;
 
 const SIGN: u64 = 1 << 63;
@@ -54,8 +55,9 @@ pub(super) fn get(db: &Db<'_>, set: &Object, member: &[u8]) -> Option<f64> {
 
 pub(super) fn put(db: &mut Db<'_>, set: &mut Object, member: &[u8], score: f64) {
     if db.draft.supports(Feature::LargeRedis) {
-        let old = get(db, set, member);
-        return replace(db, set, member, old, score);
+        let member = ElementName::of(member);
+        let old = db.get_element(set, &member).map(decode);
+        return replace(db, set, &member, old, score);
     }
     remove(db, set, member);
     members::put(db, set, member, &sort_key(score, &[]));
@@ -66,10 +68,11 @@ pub(super) fn put(db: &mut Db<'_>, set: &mut Object, member: &[u8], score: f64) 
 pub(super) fn replace(
     db: &mut Db<'_>,
     set: &mut Object,
-    member: &[u8],
+    name: &ElementName<'_>,
     old: Option<f64>,
     score: f64,
 ) {
+    let member = name.bytes;
     if !db.draft.supports(Feature::LargeRedis) {
         return put(db, set, member, score);
     }
@@ -78,7 +81,7 @@ pub(super) fn replace(
         with_name([ELEMENTS, &id, b"s", &old, member], |row| db.draft.clear(row));
     }
     // A new score takes no more space, so only a new member can unpack the set.
-    db.put_element(set, member, &score);
+    db.put_element(set, name, &score);
     set.length += usize::from(old.is_none());
     if !set.is_packed {
         with_name([ELEMENTS, &id, b"s", &score, member], |row| db.draft.put(row, &[]));

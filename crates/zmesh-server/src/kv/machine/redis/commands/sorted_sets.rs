@@ -16,10 +16,11 @@ use super::pops::Pop;
 use super::scores::{self, By, ScoreRange};
 use super::sets::Combination::{self, Difference, Intersection, Union};
 use super::sets::limited;
+use crate::kv::machine::elements::ElementName;
 
 pub(super) const COMMANDS: &[Command] = &[
-    write("zadd", -4, |db, args| add(db, args, &[])),
-    write("zincrby", 4, |db, args| add(db, args, &["INCR"])),
+    write("zadd", -4, |db, args| add(db, args, false)),
+    write("zincrby", 4, |db, args| add(db, args, true)),
     shrink("zrem", -3, |db, args| {
         open(db, args).map(|set| members::change_each(db, set, args.rest(), scores::remove))
     }),
@@ -123,13 +124,14 @@ fn nested(found: Scored) -> Vec<Reply> {
     vec![Reply::array(found.into_iter().map(|(member, score)| Reply::pair(member, score)))]
 }
 
-fn add(db: &mut Db<'_>, args: &mut Args<'_>, implied: &[&'static str]) -> Answer {
+fn add(db: &mut Db<'_>, args: &mut Args<'_>, increments: bool) -> Answer {
     const OPTIONS: [&str; 6] = ["NX", "XX", "GT", "LT", "CH", "INCR"];
     let key = args.word()?;
     let mut options = [false; OPTIONS.len()];
-    let given =
-        std::iter::from_fn(|| if args.is_at_number() { None } else { args.option(&OPTIONS) });
-    for given in given.chain(implied.iter().copied()) {
+    options[OPTIONS.len() - 1] = increments;
+    while !args.is_at_number()
+        && let Some(given) = args.option(&OPTIONS)
+    {
         options.iter_mut().zip(OPTIONS).for_each(|(is_set, name)| *is_set |= name == given);
     }
     let [only_new, only_old, greater, less, counts_changes, adds] = options;
@@ -141,7 +143,8 @@ fn add(db: &mut Db<'_>, args: &mut Args<'_>, implied: &[&'static str]) -> Answer
     let mut set = db.open(key, Kind::SortedSet)?;
     let (mut added, mut changed, mut last) = (0_usize, 0, None);
     for [score, member] in pairs {
-        let old = scores::get(db, &set, member);
+        let member = ElementName::of(member);
+        let old = db.get_element(&set, &member).map(scores::decode);
         let new = float(score)? + old.filter(|_| adds && !only_new).unwrap_or(0.0);
         require(!new.is_nan(), "ERR resulting score is not a number (NaN)")?;
         if old.map_or(only_old, |old| only_new || greater && new <= old || less && new >= old) {
@@ -149,7 +152,7 @@ fn add(db: &mut Db<'_>, args: &mut Args<'_>, implied: &[&'static str]) -> Answer
         }
         last = Some(new);
         if old != last {
-            scores::replace(db, &mut set, member, old, new);
+            scores::replace(db, &mut set, &member, old, new);
             (added, changed) = (added + usize::from(old.is_none()), changed + 1);
         }
     }
