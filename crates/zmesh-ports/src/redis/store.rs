@@ -34,8 +34,8 @@ const AGREEMENT_PAUSES: [Duration; 20] = [Duration::from_millis(100); 20];
 /// The timeout of a batch that may be slow. Without a leader, it has the usual one.
 const SLOW_TIMEOUT: Duration = Duration::from_secs(60);
 const USUAL_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a command waits for other replies to leave the spool, before it runs again.
-const SPOOL_PAUSE: Duration = Duration::from_millis(500);
+/// How long a command waits for other replies to free their memory, before it runs again.
+static MEMORY_PAUSES: [Duration; 120] = [Duration::from_millis(500); 120];
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The port's handle to the store. It is public for the cluster simulation, which has no sockets.
@@ -125,6 +125,7 @@ impl Store {
             batch.database.get_or_insert(0);
         }
         let (only_reads, mut has_started) = (!is_write, false);
+        let mut memory_pauses = MEMORY_PAUSES.iter();
         loop {
             self.pops.take_turn(batch).await;
             let now = client.node().wall().unix_ms();
@@ -180,7 +181,8 @@ impl Store {
             let is_again = outcome.end == BatchEnd::Again;
             (is_write, has_started) = (true, is_again && !batch.allows_spooling);
             if is_again && batch.allows_spooling {
-                sleep(SPOOL_PAUSE).await;
+                let busy = || Problem::busy("other replies have taken the memory for 60 s");
+                sleep(*memory_pauses.next().ok_or_else(busy)?).await;
             }
         }
     }

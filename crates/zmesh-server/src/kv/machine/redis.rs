@@ -32,8 +32,8 @@ use crate::kv::command::VALUE_BYTES_MAX;
 use args::Args;
 use batch::{BatchEnd, Outcome, RedisBatch};
 use db::Db;
-use reply::{Error, OK, Reply};
-use scripts::{ScriptMode, Scripting};
+use reply::{Error, OK, Reply, require};
+use scripts::{NO_BUDGET, ScriptMode, Scripting};
 
 /// The reply size after which the rest of a pipeline is deferred to another batch.
 pub(super) const REPLIES_BYTES: usize = 128 << 10;
@@ -92,10 +92,12 @@ pub(super) fn run(
     let is_large = replies.needed > 0 || lacks_memory;
     let awaits_spool = (1..=content_bytes_max(db.draft.store)).contains(&replies.needed)
         || (lacks_memory && spooled > 0);
+    // The leader keeps the record of a script that waits, so that applying it ends the batch here.
+    let awaits_memory = db.awaits_memory && matches!(scripting.mode, ScriptMode::Replay);
     let postponed = match (allows_spooling && is_first, may_write) {
         // Only a command has the memory for a large reply, and can spool it.
         (true, false) => is_large.then_some(BatchEnd::Writes),
-        (true, true) => awaits_spool.then_some(BatchEnd::Again),
+        (true, true) => (awaits_spool || awaits_memory).then_some(BatchEnd::Again),
         (false, _) => None,
     };
     let is_postponed = postponed.is_some();
@@ -219,6 +221,7 @@ fn call(
     if reply.is_err() {
         db.draft.roll_back(mark);
     }
+    require(!db.awaits_memory, NO_BUDGET)?;
     db.check(mark).map(|()| reply.unwrap_or_else(Reply::from))
 }
 

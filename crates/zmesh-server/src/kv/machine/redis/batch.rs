@@ -95,7 +95,7 @@ pub enum BatchEnd {
     #[wire(tag = 1)]
     Writes,
     /// The next command must be resent. At feature level 3, it is a `FLUSHALL` that ran partially.
-    /// From level 5 on, it had no effect, because the spool takes the space or memory that it needs.
+    /// From level 5 on, it had no effect, because other replies take the space or memory that it needs.
     #[wire(tag = 2)]
     Again,
     /// A watched key has changed.

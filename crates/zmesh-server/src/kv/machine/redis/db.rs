@@ -50,6 +50,8 @@ pub(crate) struct Db<'a> {
     pub(super) end: BatchEnd,
     /// Whether only one replica runs the batch.
     pub(super) is_query: bool,
+    /// Whether the batch has reached a script for which the leader had no free memory.
+    pub(super) awaits_memory: bool,
     /// The database of a flush that has ended with [`BatchEnd::Again`], unless it is of all
     /// databases.
     pub(super) flushed: Option<u8>,
@@ -67,6 +69,7 @@ impl<'a> Db<'a> {
             numbered: Vec::new(),
             end: BatchEnd::Done,
             is_query: false,
+            awaits_memory: false,
             flushed: None,
             lookups: LookupCounter::default(),
             assembled: Vec::new(),

@@ -29,6 +29,10 @@ use crate::codec::{Encoding, List, Malformed, Reader, Value};
 pub const NOT_BUSY: Error = Error::new("NOTBUSY No scripts in execution right now.");
 const FLUSH_TOO_LARGE: Error =
     Error::new("ERR too many keys to flush in a script (nothing was changed)");
+pub(super) const NO_BUDGET: Error = Error::new(
+    "BUSY the leader has no free memory for the script: retry, do less at a time, or raise \
+     --memory-max (nothing was changed)",
+);
 /// No client sees this error.
 const STALE: Error = Error::new("ERR the script must run again");
 
@@ -61,7 +65,7 @@ pub(in crate::kv::machine) enum ScriptMode {
 /// What a script did.
 #[derive(Debug, Default)]
 pub(in crate::kv::machine) struct ScriptRecord {
-    /// The script's reply, in RESP.
+    /// The script's reply, in RESP. It is empty if the script has to wait for memory.
     pub(in crate::kv::machine) reply: Bytes,
     /// The script to add to the cache.
     cached: Option<cache::CachedScript>,
@@ -106,6 +110,7 @@ impl Scripting {
         session.end(db);
         self.is_stale = !is_same;
         require(is_same, STALE)?;
+        db.awaits_memory = reply.is_empty();
         let calls = calls.into_iter().map(|(words, _)| words);
         self.published.extend(calls.filter(|words| {
             words.len() == 3 && matches!(Args::new(words).name().as_str(), "publish" | "spublish")

@@ -334,6 +334,21 @@ fn script_takes_its_memory_from_the_budget_and_returns_it() {
     let taken = all();
     assert_eq!(world.eval(COUNT), ":1");
     assert!(world.eval(GROW).starts_with("-BUSY"));
+
+    // A port that allows it runs the script again, and sends the commands before it only once.
+    let [count, grow] = [COUNT, GROW].map(|it| Vec::from(["eval", it, "0"].map(Bytes::from)));
+    for (commands, watched, replies, end) in [
+        (vec![grow.clone(), count.clone()], None, "", BatchEnd::Again),
+        (vec![count.clone(), grow.clone()], Some(Vec::new()), "", BatchEnd::Again),
+        (vec![count.clone(), grow, count], None, ":2\r\n", BatchEnd::Done),
+    ] {
+        let batch =
+            RedisBatch { commands, watched, allows_spooling: true, ..RedisBatch::default() };
+        let prepared =
+            world.prepare(&Submission::Once { command: batch.encode_scripted() }.encode());
+        let outcome = Outcome::decode(world.apply(&prepared)).unwrap();
+        assert_eq!((outcome.replies.concat(), outcome.end), (replies.into(), end));
+    }
     drop(taken);
     assert_eq!(world.eval(GROW), ":300000");
     drop(all());

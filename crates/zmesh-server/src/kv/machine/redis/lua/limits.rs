@@ -13,9 +13,10 @@ use std::time::{Duration, Instant};
 use mlua::{AppDataRefMut, HookTriggers, Lua, Table, Value, VmState};
 use zmesh_base::feature::Feature;
 use zmesh_base::limit::{LUA_BYTES_MIN, SCRIPT_TIME_PER_MILLION};
-use zmesh_base::memory::Reservation;
+use zmesh_base::memory::{Exhausted, Reservation};
 
 use super::super::reply::Error;
+use super::super::scripts::NO_BUDGET;
 use super::Invocation;
 use super::random::Rand48;
 use crate::kv::machine::draft::Draft;
@@ -34,10 +35,6 @@ const TIME: Error = Error::new(
 pub(super) const MEMORY: Error = Error::new(
     "ERR the script exceeded its memory limit: do less at a time, or raise --memory-max (nothing \
      was changed)",
-);
-const NO_BUDGET: Error = Error::new(
-    "BUSY the leader has no free memory for the script: retry, do less at a time, or raise \
-     --memory-max (nothing was changed)",
 );
 pub(super) const STACK: Error =
     Error::new("ERR the script's recursion caused a stack overflow (nothing was changed)");
@@ -146,11 +143,11 @@ impl ScriptRun {
         }
     }
 
-    /// Reserves what the interpreter has grown by. Returns false if that is not free.
-    fn cover(&mut self, used: usize) -> bool {
+    /// Reserves what the interpreter has grown by.
+    fn cover(&mut self, used: usize) -> Result<(), Exhausted> {
         let growth = used.saturating_sub(self.covered);
         self.covered += growth;
-        growth == 0 || self.memory.as_mut().is_none_or(|memory| memory.try_grow(growth).is_ok())
+        self.memory.as_mut().filter(|_| growth > 0).map_or(Ok(()), |memory| memory.try_grow(growth))
     }
 }
 
@@ -186,8 +183,8 @@ pub(super) fn check(lua: &Lua) -> mlua::Result<()> {
         run.exceeded.get_or_insert(TIME);
     } else if run.trial_end.is_some_and(|end| tokio::time::Instant::now() > end) {
         run.exceeded.get_or_insert(INTERRUPTED);
-    } else if !run.cover(lua.used_memory()) {
-        run.exceeded.get_or_insert(NO_BUDGET);
+    } else if let Err(lack) = run.cover(lua.used_memory()) {
+        run.exceeded.get_or_insert(if lack.is_temporary() { NO_BUDGET } else { MEMORY });
     }
     run.exceeded.as_ref().map_or(Ok(()), |limit| Err(mlua::Error::runtime(limit.text())))
 }
