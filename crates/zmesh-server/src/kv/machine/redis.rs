@@ -27,18 +27,15 @@ use zmesh_base::feature::Feature;
 use super::capacity::SpacePriority;
 use super::draft::{self, DraftAccess, DraftLimit, Drafted, Purge};
 use super::keyspace::Keyspace;
-use super::spool::{Spool, content_bytes_max};
-use crate::kv::command::VALUE_BYTES_MAX;
+use super::spool::{REPLIES_BYTES_MAX, Spool, content_bytes_max};
 use args::Args;
 use batch::{BatchEnd, Outcome, RedisBatch};
 use db::Db;
 use reply::{Error, OK, Reply, require};
-use scripts::{NO_BUDGET, ScriptMode, Scripting};
+use scripts::{ScriptMode, Scripting};
 
 /// The reply size after which the rest of a pipeline is deferred to another batch.
 pub(super) const REPLIES_BYTES: usize = 128 << 10;
-/// Maximum reply bytes per batch: one maximum-size value plus overhead.
-pub(super) const REPLIES_BYTES_MAX: usize = VALUE_BYTES_MAX + (32 << 10);
 const TOO_LARGE: Error = Error::new("ERR the reply would exceed 8 MiB: ask for less at a time");
 const TOO_LARGE_TO_SPOOL: Error = Error::new(
     "ERR the reply would exceed a quarter of the store's limit: ask for less at a time, or raise \
@@ -221,7 +218,7 @@ fn call(
     if reply.is_err() {
         db.draft.roll_back(mark);
     }
-    require(!db.awaits_memory, NO_BUDGET)?;
+    require(!db.awaits_memory, Error::NO_BUDGET)?;
     db.check(mark).map(|()| reply.unwrap_or_else(Reply::from))
 }
 

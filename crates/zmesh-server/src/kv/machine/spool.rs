@@ -15,11 +15,14 @@ use std::io::{self, Read, Write};
 use bytes::Bytes;
 use zmesh_base::limit::SPOOL_TTL;
 
-use super::redis::REPLIES_BYTES_MAX;
-use super::redis::batch::PART_BYTES;
 use super::store::KeyStore;
+use crate::kv::command::VALUE_BYTES_MAX;
 use crate::replica::InvalidSnapshot;
 
+/// The size of the parts in which a batch or an outcome travels if it is larger than a message.
+pub const PART_BYTES: usize = 1 << 20;
+/// The largest outcome that needs no spool: one maximum-size value plus overhead.
+pub(super) const REPLIES_BYTES_MAX: usize = VALUE_BYTES_MAX + (32 << 10);
 /// How many contents of the largest size fit.
 const CONTENTS_MAX: usize = 2;
 /// The memory of a content without its bytes.

@@ -156,8 +156,8 @@ impl RowChanges {
                 path = self.log[previous as usize].path.or(path);
                 previous
             }
-            Err(index) => {
-                self.add_row(index, DraftedRow { head, position });
+            Err((run, at)) => {
+                self.add_row(run, at, DraftedRow { head, position });
                 position
             }
         };
@@ -206,7 +206,7 @@ impl RowChanges {
         self.log.reserve(changes);
     }
 
-    fn add_row(&mut self, (run, at): RunIndex, row: DraftedRow) {
+    fn add_row(&mut self, run: usize, at: usize, row: DraftedRow) {
         if self.runs.is_empty() {
             self.runs.push(Vec::with_capacity(self.log.capacity().min(FULL_RUN)));
         }

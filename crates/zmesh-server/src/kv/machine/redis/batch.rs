@@ -16,6 +16,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+pub use super::super::spool::PART_BYTES;
 use super::reply::Error;
 use crate::codec::{
     Contents, Encoding, List, Malformed, Optional, Plain, Reader, Row, Tagged, Value, Wire, Writer,
@@ -30,8 +31,6 @@ type Numbered = List<(Plain, Value)>;
 const OUTCOME: u8 = 11;
 const SPOOLED: u8 = 29;
 const ALLOWS_SPOOLING: u8 = 128;
-/// The size of the parts in which a batch or an outcome travels if it is larger than a message.
-pub const PART_BYTES: usize = 1 << 20;
 
 /// Commands from one connection, in order.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]

@@ -17,7 +17,7 @@ use super::super::merge::merged;
 use super::batch::{BatchEnd, Blocked, size};
 use super::glob::Glob;
 use super::lookups::LookupCounter;
-use super::reply::{Answer, Error, ListedStrings, Listing, Reply, require};
+use super::reply::{Answer, Error, ListForm, ListedStrings, Reply, require};
 pub(super) use crate::kv::command::Kind;
 use crate::kv::command::{KeyRange, RESERVED, VALUE_BYTES_MAX};
 use crate::kv::layout::{
@@ -225,7 +225,7 @@ impl<'a> Db<'a> {
     /// encoded.
     pub(super) fn listed(
         &self,
-        listing: Listing,
+        listing: ListForm,
         elements: impl IntoIterator<Item: AsRef<[u8]>>,
     ) -> Reply {
         let fits = |bytes: &[u8]| self.draft.hold(2 * (ENCODED_BYTES + bytes.len()));

@@ -37,12 +37,12 @@ pub enum Reply {
     /// An array of this many elements, in runs that may each encode several of them.
     Runs(usize, Vec<Self>),
     /// The elements of a collection.
-    Listed(Listing, ListedStrings),
+    Listed(ListForm, ListedStrings),
 }
 
 /// The type of a reply that consists of strings.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub enum Listing {
+pub enum ListForm {
     Array,
     /// Like [`Reply::Map`]: fields alternate with their values.
     Map,
@@ -66,15 +66,15 @@ impl ListedStrings {
         self.bytes.extend_from_slice(string);
     }
 
-    fn emit<S: Sink + ?Sized>(&self, listing: Listing, is_resp3: bool, out: &mut S) {
+    fn emit<S: Sink + ?Sized>(&self, listing: ListForm, is_resp3: bool, out: &mut S) {
         let (kind, count) = match (listing, is_resp3) {
-            (Listing::Map, true) => (b"%", self.count / 2),
-            (Listing::Scored, true) => (b"*", self.count / 2),
-            (Listing::Set, true) => (b"~", self.count),
-            (Listing::Array, true) | (_, false) => (b"*", self.count),
+            (ListForm::Map, true) => (b"%", self.count / 2),
+            (ListForm::Scored, true) => (b"*", self.count / 2),
+            (ListForm::Set, true) => (b"~", self.count),
+            (ListForm::Array, true) | (_, false) => (b"*", self.count),
         };
         number_line(out, kind, count as u64);
-        let (has_pairs, mut rest) = (is_resp3 && listing == Listing::Scored, &self.bytes[..]);
+        let (has_pairs, mut rest) = (is_resp3 && listing == ListForm::Scored, &self.bytes[..]);
         for number in 0..self.count {
             let length = rest.get_u32_le();
             match (has_pairs, number % 2) {
@@ -95,6 +95,10 @@ pub struct Error(Cow<'static, str>);
 impl Error {
     pub const SYNTAX: Self = Self::new("ERR syntax error");
     pub(crate) const NO_KEY: Self = Self::new("ERR no such key");
+    pub(super) const NO_BUDGET: Self = Self::new(
+        "BUSY the leader has no free memory for the script: retry, do less at a time, or raise \
+         --memory-max (nothing was changed)",
+    );
 
     pub const fn new(text: &'static str) -> Self {
         Self(Cow::Borrowed(text))

@@ -29,10 +29,6 @@ use crate::codec::{Encoding, List, Malformed, Reader, Value};
 pub const NOT_BUSY: Error = Error::new("NOTBUSY No scripts in execution right now.");
 const FLUSH_TOO_LARGE: Error =
     Error::new("ERR too many keys to flush in a script (nothing was changed)");
-pub(super) const NO_BUDGET: Error = Error::new(
-    "BUSY the leader has no free memory for the script: retry, do less at a time, or raise \
-     --memory-max (nothing was changed)",
-);
 /// No client sees this error.
 const STALE: Error = Error::new("ERR the script must run again");
 

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use super::super::args::{Args, float, integer};
 use super::super::db::{Db, Kind, Object};
-use super::super::reply::{Answer, Listing, OK, Reply, require};
+use super::super::reply::{Answer, ListForm, OK, Reply, require};
 use super::command::{Command, read, shrink, write};
 use super::{members, strings};
 
@@ -25,9 +25,9 @@ pub(super) const COMMANDS: &[Command] = &[
     read("hstrlen", 3, |db, args| Ok(field(db, args)?.map_or(0, <[u8]>::len).into())),
     read("hmget", -3, get_many),
     read("hlen", 2, |db, args| Ok(open(db, args)?.length.into())),
-    read("hkeys", 2, |db, args| all(db, args, Listing::Array, |[field, _]| [field])),
-    read("hvals", 2, |db, args| all(db, args, Listing::Array, |[_, value]| [value])),
-    read("hgetall", 2, |db, args| all(db, args, Listing::Map, |both| both)),
+    read("hkeys", 2, |db, args| all(db, args, ListForm::Array, |[field, _]| [field])),
+    read("hvals", 2, |db, args| all(db, args, ListForm::Array, |[_, value]| [value])),
+    read("hgetall", 2, |db, args| all(db, args, ListForm::Map, |both| both)),
     read("hrandfield", -2, |db, args| {
         members::random(db, args, Kind::Hash, &["WITHVALUES"], Reply::Bulk)
     }),
@@ -49,7 +49,7 @@ fn field<'a>(db: &'a mut Db<'_>, args: &mut Args<'_>) -> Answer<Option<&'a [u8]>
 fn all<const COUNT: usize>(
     db: &mut Db<'_>,
     args: &mut Args<'_>,
-    listing: Listing,
+    listing: ListForm,
     parts: fn([&[u8]; 2]) -> [&[u8]; COUNT],
 ) -> Answer {
     let hash = open(db, args)?;

@@ -8,7 +8,7 @@ use zmesh_base::feature::Feature;
 use super::super::args::{Args, parsed};
 use super::super::db::{Db, Kind, Object};
 use super::super::glob::Glob;
-use super::super::reply::{Answer, Error, Listing, OK, Reply, require};
+use super::super::reply::{Answer, Error, ListForm, OK, Reply, require};
 use super::command::{Command, consume, read, shrink, write};
 use super::streams::admit_name;
 use crate::kv::command::KeyRange;
@@ -137,7 +137,7 @@ fn keys(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let glob = Glob::new(args.word()?)?;
     let keys = db.keys(&KeyRange::prefix(glob.prefix()));
     let keys = keys.filter(|(key, kind)| kind.is_some() && db.matches(&glob, key));
-    Ok(db.listed(Listing::Array, keys.map(|(key, _)| key)))
+    Ok(db.listed(ListForm::Array, keys.map(|(key, _)| key)))
 }
 
 /// `MEMORY USAGE`: the bytes that a key counts against the store's limit.

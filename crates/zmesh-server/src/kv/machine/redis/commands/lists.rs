@@ -9,7 +9,7 @@ use zmesh_base::feature::Feature;
 
 use super::super::args::{Args, positions};
 use super::super::db::{Db, Kind, Object};
-use super::super::reply::{Answer, Error, Listing, OK, Reply, require};
+use super::super::reply::{Answer, Error, ListForm, OK, Reply, require};
 use super::command::{Command, consume, read, shrink, write};
 use super::pops::Pop;
 use crate::kv::command::KeyRange;
@@ -218,7 +218,8 @@ fn get(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
 fn range(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let list = open(db, args)?;
     let at = positions(args.integer()?, args.integer()?, list.length);
-    Ok(db.listed(Listing::Array, values(db, &list, at, Left).filter(|it| db.draft.visit(it.len()))))
+    Ok(db
+        .listed(ListForm::Array, values(db, &list, at, Left).filter(|it| db.draft.visit(it.len()))))
 }
 
 fn set(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {

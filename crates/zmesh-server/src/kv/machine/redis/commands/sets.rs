@@ -8,7 +8,7 @@ use zmesh_base::feature::Feature;
 
 use super::super::args::Args;
 use super::super::db::{Db, Kind, Object};
-use super::super::reply::{Answer, Listing, Reply, require};
+use super::super::reply::{Answer, ListForm, Reply, require};
 use super::command::{Command, read, shrink, write};
 use super::members;
 use Combination::{Difference, Intersection, Union};
@@ -115,7 +115,7 @@ fn pop(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let chosen = members::sample(db, &set, count.unwrap_or(1).try_into().unwrap_or(i64::MAX))?;
     let mut chosen: Vec<Bytes> = chosen.into_iter().map(|(member, _)| member).collect();
     members::change_each(db, set, &chosen, members::remove);
-    Ok(if count.is_some() { db.listed(Listing::Set, chosen) } else { chosen.pop().into() })
+    Ok(if count.is_some() { db.listed(ListForm::Set, chosen) } else { chosen.pop().into() })
 }
 
 fn open_all(db: &mut Db<'_>, keys: &[Bytes]) -> Answer<Vec<Object>> {
@@ -124,7 +124,7 @@ fn open_all(db: &mut Db<'_>, keys: &[Bytes]) -> Answer<Vec<Object>> {
 
 fn list(db: &mut Db<'_>, args: &mut Args<'_>, how: Combination) -> Answer {
     let sets = open_all(db, args.rest())?;
-    Ok(db.listed(Listing::Set, how.of(db, &sets)))
+    Ok(db.listed(ListForm::Set, how.of(db, &sets)))
 }
 
 fn store(db: &mut Db<'_>, args: &mut Args<'_>, how: Combination) -> Answer {

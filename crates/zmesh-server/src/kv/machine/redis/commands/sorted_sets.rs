@@ -9,7 +9,7 @@ use zmesh_base::feature::Feature;
 
 use super::super::args::{Args, float};
 use super::super::db::{Db, Kind, Object};
-use super::super::reply::{Answer, Error, Listing, Reply, double, require};
+use super::super::reply::{Answer, Error, ListForm, Reply, double, require};
 use super::command::{Command, read, shrink, write};
 use super::members;
 use super::pops::Pop;
@@ -98,7 +98,7 @@ impl FoundMembers<'_, '_> {
         if self.with_scores {
             with_scores(self.db, self.members)
         } else {
-            self.db.listed(Listing::Array, self.members.into_iter().map(|(member, _)| member))
+            self.db.listed(ListForm::Array, self.members.into_iter().map(|(member, _)| member))
         }
     }
 
@@ -113,7 +113,7 @@ fn open(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer<Object> {
 
 fn with_scores<'a>(db: &Db<'_>, members: impl IntoIterator<Item = (&'a [u8], f64)>) -> Reply {
     let both = |(member, score)| [Cow::Borrowed(member), Cow::Owned(double(score).into_bytes())];
-    db.listed(Listing::Scored, members.into_iter().flat_map(both))
+    db.listed(ListForm::Scored, members.into_iter().flat_map(both))
 }
 
 fn flat(found: Scored) -> Vec<Reply> {

@@ -16,7 +16,6 @@ use zmesh_base::limit::{LUA_BYTES_MIN, SCRIPT_TIME_PER_MILLION};
 use zmesh_base::memory::{Exhausted, Reservation};
 
 use super::super::reply::Error;
-use super::super::scripts::NO_BUDGET;
 use super::Invocation;
 use super::random::Rand48;
 use crate::kv::machine::draft::Draft;
@@ -107,7 +106,7 @@ impl ScriptLimits {
 
 /// Whether a script has ended for lack of time or memory.
 pub(in super::super) fn is_limit(error: &Error) -> bool {
-    [TIME, MEMORY, NO_BUDGET].contains(error)
+    [TIME, MEMORY, Error::NO_BUDGET].contains(error)
 }
 
 impl Switch {
@@ -184,7 +183,8 @@ pub(super) fn check(lua: &Lua) -> mlua::Result<()> {
     } else if run.trial_end.is_some_and(|end| tokio::time::Instant::now() > end) {
         run.exceeded.get_or_insert(INTERRUPTED);
     } else if let Err(lack) = run.cover(lua.used_memory()) {
-        run.exceeded.get_or_insert(if lack.is_temporary() { NO_BUDGET } else { MEMORY });
+        let limit = if lack.is_temporary() { Error::NO_BUDGET } else { MEMORY };
+        run.exceeded.get_or_insert(limit);
     }
     run.exceeded.as_ref().map_or(Ok(()), |limit| Err(mlua::Error::runtime(limit.text())))
 }

@@ -18,7 +18,7 @@ use super::super::lua::{
 use super::super::reply::{Answer, Error, Reply, require};
 use super::super::restricted::check_call;
 use super::super::script_cache::{self as cache, NO_SCRIPT, name_of};
-use super::{NO_BUDGET, ScriptCalls, ScriptRecord, digest, encoded, needs_lua};
+use super::{ScriptCalls, ScriptRecord, digest, encoded, needs_lua};
 use crate::codec::Writer;
 use crate::kv::machine::draft::DraftLimit;
 
@@ -116,7 +116,7 @@ impl ScriptRecorder {
         let mut recording = Recording { db, session, record, bytes_left, too_large, was_limited };
         let reply = recording.run(self, args);
         let Recording { db, session, mut record, was_limited, .. } = recording;
-        db.awaits_memory = self.allows_spooling && reply == Err(NO_BUDGET);
+        db.awaits_memory = self.allows_spooling && reply == Err(Error::NO_BUDGET);
         let reply = if db.awaits_memory { Ok(Bytes::new()) } else { reply };
         self.was_limited |= was_limited || reply.as_ref().is_err_and(is_limit);
         session.end(db);
