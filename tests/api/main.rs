@@ -29,6 +29,7 @@ mod limits;
 mod log;
 mod members;
 mod memory;
+mod merging;
 mod mesh;
 mod metrics;
 mod mirror;

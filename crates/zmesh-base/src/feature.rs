@@ -101,6 +101,8 @@ features! {
     FinalRevocations = 5,
     /// Packed collections, long members, strings in chunks, and Redis batches larger than a message.
     LargeRedis = 5,
+    /// Independent commands or queries of one client in one request.
+    MergedOperations = 5,
 }
 
 impl Feature {

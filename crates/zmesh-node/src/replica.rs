@@ -26,7 +26,7 @@ mod error;
 mod local;
 mod locator;
 
-use zmesh_protocol::replica::{ack, labels, operation, roster, submission};
+use zmesh_protocol::replica::{ack, labels, merged, operation, roster, submission};
 
 pub use ack::{AckLevel, Acknowledged, Acks, Applied, InvalidAcks};
 pub use admin::Admin;
@@ -43,6 +43,7 @@ pub use zmesh_protocol::replica::stamp::{CLOCK_SKEW_MAX, Logged, Stamp};
 
 pub use crate::member::{FollowerState, Role};
 pub(crate) use caller::{Departure, delegate};
+pub(crate) use client::Mergeable;
 pub(crate) use client::local::LocalReplica;
 pub(crate) use labels::{agreed, understood};
 pub(crate) use locator::Locators;

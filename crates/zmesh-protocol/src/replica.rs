@@ -8,6 +8,7 @@
 pub mod ack;
 pub mod error;
 pub mod labels;
+pub mod merged;
 pub mod operation;
 pub mod owner;
 pub mod roster;

@@ -51,5 +51,5 @@ pub use status::{
 pub use turn::{do_file_work, settle};
 
 use zmesh_base::{account, feature, id, limit, memory, time};
-use zmesh_protocol::replica::{ack, error, operation, owner, roster, stamp, submission};
+use zmesh_protocol::replica::{ack, error, merged, operation, owner, roster, stamp, submission};
 use zmesh_storage::{consensus, cow, wal};

@@ -5,6 +5,7 @@
 
 use std::cell::Cell;
 use std::io::{self, Read, Write};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -73,6 +74,18 @@ pub trait Machine {
 
     /// The id of a command, if it has one: all submissions of one command have the same id.
     fn command_id(&self, _command: &Bytes) -> Option<CommandId> {
+        None
+    }
+
+    /// Whether a command may share its log entry with others. Such commands are applied with the same
+    /// index, but each has its own [number](Effects::number). The leader neither prepares them nor
+    /// asks for their [growth](Self::growth).
+    fn is_mergeable(&self, _command: &[u8]) -> bool {
+        false
+    }
+
+    /// The range of the ids in an entry that has several commands.
+    fn merged_ids(&self, _entry: &[u8]) -> Option<RangeInclusive<CommandId>> {
         None
     }
 
@@ -270,7 +283,7 @@ pub struct Alarm {
 /// | 2 | [raising assigned numbers](crate::submission::Submission::Above); commands bound to one incarnation of a topic |
 /// | 3 | [named](CommandId) commands; mirrors; records with headers |
 /// | 4 | the store's replicated clock; expiry, typed keys and eviction; promotion of mirrors |
-/// | 5 | idempotency keys that last for a time; limits that follow memory instead of counts |
+/// | 5 | idempotency keys that last for a time; limits that follow memory instead of counts; merged operations |
 pub const FEATURE_LEVEL: u32 = LEVEL_MAX;
 
 thread_local! {

@@ -32,6 +32,7 @@ use crate::feature::Feature;
 
 mod forwarding;
 mod inner_log;
+mod merging;
 mod names;
 mod responses;
 mod retention;
@@ -110,6 +111,8 @@ struct NumberedCommand<'a> {
     id: CommandId,
     lowest: u64,
     command: &'a Bytes,
+    /// The size up to which its response stays with its id in any case.
+    inline_bytes: usize,
 }
 
 impl<M> Sessions<M> {
@@ -211,7 +214,7 @@ impl<M: Machine> Sessions<M> {
     /// Whether a submission repeats a command that was applied.
     fn is_repeated(&self, submission: &Bytes) -> bool {
         let Some(id) = self.command_id(submission) else { return false };
-        let owner = owner::detach(submission).0.unwrap_or(0);
+        let owner = owner::split(submission).0.unwrap_or(0);
         if submission::is_name(id) {
             return self.named(id, owner).is_some_and(|named| named.owner == owner);
         }
@@ -253,7 +256,8 @@ impl<M: Machine> Sessions<M> {
                 Outcome::Done { index, response: Bytes::new() }
             }
             Submission::Numbered { id, lowest, command } => {
-                let numbered = NumberedCommand { owner, id, lowest, command: &command };
+                let numbered =
+                    NumberedCommand { owner, id, lowest, command: &command, inline_bytes: 0 };
                 let result = if submission::is_name(id) && effects.has(Feature::NamedCommands) {
                     self.apply_named(index, numbered, effects)
                 } else {
@@ -287,7 +291,7 @@ impl<M: Machine> Sessions<M> {
         numbered: NumberedCommand<'_>,
         effects: &mut Effects,
     ) -> Result<(u64, Bytes), SessionError> {
-        let NumberedCommand { owner, id, lowest, command } = numbered;
+        let NumberedCommand { owner, id, lowest, command, inline_bytes } = numbered;
         let session = self.sessions.get_mut(&id.session).filter(|it| it.admits(owner));
         let session = Arc::make_mut(session.ok_or(SessionError::Expired)?);
         session.active = index + self.lift;
@@ -320,7 +324,10 @@ impl<M: Machine> Sessions<M> {
         if effects.is_stale {
             return Ok((index, response));
         }
-        let kept = self.keep_response(index, cached(&response, effects));
+        let kept = match cached(&response, effects) {
+            small if small.len() <= inline_bytes => KeptResponse::Inline(small),
+            large => self.keep_response(index, large),
+        };
         let session = self.sessions.get_mut(&id.session).map(Arc::make_mut);
         let session = session.expect("the inner state machine cannot end a session");
         self.session_bytes -= session.memory();
@@ -337,7 +344,7 @@ impl<M: Machine> Sessions<M> {
         numbered: NumberedCommand<'_>,
         effects: &mut Effects,
     ) -> Result<(u64, Bytes), SessionError> {
-        let NumberedCommand { owner, id, lowest: began, command } = numbered;
+        let NumberedCommand { owner, id, lowest: began, command, .. } = numbered;
         match self.named(id, owner) {
             Some(known) if (known.owner, known.began) == (owner, began) => {
                 return self.repeat(known.index, &known.response);

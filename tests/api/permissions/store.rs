@@ -4,6 +4,7 @@ use std::io::Read;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use zmesh::access::{Account, Change};
 use zmesh::dump::Export;
 use zmesh::host::Host;
@@ -33,6 +34,31 @@ async fn names(kv: &Kv, is_reverse: bool) -> Vec<Bytes> {
         names.extend(page.entries.into_iter().map(|entry| entry.key));
     }
     names
+}
+
+#[tokio::test]
+async fn operations_that_share_a_request_are_checked_one_by_one() {
+    let site = Site::start(APP).await;
+    site.kv.set("secret", "1").await.unwrap();
+    let kv = site.kv("app");
+    let key = |number: usize| if number % 3 == 1 { "secret" } else { "app/a" };
+    let mut indexes = Vec::new();
+    for _ in 0..3 {
+        let writes = join_all((0..60).map(|it| kv.set(key(it), "2").into_future())).await;
+        let reads = join_all((0..60).map(|it| kv.get(key(it)).into_future())).await;
+        for (number, (write, read)) in writes.into_iter().zip(reads).enumerate() {
+            if key(number) == "secret" {
+                denied(write);
+                denied(read);
+            } else {
+                indexes.push(write.unwrap().index);
+                assert_eq!(read.unwrap().unwrap().value, "2");
+            }
+        }
+    }
+    assert!(indexes.windows(2).any(|pair| pair[0] == pair[1]), "nothing was merged");
+    assert_eq!(site.kv.get("secret").await.unwrap().unwrap().value, "1");
+    assert_eq!(site.kv.get("app/a").await.unwrap().unwrap().version, 120);
 }
 
 #[tokio::test]

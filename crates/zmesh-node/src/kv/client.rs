@@ -14,7 +14,7 @@ use super::command::{Entry, Events, Failure, KeyRange, Lease, Limits, State};
 use super::error::Error;
 use super::table::{
     CompactHistory, GetEntry, GetHistory, GetState, GrantLease, KeepLease, ListLeases, RevokeLease,
-    SetLimits,
+    SetLimits, StoreCommand, StoreQuery,
 };
 use crate::id::NodeId;
 use crate::node::Node;
@@ -133,6 +133,8 @@ impl Kv {
     }
 
     fn with(client: Client) -> Self {
+        let (command, query) = (StoreCommand::is_mergeable, StoreQuery::is_mergeable);
+        let client = client.merging(crate::replica::Mergeable { command, query });
         Self {
             client,
             timeout: Duration::from_secs(5),

@@ -29,7 +29,7 @@ use super::command::{
     EventQuery, Events, Eviction, InvalidCommand, Limits, PAGE_LIMIT_MAX, Page, Response,
     Selection, Settled, State, Transaction, Usage, check_key, check_pair,
 };
-use crate::codec::{Feature, Key, List, Malformed, Name, Plain, Rest, Tagged, Value};
+use crate::codec::{Feature, Key, List, Malformed, Name, Plain, Rest, Row as _, Tagged, Value};
 use crate::log::ValidName;
 use crate::log::relayed::{Parcel, Run};
 
@@ -247,6 +247,8 @@ zmesh_protocol::table! {
     [24] AccessPolicy => GetPolicy {} -> Definition as Tagged<25, Json>;
     /// Gets the access policy with its ledger.
     [28] FinalRevocations => GetStoredPolicy {} -> StoredPolicy as Tagged<28, Json>;
+    /// [Merged](zmesh_protocol::replica::merged) queries that each [get a key](StoreQuery::is_mergeable).
+    [31] MergedOperations => MergedQueries { parts: Bytes as Rest } -> Bytes as Rest;
     /// A restriction and another query, which the server separates first.
     [30] Permissions => RestrictedQuery { rest: Bytes as Rest } -> Bytes as Rest;
 }
@@ -266,6 +268,14 @@ impl StoreCommand {
         })
     }
 
+    /// Whether a command may share a log entry with others.
+    #[inline]
+    pub fn is_mergeable(bytes: &[u8]) -> bool {
+        [SetKey::matches, ClearKey::matches, Transact::matches, ApplyEdit::matches]
+            .iter()
+            .any(|matches| matches(bytes))
+    }
+
     /// The feature of a command, without decoding its fields.
     #[inline]
     pub fn feature(bytes: &[u8]) -> Option<Feature> {
@@ -276,6 +286,13 @@ impl StoreCommand {
 }
 
 impl StoreQuery {
+    /// Whether a query gets one key, and may therefore share a request with others.
+    #[inline]
+    pub fn is_mergeable(bytes: &[u8]) -> bool {
+        let inner = bytes.strip_prefix(Logical::OPCODE).and_then(|it| it.get(size_of::<u64>()..));
+        inner.is_some_and(|inner| GetEntry::matches(inner) || GetValue::matches(inner))
+    }
+
     /// Decodes a query, if its feature `is_allowed` where it stands.
     ///
     /// # Errors

@@ -45,7 +45,7 @@ pub async fn until_caller_leaves<T>(
 /// Waits for an operation that `submit` passes to another task. Within [`until_caller_leaves`],
 /// that task gets the caller's [`Departure`].
 pub(crate) async fn delegate<F: Future>(submit: impl FnOnce(Option<Departure>) -> F) -> F::Output {
-    let may_leave = HAS_LEFT.try_with(|_| ()).is_ok();
+    let may_leave = may_caller_leave();
     let (mut presence, departure) = may_leave.then(oneshot::channel).unzip();
     let (mut result, mut is_first) = (pin!(submit(departure)), true);
     poll_fn(|cx| {
@@ -58,6 +58,11 @@ pub(crate) async fn delegate<F: Future>(submit: impl FnOnce(Option<Departure>) -
         result.as_mut().poll(cx)
     })
     .await
+}
+
+/// Whether the operation that is being polled runs [until its caller leaves](until_caller_leaves).
+pub(super) fn may_caller_leave() -> bool {
+    HAS_LEFT.try_with(|_| ()).is_ok()
 }
 
 /// Whether the caller of the operation that is being polled has left.

@@ -34,6 +34,7 @@ mod binding;
 mod identity;
 mod large_reads;
 pub(super) mod local;
+mod merging;
 mod parallel;
 mod read;
 mod request;
@@ -45,6 +46,8 @@ use binding::{ClusterBinding, ClusterRoute, LabelNames};
 use identity::CommandName;
 use large_reads::LargeReads;
 use local::LocalReplica;
+pub(crate) use merging::Mergeable;
+use merging::Merger;
 use parallel::Parallel;
 use request::ReplicaAnswer;
 pub(super) use request::TimeBudget;
@@ -103,6 +106,7 @@ pub struct Client {
     key: Option<IdempotencyKey>,
     /// The cluster the client is pinned to, if any.
     cluster: Option<Uuid>,
+    mergeable: Option<Mergeable>,
     labels: Arc<LabelNames>,
     clock: Clock,
     shared: Arc<ClientState>,
@@ -130,6 +134,8 @@ struct ClientState {
     /// The cluster that assigned each number: session ids and service-specific numbers such as
     /// revisions.
     numbers: Mutex<BTreeMap<u64, Uuid>>,
+    commands: Merger,
+    queries: Merger,
     large: LargeReads,
     parallel: Mutex<Parallel>,
     /// Held while a session is being opened.
@@ -150,6 +156,7 @@ impl Client {
             acks: Acks::Quorum,
             key: None,
             cluster: None,
+            mergeable: None,
             labels: Arc::new(LabelNames::new(name)),
             clock: node.clock(),
             shared: Arc::default(),
@@ -187,6 +194,11 @@ impl Client {
     /// Makes [`command`](Self::command) wait for `acks`, which must be at least a quorum.
     pub(crate) fn with_acks(self, acks: Acks) -> Self {
         Self { acks, ..self }
+    }
+
+    /// Lets concurrent operations of these kinds share a request.
+    pub(crate) fn merging(self, mergeable: Mergeable) -> Self {
+        Self { mergeable: Some(mergeable), ..self }
     }
 
     /// Disables sessions for this client, so that a write is retried only if it definitely had no

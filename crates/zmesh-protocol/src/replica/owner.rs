@@ -30,11 +30,16 @@ pub fn prefix(owner: u64) -> [u8; PREFIX_BYTES] {
 /// Separates the owner, if there is one, from a log entry. The submission has no stamp.
 #[inline]
 pub fn detach(entry: &Bytes) -> (Option<u64>, Bytes) {
-    let entry = Stamp::detach(entry).map_or_else(|| entry.clone(), |(_, rest)| rest);
-    match entry.first_chunk::<PREFIX_BYTES>() {
-        Some(&[OWNED, ref owner @ ..]) => {
-            (Some(u64::from_le_bytes(*owner)), entry.slice(PREFIX_BYTES..))
-        }
+    let (owner, rest) = split(entry);
+    (owner, entry.slice(entry.len() - rest.len()..))
+}
+
+/// Like [`detach`], without sharing the entry.
+#[inline]
+pub fn split(entry: &[u8]) -> (Option<u64>, &[u8]) {
+    let entry = Stamp::split(entry).map_or(entry, |(_, rest)| rest);
+    match entry.split_first_chunk::<PREFIX_BYTES>() {
+        Some((&[OWNED, ref owner @ ..], rest)) => (Some(u64::from_le_bytes(*owner)), rest),
         Some(_) | None => (None, entry),
     }
 }

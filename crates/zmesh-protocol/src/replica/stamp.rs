@@ -58,10 +58,15 @@ impl Stamp {
 
     /// Separates a stamp from its submission, or returns `None` if there is no valid stamp.
     pub fn detach(bytes: &Bytes) -> Option<(Self, Bytes)> {
-        let mut input = &bytes[..];
+        let (stamp, rest) = Self::split(bytes)?;
+        Some((stamp, bytes.slice(bytes.len() - rest.len()..)))
+    }
+
+    #[inline]
+    pub(super) fn split(mut input: &[u8]) -> Option<(Self, &[u8])> {
         let kind = input.u8().ok().filter(|kind| matches!(*kind, STAMPED | STEPPED))?;
         let time = input.u64().ok().filter(|time| (1..=TIME_MAX).contains(time))?;
         let step = (kind == STEPPED).then(|| input.u64()).transpose().ok()?;
-        Some((Self { time, step }, bytes.slice(bytes.len() - input.len()..)))
+        Some((Self { time, step }, input))
     }
 }

@@ -24,7 +24,7 @@
 //! such session, and reject the command as expired. Newer builds do the same below feature level 3.
 //!
 //! In the log, a submission may follow the leader's [stamp](super::stamp) and its
-//! [owner], which decoding skips.
+//! [owner], which decoding skips. Several numbered ones may be [merged].
 //!
 //! Numbers are little endian. Pure; decoding never panics and copies nothing.
 
@@ -32,7 +32,7 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use super::owner;
+use super::{merged, owner};
 use zmesh_base::error::ErrorCode;
 
 /// The minimum idle timeout of a session, regardless of what its client requests.
@@ -314,13 +314,17 @@ impl Submission {
     ///
     /// [`SessionError::Malformed`]: the bytes are not a valid submission. This includes an empty command, a sequence number of 0 or below `lowest`, and a number above the limit.
     pub fn decode(bytes: &Bytes) -> Result<Self, SessionError> {
-        let (_, mut input) = owner::detach(bytes);
+        let (_, mut input) = owner::split(bytes);
+        let rest = |input: &[u8]| bytes.slice(bytes.len() - input.len()..);
+        if let Some((id, lowest, command)) = numbered(input) {
+            return Ok(Self::Numbered { id, lowest, command: rest(command) });
+        }
         let kind = input.try_get_u8().map_err(|_| SessionError::Malformed)?;
         if kind == ONCE {
             return if input.is_empty() {
                 Err(SessionError::Malformed)
             } else {
-                Ok(Self::Once { command: input })
+                Ok(Self::Once { command: rest(input) })
             };
         }
         let submission = match kind {
@@ -331,14 +335,6 @@ impl Submission {
             END => Self::End { session: number(&mut input)? },
             EXPIRE => Self::Expire { session: number(&mut input)?, seen: number(&mut input)? },
             MARK => Self::Mark,
-            NUMBERED => {
-                let id = CommandId { session: number(&mut input)?, serial: number(&mut input)? };
-                let lowest = number(&mut input)?;
-                if id.serial == 0 || lowest > id.serial || input.is_empty() {
-                    return Err(SessionError::Malformed);
-                }
-                return Ok(Self::Numbered { id, lowest, command: input });
-            }
             OPEN => Self::Open { idle: Duration::from_millis(number(&mut input)?) },
             _ => return Err(SessionError::Malformed),
         };
@@ -353,8 +349,7 @@ impl Outcome {
         match self {
             Self::Done { index, response } => {
                 out.reserve(9 + response.len());
-                out.put_u8(DONE);
-                out.put_u64_le(*index);
+                out.put_slice(&done_prefix(*index));
                 out.put_slice(response);
             }
             Self::Refused(error) => {
@@ -417,8 +412,26 @@ impl Inquiry {
     }
 }
 
-fn number(input: &mut Bytes) -> Result<u64, SessionError> {
+#[inline]
+fn number(input: &mut &[u8]) -> Result<u64, SessionError> {
     input.try_get_u64_le().map_err(|_| SessionError::Malformed)
+}
+
+/// The fields of a valid [`Submission::Numbered`] without stamp and owner.
+#[inline]
+pub fn numbered(submission: &[u8]) -> Option<(CommandId, u64, &[u8])> {
+    let mut input = submission.strip_prefix(&[NUMBERED])?;
+    let id = CommandId { session: number(&mut input).ok()?, serial: number(&mut input).ok()? };
+    let lowest = number(&mut input).ok()?;
+    (id.serial > 0 && lowest <= id.serial && !input.is_empty()).then_some((id, lowest, input))
+}
+
+/// What precedes the response in an [`Outcome::Done`].
+#[inline]
+pub fn done_prefix(index: u64) -> [u8; 9] {
+    let mut prefix = [DONE; 9];
+    prefix[1..].copy_from_slice(&index.to_le_bytes());
+    prefix
 }
 
 /// Creates a name from a random number.
@@ -476,7 +489,7 @@ pub fn is_of_client(bytes: &[u8]) -> bool {
 /// Whether an encoded submission has the same effect however often it is applied.
 #[inline]
 pub fn is_repeatable(bytes: &[u8]) -> bool {
-    matches!(bytes.first().copied(), Some(ABOVE | END | MARK | NUMBERED | OPEN))
+    matches!(bytes.first().copied(), Some(ABOVE | END | MARK | merged::TAG | NUMBERED | OPEN))
 }
 
 /// Encodes the response for an unknown name, with the index up to which names have been

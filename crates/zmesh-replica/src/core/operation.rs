@@ -2,6 +2,8 @@
 //!
 //! Pure.
 
+use std::ops::RangeInclusive;
+
 use bytes::Bytes;
 
 use super::{Core, Done, Reply};
@@ -17,6 +19,8 @@ use crate::time::{Time, earliest};
 pub(super) struct OpenOperation<T> {
     /// The id of the command or, for an inquiry, of the command being looked up.
     pub(super) id: Option<CommandId>,
+    /// The ids of its commands, if it has several.
+    pub(super) merged: Option<RangeInclusive<CommandId>>,
     pub(super) bytes: Bytes,
     pub(super) size: usize,
     /// The memory that the command adds to the state.
@@ -34,7 +38,17 @@ impl<T> OpenOperation<T> {
     pub(super) fn new(bytes: Bytes, deadline: Time, ticket: T) -> Self {
         let size = bytes.len();
         let (id, acks, ticket) = (None, Acks::Quorum, Some(ticket));
-        Self { id, bytes, size, growth: 0, deadline, acks, waited: Waited::No, ticket }
+        Self {
+            id,
+            merged: None,
+            bytes,
+            size,
+            growth: 0,
+            deadline,
+            acks,
+            waited: Waited::No,
+            ticket,
+        }
     }
 }
 

@@ -87,7 +87,8 @@ impl<T> Proposals<T> {
 
     /// Whether the command is held here. A linear scan suffices, since inquiries are rare.
     pub(super) fn is_in_flight(&self, id: CommandId) -> bool {
-        self.iter().any(|operation| operation.id == Some(id))
+        self.iter()
+            .any(|it| it.id == Some(id) || it.merged.as_ref().is_some_and(|ids| ids.contains(&id)))
     }
 }
 
@@ -110,9 +111,14 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             Ok(growth) => growth,
             Err(error) => return self.answers.push(ticket, Err(error)),
         };
-        let id = self.machine.command_id(&command);
-        let mut operation =
-            OpenOperation { id, acks, growth, ..OpenOperation::new(command, deadline, ticket) };
+        let (id, merged) = (self.machine.command_id(&command), self.machine.merged_ids(&command));
+        let mut operation = OpenOperation {
+            id,
+            merged,
+            acks,
+            growth,
+            ..OpenOperation::new(command, deadline, ticket)
+        };
         self.proposals.bytes += operation.size;
         self.answers.expire_at(deadline);
         if acks == Acks::None {

@@ -4,6 +4,7 @@
 //! Pure and deterministic.
 
 use std::io::Read;
+use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 
@@ -17,15 +18,23 @@ use crate::applied_log::AppliedLog;
 use crate::feature::Feature;
 use crate::inspection::Inspector;
 use crate::machine::{Alarm, Effects, Image, InvalidSnapshot, Machine};
-use crate::owner;
 use crate::preparation::{Attempt, Preparer, Stage};
 use crate::stamp::{Logged, Stamp};
 use crate::submission::{self, CommandId, Inquiry, NUMBER_MAX, Outcome, SessionError, Submission};
+use crate::{merged, owner};
 
 /// How far a [leap](Machine::leap) raises the assigned numbers: more than a cluster uses in years.
 const LEAP: u64 = 1 << 40;
 /// The size of a submission without its command.
 const ENVELOPE_BYTES_MAX: usize = 25 + owner::PREFIX_BYTES;
+
+impl<M: Machine> Sessions<M> {
+    /// The commands of the inner machine in an entry.
+    fn commands(&self, entry: &Bytes) -> impl Iterator<Item = Bytes> {
+        let merged = self.merged_commands(entry).map(|(_, command)| entry.slice_ref(command));
+        submission::command_of(entry).into_iter().chain(merged)
+    }
+}
 
 // A method that is left out would silently get the default instead of the inner machine's.
 #[deny(clippy::missing_trait_methods)]
@@ -43,13 +52,18 @@ impl<M: Machine> Machine for Sessions<M> {
                 return Outcome::Done { index, response: Bytes::new() }.encode();
             }
         }
+        if let Some(submissions) = merged::submissions(command)
+            && effects.has(Feature::MergedOperations)
+        {
+            return self.apply_merged(index, command, submissions, effects);
+        }
         if let Some(retain) =
             Retain::decode(command).filter(|_| effects.has(Feature::RetryRetention))
         {
             self.retain(retain);
             return Outcome::Done { index, response: Bytes::new() }.encode();
         }
-        let (owner, _) = owner::detach(command);
+        let (owner, _) = owner::split(command);
         let outcome = match Submission::decode(command) {
             // Respond exactly like builds that do not support owners.
             Ok(_) if owner.is_some() && !effects.has(Feature::Permissions) => {
@@ -77,7 +91,9 @@ impl<M: Machine> Machine for Sessions<M> {
     }
 
     fn prefetch_commands(&self, commands: &mut dyn Iterator<Item = Bytes>) {
-        self.inner.prefetch_commands(&mut commands.filter_map(|it| submission::command_of(&it)));
+        let mut inner = Vec::new();
+        commands.for_each(|entry| inner.extend(self.commands(&entry)));
+        self.inner.prefetch_commands(&mut inner.into_iter());
     }
 
     fn prefetch_queries(&self, queries: &mut dyn Iterator<Item = Bytes>) {
@@ -101,6 +117,17 @@ impl<M: Machine> Machine for Sessions<M> {
             Ok(Submission::Numbered { id, .. }) => Some(id),
             _ => None,
         }
+    }
+
+    /// Its own commands are entries.
+    fn is_mergeable(&self, _command: &[u8]) -> bool {
+        false
+    }
+
+    fn merged_ids(&self, entry: &[u8]) -> Option<RangeInclusive<CommandId>> {
+        let ids = self.merged_commands(entry).map(|(id, _)| (id, id));
+        let (first, last) = ids.reduce(|all, it| (all.0.min(it.0), all.1.max(it.1)))?;
+        Some(first..=last)
     }
 
     fn inquire(&self, id: CommandId, is_in_flight: bool) -> Bytes {
@@ -147,7 +174,7 @@ impl<M: Machine> Machine for Sessions<M> {
     }
 
     fn may_start_ttl(&self, command: &Bytes) -> bool {
-        submission::command_of(command).is_some_and(|command| self.inner.may_start_ttl(&command))
+        self.commands(command).any(|command| self.inner.may_start_ttl(&command))
     }
 
     fn stage(&self, command: &Bytes) -> Stage {
@@ -254,8 +281,7 @@ impl<M: Machine> Machine for Sessions<M> {
         let is_step = Stamp::detach(submission).is_some_and(|(stamp, _)| stamp.step.is_some());
         let is_slow =
             |command: Bytes| self.inner.is_slow(&command) && !self.is_repeated(submission);
-        (is_step && self.inner.is_slow(&Bytes::new()))
-            || submission::command_of(submission).is_some_and(is_slow)
+        (is_step && self.inner.is_slow(&Bytes::new())) || self.commands(submission).any(is_slow)
     }
 
     fn is_slow_query(&self, query: &Bytes) -> bool {

@@ -10,6 +10,7 @@ use crate::applied_log::{AppliedCommands, AppliedLog, AppliedLogError};
 use crate::machine::{FEATURE_LEVEL, Image, InvalidSnapshot, image_bytes};
 use crate::submission::NUMBER_MAX;
 
+mod merging;
 mod names;
 mod retention;
 
@@ -22,12 +23,21 @@ struct Counter {
 }
 
 impl Machine for Counter {
-    fn apply(&mut self, _: u64, command: &Bytes, effects: &mut Effects) -> Bytes {
+    fn apply(&mut self, index: u64, command: &Bytes, effects: &mut Effects) -> Bytes {
         self.total += command.iter().map(|byte| u64::from(*byte)).sum::<u64>();
         if command[..] == b"alarm"[..] {
             effects.set_alarm(self.alarms().remove(0));
         }
-        Bytes::from(self.total.to_string())
+        match &command[..] {
+            b"number" => Bytes::from(effects.number(index).to_string()),
+            b"large" => Bytes::from(vec![b'x'; 2_000]),
+            b"huge" => Bytes::from(vec![b'x'; crate::merged::BYTES_MAX]),
+            _ => Bytes::from(self.total.to_string()),
+        }
+    }
+
+    fn is_mergeable(&self, command: &[u8]) -> bool {
+        command != b"alone"
     }
 
     fn skip(&mut self, _: u64, _: &Bytes) {

@@ -23,7 +23,7 @@ use super::command::edit::{KvEdit, Step};
 use super::command::policy::PolicyTable;
 use super::command::replies::KvDone;
 use super::command::{Failure, InvalidCommand, Limits, LogTime, Operation, Response, Settled};
-use super::layout::header_row;
+use super::layout::{HEADERS, with_name};
 use super::table::{
     ClearKey, GetEntry, GetValue, SetKey, StoreCommand, StoreQuery, TransactOutbox,
 };
@@ -75,6 +75,7 @@ mod queries;
 #[allow(missing_docs, clippy::missing_errors_doc, clippy::missing_panics_doc, reason = "no API")]
 pub mod redis;
 mod restricted;
+mod revision_offsets;
 mod scan_order;
 mod score_index;
 mod scripted;
@@ -105,6 +106,7 @@ use moment::Moment;
 use outbox::Outputs;
 use pins::Pins;
 use queries::Unwrapped;
+use revision_offsets::RevisionOffsets;
 use spool::Spool;
 use store::{CommitMode, KeyStore, NewValue};
 use transaction::Transactor;
@@ -124,7 +126,7 @@ pub struct KvMachine {
     spool: Spool,
     /// Converts log indexes to revisions for waiting queries. This and the following fields are not
     /// part of the replicated state.
-    revision_offset: RevisionOffset,
+    revision_offset: RevisionOffsets,
     pins: Pins,
     watched: WatchedRanges,
     policy_observer: policy::Observer,
@@ -151,14 +153,6 @@ pub struct KvMachine {
 // the replicated state.
 impl UnwindSafe for KvMachine {}
 impl RefUnwindSafe for KvMachine {}
-
-/// The offset `by` that is added to a log index to get a revision, and the log index `from` at
-/// which that offset took effect.
-#[derive(Clone, Copy, Debug, Default)]
-struct RevisionOffset {
-    by: u64,
-    from: u64,
-}
 
 impl KvMachine {
     /// An empty store.
@@ -218,7 +212,8 @@ impl KvMachine {
             mirrors::check(&self.store, std::iter::once(&key)).map_err(failed)?;
         }
         let added = value.as_ref().map_or(0, |value| cost(key.len(), value.len()));
-        let has_header = self.index.headers > 0 && self.store.get(&header_row(&key)).is_some();
+        let has_header = self.index.headers > 0
+            && with_name([HEADERS, &key], |row| self.store.get(row).is_some());
         // The common case needs no draft.
         let is_plain = !has_header && !self.index.notified.is_on() && self.restriction.is_none();
         if is_plain && self.store.fits_quota(added, 0) {
@@ -373,20 +368,6 @@ impl PartialEq for KvMachine {
     }
 }
 
-impl RevisionOffset {
-    fn observe(&mut self, index: u64, revision: u64) {
-        let by = revision - index;
-        if by != self.by {
-            *self = Self { by, from: index };
-        }
-    }
-
-    /// The revision of a change at `index`, or a lower bound on it.
-    fn revision(self, index: u64) -> u64 {
-        if index < self.from { index } else { index + self.by }
-    }
-}
-
 impl Machine for KvMachine {
     fn apply(&mut self, index: u64, command: &Bytes, effects: &mut Effects) -> Bytes {
         let revision = effects.number(index);
@@ -466,6 +447,10 @@ impl Machine for KvMachine {
             ) => Some(key),
             _ => None,
         }));
+    }
+
+    fn is_mergeable(&self, command: &[u8]) -> bool {
+        StoreCommand::is_mergeable(Restriction::skip(command))
     }
 
     fn alarms(&self) -> Vec<Alarm> {

@@ -47,7 +47,27 @@ impl Client {
     ) -> Result<ReplicaAnswer, ClientError> {
         let (cluster, until) = (attempts.cluster, self.budget(deadline));
         let send = |limit| self.attempt(operation, bytes.clone(), limit, cluster);
-        let attempt = |limit| self.combining(operation, &bytes, cluster, limit, send);
+        let (bytes, mut mergeable) = (&bytes, self.mergeable(operation, &bytes));
+        let attempt = |mut limit| {
+            let mergeable = mergeable.take();
+            async move {
+                let mut result = None;
+                if let Some(joined) =
+                    mergeable.as_ref().and_then(|it| it.join(bytes, cluster, limit))
+                {
+                    result = joined.await;
+                    if result.is_none() {
+                        limit = limit.min(deadline.saturating_since(self.clock.now()));
+                    }
+                }
+                let result = match result {
+                    Some(result) => result,
+                    None => self.combining(operation, bytes, cluster, limit, send).await,
+                };
+                mergeable.into_iter().for_each(|it| it.end(&result));
+                result
+            }
+        };
         until.repeat(attempts, attempt).await
     }
 
@@ -56,7 +76,7 @@ impl Client {
     }
 
     /// Makes one attempt through the local replica, the leader or any replica.
-    async fn attempt(
+    pub(super) async fn attempt(
         &self,
         operation: OperationKind,
         bytes: Bytes,

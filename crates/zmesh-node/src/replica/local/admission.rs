@@ -17,6 +17,7 @@ use crate::guard::PolicyGuard;
 use crate::keys::Role;
 use crate::node::{HandlerError, Node, Principal};
 use crate::replica::ack::{self, Applied};
+use crate::replica::merged;
 use crate::replica::operation::{OperationKind, split_followers};
 use crate::replica::submission::{self, Outcome};
 
@@ -126,13 +127,16 @@ impl AccessCheck {
         rights: Option<&Rights>,
         applied: Applied,
     ) -> Result<Applied, HandlerError> {
-        if let Some((rights, inspector)) = rights.zip(self.inspector)
-            && let Some(Outcome::Done { response, .. }) = Outcome::decode(&applied.response)
-        {
-            let inspection = inspection(rights, &*self.guard, false);
-            inspector.review(&inspection, &response).map_err(|denied| self.refuse(&denied))?;
+        let Some((rights, inspector)) = rights.zip(self.inspector) else { return Ok(applied) };
+        let inspection = inspection(rights, &*self.guard, false);
+        let review = |outcome: &Bytes| match Outcome::decode(outcome) {
+            Some(Outcome::Done { response, .. }) => inspector.review(&inspection, &response),
+            Some(Outcome::Refused(_)) | None => Ok(()),
+        };
+        match merged::map(&applied.response, |it| review(&it).map_or(Bytes::new(), |()| it)) {
+            Some(response) => Ok(Applied { response, ..applied }),
+            None => review(&applied.response).map(|()| applied).map_err(|it| self.refuse(&it)),
         }
-        Ok(applied)
     }
 
     /// `client` is the caller, unless it is an administrator.
@@ -174,7 +178,7 @@ impl AccessCheck {
         bytes: Bytes,
     ) -> Result<Admitted, Denied> {
         let bytes = match operation {
-            OperationKind::Command => return self.inspect_submission(inspection, bytes),
+            OperationKind::Command => return self.inspect_submissions(inspection, bytes),
             _ if inspection.rights().is_unrestricted() => bytes,
             OperationKind::Inquire => owner::attach_to_inquiry(inspection.owner(), &bytes),
             OperationKind::Member(_) => {
@@ -205,6 +209,29 @@ impl AccessCheck {
         match self.inspector {
             Some(inspector) => inspector.command(inspection, command),
             None => inspection.require(Verb::Call, self.name.as_bytes()).map(|()| None),
+        }
+    }
+
+    /// Checks a submission, or each of those that are merged. One that is denied is left out, so that
+    /// its client sends it alone and learns why.
+    fn inspect_submissions(
+        &self,
+        inspection: &mut Inspection<'_>,
+        bytes: Bytes,
+    ) -> Result<Admitted, Denied> {
+        let mut review = None;
+        let merged = merged::map(&bytes, |part| {
+            let admitted = self.inspect_submission(inspection, part);
+            let admitted = admitted.and_then(|it| inspection.charge().map(|()| it));
+            inspection.discard();
+            admitted.map_or(Bytes::new(), |it| {
+                review = it.review.or_else(|| review.take());
+                it.bytes
+            })
+        });
+        match merged {
+            Some(bytes) => Ok(Admitted { bytes, review }),
+            None => self.inspect_submission(inspection, bytes),
         }
     }
 

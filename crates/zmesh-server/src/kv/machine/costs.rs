@@ -4,6 +4,7 @@
 
 use bytes::Bytes;
 use zmesh_base::limit::SLOW_ROWS;
+use zmesh_protocol::replica::merged;
 
 use super::moment::Moment;
 use super::queries::Unwrapped;
@@ -77,9 +78,12 @@ impl KvMachine {
             return redis::cost::is_slow(&self.store, &query.slice_ref(&inner[1..]));
         }
         // A read from the archive first undoes the later changes of its keys.
-        self.store.archive.as_ref().is_some_and(|archive| archive.len() > SLOW_ROWS)
-            && Unwrapped::decode(&query.slice_ref(inner))
+        let is_archived = |part: &[u8]| {
+            Unwrapped::decode(&query.slice_ref(Restriction::skip(part)))
                 .is_ok_and(|it| it.past_revision().is_some_and(|it| it < self.store.first))
+        };
+        self.store.archive.as_ref().is_some_and(|archive| archive.len() > SLOW_ROWS)
+            && merged::parts(query).map_or_else(|| is_archived(query), |mut it| it.any(is_archived))
     }
 
     fn needs_first_scan(&self, command: &Bytes) -> bool {

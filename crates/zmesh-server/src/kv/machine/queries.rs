@@ -6,6 +6,7 @@ use std::cell::OnceCell;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use zmesh_protocol::replica::merged::{self, MergedWriter};
 
 use super::lens::Lens;
 use super::moment::Moment;
@@ -25,6 +26,9 @@ use crate::kv::command::{
 use crate::kv::outbox::PROCESSED;
 use crate::kv::table::{AtLeast, GetEntries, GetEntry, GetEvents, GetValue, ListKeys, StoreQuery};
 use crate::restriction::Restriction;
+
+/// About how much larger than the query for a key its answer is.
+const USUAL_GROWTH: usize = 6;
 
 /// A query, and what its envelopes have said.
 #[derive(Debug)]
@@ -109,6 +113,9 @@ impl KvMachine {
             Q::GetStoredPolicy(it) => it.answer(|_| Ok(self.policy.stored())),
             Q::GetPolicy(it) => it.answer(|_| Ok(self.policy.definition.clone())),
 
+            Q::MergedQueries(_) if restriction.is_none() => {
+                return Ok(self.answer_merged(bytes, moment));
+            }
             Q::QueryBatch(it) => return self.answer_batch(it.batch, restriction, moment),
             Q::ReadSpooled(it) => {
                 it.answer(|it| Ok(self.spool.read(it.id, owner(restriction), it.offset)))
@@ -128,11 +135,29 @@ impl KvMachine {
             | Q::GetRowEvents(_)
             | Q::KillScript(_)
             | Q::Logical(_)
+            | Q::MergedQueries(_)
             | Q::RestrictedQuery(_) => {
                 return Err(Response::Refused(InvalidCommand::Unknown));
             }
         };
         answer.map_err(failed)
+    }
+
+    /// Answers merged queries, up to the first whose answer does not fit.
+    fn answer_merged(&self, bytes: &Bytes, moment: &Moment) -> Bytes {
+        let mut answers =
+            MergedWriter::with_capacity((USUAL_GROWTH * bytes.len()).min(merged::BYTES_MAX));
+        for query in merged::parts(bytes).into_iter().flatten() {
+            let answer = StoreQuery::is_mergeable(Restriction::skip(query)).then(|| {
+                self.answer(&bytes.slice_ref(query), moment).unwrap_or_else(|it| it.encode())
+            });
+            let answer = answer.unwrap_or_default();
+            if !answers.fits(answer.len()) {
+                break;
+            }
+            answers.push(&answer);
+        }
+        answers.finish()
     }
 
     /// Whether a waiting query has an answer, unless it waits for changes.

@@ -11,7 +11,7 @@ use super::moment::Moment;
 use super::store::KeyStore;
 use super::version::Version;
 use crate::kv::command::{Annotation, Entry, KeyRange, Kind, is_internal};
-use crate::kv::layout::{Header, Row, header_row, header_rows, string_rows};
+use crate::kv::layout::{HEADERS, Header, Row, header_rows, string_rows, with_name};
 
 /// A read-only view of the store.
 #[derive(Clone, Copy, Debug)]
@@ -43,7 +43,7 @@ impl<'a> KeyView<'a> {
             return None;
         }
         let has_header = self.moment.is_some() && self.has_headers;
-        match has_header.then(|| self.row(&header_row(key))).flatten() {
+        match has_header.then(|| with_name([HEADERS, key], |row| self.row(row))).flatten() {
             Some(header) => self.with_header(header),
             None => self.row(key).map(FoundKey::plain),
         }

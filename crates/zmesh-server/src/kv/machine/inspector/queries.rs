@@ -8,17 +8,18 @@
 use bytes::Bytes;
 use zmesh_protocol::access::Verb::{Append, Consume, Manage, Read};
 use zmesh_protocol::access::{Denied, Ranges};
+use zmesh_protocol::replica::merged;
 
 use super::super::lens::Lens;
 use super::super::queries::Unwrapped;
 use super::super::redis::batch::RedisBatch;
-use super::RightsCheck;
+use super::{RightsCheck, StoreInspector};
 use crate::codec::Wire;
 use crate::kv::command::{DATABASES, KeyRange, RESERVED};
 use crate::kv::layout::{ELEMENTS, HEADERS, NOTIFICATIONS, Row, TRIMS};
 use crate::kv::mirror::REVISIONS;
 use crate::kv::table::{GetEntry, GetHistory, GetValue, StoreQuery};
-use crate::replica::Checked;
+use crate::replica::{Checked, Inspector};
 use crate::restriction;
 
 impl RightsCheck<'_, '_> {
@@ -46,6 +47,7 @@ impl RightsCheck<'_, '_> {
             // Every node follows the policy.
             Q::GetPolicy(_) | Q::GetState(_) | Q::GetStoredPolicy(_) | Q::GetUsage(_) => Ok(()),
             Q::CountLimited(_) => Ok(()),
+            Q::MergedQueries(_) => return Ok(merged::map(bytes, |part| self.part(part))),
             Q::ReadSpooled(_) => self.spool(),
             Q::QueryBatch(it) => {
                 return self.batch(RedisBatch::from_bytes(it.batch), false, RedisBatch::encode);
@@ -70,6 +72,18 @@ impl RightsCheck<'_, '_> {
             | Q::RestrictedQuery(_) => self.unknown(Read),
         };
         checked.map(|()| None)
+    }
+
+    /// Checks a query that is merged with others. If it is denied, it is left out, so that its client
+    /// sends it alone and learns why.
+    fn part(&mut self, query: Bytes) -> Bytes {
+        if !StoreQuery::is_mergeable(&query) {
+            return Bytes::new();
+        }
+        let checked = StoreInspector.query(self.inspection, &query);
+        let checked = checked.and_then(|it| self.inspection.charge().map(|()| it));
+        self.inspection.discard();
+        checked.map_or(Bytes::new(), |replaced| replaced.unwrap_or(query))
     }
 
     fn events(&mut self, range: &KeyRange, lens: Lens) -> Result<(), Denied> {
