@@ -6,5 +6,6 @@
 mod ageing;
 mod cluster;
 mod document;
+mod leaders;
 mod replicas;
 mod scenarios;

@@ -1,6 +1,6 @@
 //! What `zmesh-node` needs to run a replica. It is no API, and may change in any release.
 
-pub use crate::core::DiskShortage;
+pub use crate::core::{DiskShortage, LeaderCandidates};
 pub use crate::disk::join_mark::{JOIN_MARK, must_join};
 pub use crate::disk::rejoin::{ANY_RAFT_ID, Rejoin};
 pub use crate::disk::stop_cause;

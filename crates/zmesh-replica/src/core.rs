@@ -41,6 +41,7 @@ use applying::Applier;
 use catch_up::CatchUpMeter;
 use damage::KnownDamage;
 use free_space::FreeSpace;
+pub use leadership::LeaderCandidates;
 use leadership::LeadershipTransfers;
 use operation::Answers;
 use proposals::Proposals;

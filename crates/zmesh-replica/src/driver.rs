@@ -337,6 +337,7 @@ impl<M: Machine + Send + 'static, N: NodeAccess> ReplicaDriver<'_, M, N> {
             *self.shared.clock_skew.lock() = self.core.clock_skew();
             self.core.observe_plans(|member| self.mesh.plan_of(member));
             self.core.prefer_as_leader(&self.mesh.preferred_leaders());
+            self.core.spread_leaders(|voters| self.mesh.leader_candidates(voters));
         }
         let mut work = TurnWork::new(self.syncing.is_some());
         // A long sync leaves a backlog of entries to apply. On a follower no caller waits for them,

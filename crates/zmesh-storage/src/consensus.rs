@@ -85,6 +85,8 @@ pub struct Consensus<L: Log> {
     /// The term, role and leader at the time the current election timeout was chosen.
     timeout_key: (u64, StateRole, u64),
     election_ticks: usize,
+    /// The leader that last asked this replica to take over, until that is taken.
+    predecessor: Option<u64>,
     read_rounds: u64,
     lease: ReadLease,
     promise: Promise,
@@ -167,6 +169,7 @@ impl<L: Log> Consensus<L> {
             commit_broadcast: CommitBroadcast::default(),
             catch_up: CatchUp::default(),
             ticks: 0,
+            predecessor: None,
             last_heard: BTreeMap::new(),
             timeout_key: (0, StateRole::Follower, 0),
             read_rounds: 0,
@@ -351,6 +354,11 @@ impl<L: Log> Consensus<L> {
             self.node.transfer_leader(to);
             self.after_call();
         }
+    }
+
+    /// The leader that has asked this replica to take over since the last call, if any.
+    pub fn take_predecessor(&mut self) -> Option<u64> {
+        self.predecessor.take()
     }
 
     /// Whether a leadership transfer is in progress. Proposals are rejected meanwhile.
@@ -539,9 +547,12 @@ impl<L: Log> Consensus<L> {
         for mut message in messages {
             self.last_heard.insert(from, self.ticks);
             validate::check(&self.node.raft, &message)?;
-            if self.is_behind() && message.get_msg_type() == MessageType::MsgTimeoutNow {
+            if message.get_msg_type() == MessageType::MsgTimeoutNow {
                 // A replica campaigns only when its log is on disk. The leader resends the request.
-                continue;
+                if self.is_behind() {
+                    continue;
+                }
+                self.predecessor = Some(from);
             }
             if message.get_msg_type() == MessageType::MsgHeartbeat && message.term >= self.term() {
                 self.promise.make();

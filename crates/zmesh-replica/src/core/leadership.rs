@@ -16,8 +16,11 @@ use crate::id::NodeId;
 use crate::machine::Machine;
 use crate::time::Time;
 use slow_disk::SlowDiskDetector;
+pub use spread::LeaderCandidates;
+use spread::LeaderSpread;
 
 mod slow_disk;
+mod spread;
 
 /// The cooldown, in election timeouts, between two automatic transfers and after a failed one.
 const COOLDOWN_ELECTIONS: u32 = 20;
@@ -33,13 +36,21 @@ pub(super) struct LeadershipTransfers<T> {
     /// The callers that wait for a transfer, with the Raft id of its target.
     requests: Vec<(u64, OpenOperation<T>)>,
     slow_disk: SlowDiskDetector,
+    spread: LeaderSpread,
 }
 
 impl<T> LeadershipTransfers<T> {
     /// A disk counts as slow once a single write is late by `stall_timeout`.
-    pub(super) const fn new(stall_timeout: Duration) -> Self {
-        let slow_disk = SlowDiskDetector::new(stall_timeout);
-        Self { target: None, declined: None, due: Time::ZERO, requests: Vec::new(), slow_disk }
+    pub(super) fn new(stall_timeout: Duration) -> Self {
+        let (slow_disk, spread) = (SlowDiskDetector::new(stall_timeout), LeaderSpread::default());
+        Self {
+            target: None,
+            declined: None,
+            due: Time::ZERO,
+            requests: Vec::new(),
+            slow_disk,
+            spread,
+        }
     }
 
     pub(super) fn requests(&self) -> impl Iterator<Item = &OpenOperation<T>> {
@@ -82,6 +93,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
                 self.leadership
                     .requests
                     .push((to, OpenOperation::new(bytes::Bytes::new(), deadline, ticket)));
+                self.leadership.spread.yield_to_caller();
                 self.begin_transfer(to);
                 self.answer_transfer_requests();
             }
@@ -160,20 +172,50 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         }
     }
 
-    /// Transfers leadership to one of these nodes, if any can take over immediately.
+    /// Transfers leadership to one of these nodes in the preferred zone.
     pub(crate) fn prefer_as_leader(&mut self, nodes: &[NodeId]) {
-        if !self.may_start_transfer() {
+        if self.transfer_to_any(nodes) {
+            tracing::info!("transferring leadership to a member in the preferred leader zone");
+        }
+    }
+
+    /// Moves leadership to its home when that is [due](spread). `among` finds the candidates among the
+    /// voters, unless this Raft group has no home.
+    pub(crate) fn spread_leaders(
+        &mut self,
+        among: impl FnOnce(&[NodeId]) -> Option<LeaderCandidates>,
+    ) {
+        let (predecessor, wait) = (self.consensus.take_predecessor(), self.transfer_cooldown());
+        let membership = self.consensus.membership();
+        let voters = membership.members().filter(|member| member.voter);
+        let voters: Vec<NodeId> = voters.map(|member| member.node.clone()).collect();
+        let Some(LeaderCandidates { nodes, home }) = among(&voters) else { return };
+        let predecessor = predecessor.and_then(|it| membership.node(it));
+        self.leadership.spread.observe(self.now, wait, &voters, &nodes, predecessor);
+        if !self.leadership.spread.is_due(self.now) {
             return;
+        }
+        if !self.is_leader() || membership.node(self.raft_id()) == Some(&home) {
+            self.leadership.spread.cancel();
+        } else if self.transfer_to_any(std::slice::from_ref(&home)) {
+            tracing::info!(to = %home, "transferring leadership to spread the leaders");
+            self.leadership.spread.cancel();
+        }
+    }
+
+    /// Starts a transfer to one of these nodes, if any can take over immediately.
+    fn transfer_to_any(&mut self, nodes: &[NodeId]) -> bool {
+        if !self.may_start_transfer() {
+            return false;
         }
         let eligible = nodes.iter().filter_map(|node| self.may_transfer_to(node).ok());
         let eligible = eligible.filter(|to| !self.consensus.is_low(*to));
         let eligible = eligible.filter(|to| !self.stamping.is_outvoted(Some(*to)));
-        if let Some(successor) = eligible.min_by_key(|to| self.lag(*to)) {
-            tracing::info!("transferring leadership to a member in the preferred leader zone");
-            self.leadership.due = self.now + self.transfer_cooldown();
-            self.begin_transfer(successor);
-            self.has_more = true;
-        }
+        let Some(successor) = eligible.min_by_key(|to| self.lag(*to)) else { return false };
+        self.leadership.due = self.now + self.transfer_cooldown();
+        self.begin_transfer(successor);
+        self.has_more = true;
+        true
     }
 
     fn may_start_transfer(&self) -> bool {

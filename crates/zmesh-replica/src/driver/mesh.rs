@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::handle::Leadership;
 use crate::account::{StateAccount, StatePlan};
+use crate::core::LeaderCandidates;
 use crate::id::{Incarnation, NodeId};
 use crate::memory::Budget;
 
@@ -41,6 +42,10 @@ pub trait NodeAccess {
 
     /// The connected nodes that should lead rather than this one.
     fn preferred_leaders(&self) -> Vec<NodeId>;
+
+    /// The voters over which the leaders of the Raft groups spread, or `None` if this replica's
+    /// leadership stays where it is.
+    fn leader_candidates(&self, voters: &[NodeId]) -> Option<LeaderCandidates>;
 
     /// Announces that this replica's directory belongs to a member.
     fn announce_member(&self);

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use zmesh_base::account::StatePlan;
-use zmesh_replica::__private::{AnnouncedReplica, NodeAccess, Resources, own_level};
+use zmesh_replica::__private::{
+    AnnouncedReplica, LeaderCandidates, NodeAccess, Resources, own_level,
+};
 use zmesh_replica::Leadership;
 
 use super::state::ReplicaState;
@@ -23,17 +25,24 @@ use crate::replica::labels::{
 };
 use crate::replica::operation::frames_subject;
 
+/// The name of the store, and the start of the name of each Raft group of the log.
+const STORE: &str = "kv";
+const LOG_PREFIX: &str = "log";
+
 /// A node, as the driver of one of its replicas uses it.
 pub(super) struct NodeMesh<'a> {
     node: &'a Node,
     shared: &'a ReplicaState,
     /// The subject of the frames.
     subject: String,
+    /// The number of the Raft group, if it is one of the log.
+    log_group: Option<usize>,
 }
 
 impl<'a> NodeMesh<'a> {
     pub(super) fn new(node: &'a Node, shared: &'a ReplicaState) -> Self {
-        Self { node, shared, subject: frames_subject(shared.name) }
+        let log_group = shared.name.strip_prefix(LOG_PREFIX).and_then(|it| it.parse().ok());
+        Self { node, shared, subject: frames_subject(shared.name), log_group }
     }
 
     fn announced_in(&self, labels: &Labels, cluster: &str) -> Option<AnnouncedReplica> {
@@ -103,6 +112,29 @@ impl NodeAccess for NodeMesh<'_> {
             });
         }
         preferred
+    }
+
+    /// Redis clients and most others follow the store, so its leader stays. The log's Raft groups take
+    /// turns among the members, starting with the one after it.
+    fn leader_candidates(&self, voters: &[NodeId]) -> Option<LeaderCandidates> {
+        let group = self.log_group?;
+        let own = self.node.labels();
+        let (zone, store_role) = (own.get(LEADER_ZONE_LABEL), role_label(STORE));
+        let candidate = |id: &NodeId| {
+            let (incarnation, labels) = if id == self.node.id() {
+                (self.node.incarnation(), own.clone())
+            } else {
+                self.node.peer(id.as_str()).map(|peer| (peer.incarnation, peer.labels))?
+            };
+            let is_near = zone.is_none() || zone == labels.get(ZONE_LABEL);
+            is_near.then(|| ((id.clone(), incarnation), labels.contains_key(&store_role)))
+        };
+        let mut nodes: Vec<_> = voters.iter().filter_map(candidate).collect();
+        nodes.sort_by(|((one, _), _), ((other, _), _)| one.cmp(other));
+        let first = nodes.iter().position(|(_, leads_store)| *leads_store).map_or(0, |at| at + 1);
+        let nodes: Vec<_> = nodes.into_iter().map(|(node, _)| node).collect();
+        let (home, _) = nodes.iter().cycle().nth(first + group)?.clone();
+        Some(LeaderCandidates { nodes, home })
     }
 
     fn announce_member(&self) {
