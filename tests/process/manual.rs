@@ -34,7 +34,7 @@ const BUILD_COMMANDS: [&str; 5] = [
     "cargo run -- demo",
     "cargo test",
     r#"cargo install --locked --git "$ZMESH_REPOSITORY" zmesh"#,
-    "cargo install --locked --path .",
+    "cargo install --locked --path . --profile dist --features dist",
     "cargo build -p zmesh --profile dist --features dist",
 ];
 
