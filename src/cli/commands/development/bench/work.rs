@@ -316,9 +316,9 @@ async fn fill(kv: &Kv, plan: &BenchPlan, name: &str, stop: &Stop) -> Result<(), 
     Ok(())
 }
 
-/// Returns the key with this number. It is 14 to 21 bytes long.
+/// Returns the key with this number. Like those of applications, the keys share long prefixes.
 fn key(name: &str, number: u64) -> String {
-    format!("{name}/{number}")
+    format!("{name}/tenants/{}/users/{}/profile", 40 + number % 8, 100_000 + number)
 }
 
 impl BenchState {

@@ -1,0 +1,157 @@
+#!/usr/bin/env python3
+"""Counts the instructions that one member executes per operation, and compares them with the record.
+
+Times on a shared machine vary by a factor of two, whereas these counts repeat within a few percent.
+They cover all threads in user space. Needs valgrind and redis-benchmark.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import re
+import shutil
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+RECORD = Path(__file__).with_suffix(".json")
+RISE_MAX = 0.15
+START_SECONDS = 300
+KEY = "tenants:42:users:__rand_int__"
+VALUE = "x" * 128
+# They run first, so that the native operations find a store with collections and TTLs.
+REDIS = {
+    "redis set": ["SET", f"{KEY}:name", VALUE],
+    "redis get": ["GET", f"{KEY}:name"],
+    "redis incr": ["INCR", f"{KEY}:visits"],
+    "redis lpush": ["LPUSH", "queue", VALUE],
+    "redis hset": ["HSET", "profiles", KEY, VALUE],
+    "redis zadd": ["ZADD", "ranking", "__rand_int__", KEY],
+    "redis setex": ["SETEX", f"{KEY}:session", "86400", VALUE],
+}
+NATIVE = ["request", "set", "get", "append"]
+# Each case runs for both lengths. The difference leaves out connecting and filling the store.
+SHORT, LONG = 1, 4
+
+
+def output_of(*command: object) -> str:
+    result = subprocess.run(list(map(str, command)), text=True, capture_output=True, check=False)
+    if result.returncode != 0:
+        sys.exit(f"{command[0]} failed: {result.stderr}")
+    return result.stdout
+
+
+def free_ports(count: int) -> list[int]:
+    listeners = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
+    ports = [listener.getsockname()[1] for listener in listeners]
+    for listener in listeners:
+        listener.close()
+    return ports
+
+
+@dataclass
+class Member:
+    """A cluster of one, which runs under callgrind."""
+
+    binary: Path
+    directory: Path
+    process: subprocess.Popen[bytes]
+    address: str
+    redis_port: int
+
+    def is_ready(self) -> bool:
+        try:
+            with socket.create_connection(("127.0.0.1", self.redis_port), 30) as connection:
+                connection.sendall(b"SET ready 1\r\n")
+                return connection.recv(64).startswith(b"+OK")
+        except OSError:
+            return False
+
+    def load(self, case: str, length: int) -> int:
+        """Runs a case, and returns the number of its operations."""
+        if case in REDIS:
+            count = 8_000 * length
+            flags = f"-h 127.0.0.1 -p {self.redis_port} -c 50 -P 16 -n {count} -r 10000 -q"
+            output_of("redis-benchmark", *flags.split(), *REDIS[case])
+            return count
+        flags = f"--clients 8 --outstanding 8 --warm-up 0s --duration {2 * length}s --timeout 60s"
+        # Even a short run on a slow machine writes every key, so both have as many to remove.
+        flags += " --keys 1000 --json"
+        command = ["bench", case, "--connect", self.address, *flags.split()]
+        return int(json.loads(output_of(self.binary, *command).splitlines()[-1])["operations"])
+
+    def profile(self, case: str, length: int) -> tuple[int, int]:
+        """Returns the operations and the instructions of a run, and leaves its profile."""
+        output_of("callgrind_control", "--zero", self.process.pid)
+        operations = self.load(case, length)
+        output_of("callgrind_control", "--dump", self.process.pid)
+        (dump,) = self.directory.glob("callgrind.*")
+        total = re.search(r"^(?:summary|totals): (\d+)", dump.read_text(), re.MULTILINE)
+        if total is None:
+            sys.exit(f"{case}: the profile has no total")
+        dump.replace(self.directory / "profile")
+        return operations, int(total[1])
+
+    def instructions(self, case: str) -> int:
+        self.load(case, SHORT)
+        short, long = self.profile(case, SHORT), self.profile(case, LONG)
+        return round((long[1] - short[1]) / (long[0] - short[0]))
+
+
+@contextmanager
+def running(binary: Path) -> Iterator[Member]:
+    with tempfile.TemporaryDirectory() as name:
+        directory, (mesh_port, redis_port) = Path(name), free_ports(2)
+        address = f"tcp://127.0.0.1:{mesh_port}"
+        valgrind = "valgrind --quiet --tool=callgrind --fair-sched=yes --callgrind-out-file=callgrind"
+        serve = f"serve --id a --data-dir a --bind {address} --redis 127.0.0.1:{redis_port}"
+        settings = "--log-groups 1 --busy-poll 0s --election-timeout 10s"
+        command = [*valgrind.split(), str(binary), *serve.split(), *settings.split()]
+        with (directory / "log").open("w") as log:
+            process = subprocess.Popen(command, cwd=directory, stdout=log, stderr=log)
+        try:
+            member = Member(binary, directory, process, address, redis_port)
+            deadline = time.monotonic() + START_SECONDS
+            while not member.is_ready():
+                if process.poll() is not None or time.monotonic() > deadline:
+                    sys.exit(f"the member did not start:\n{(directory / 'log').read_text()}")
+                time.sleep(1)
+            yield member
+        finally:
+            process.kill()
+            process.wait()
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("binary", type=Path, help="zmesh, built with the release profile")
+    parser.add_argument("--record", action="store_true", help=f"write the counts to {RECORD.name}")
+    parser.add_argument("--profiles", type=Path, help="directory for a callgrind file per case")
+    arguments = parser.parse_args()
+    recorded: dict[str, int] = {} if arguments.record else json.loads(RECORD.read_text())
+    counts: dict[str, int] = {}
+    with running(arguments.binary.resolve()) as member:
+        for case in [*REDIS, *NATIVE]:
+            counts[case] = member.instructions(case)
+            change = f"{counts[case] / recorded[case] - 1:+6.0%}" if case in recorded else ""
+            print(f"{case:12}{counts[case]:8,} {change}", flush=True)
+            if arguments.profiles:
+                arguments.profiles.mkdir(parents=True, exist_ok=True)
+                copy = arguments.profiles / case.replace(" ", "-")
+                shutil.copy(member.directory / "profile", copy)
+    if arguments.record:
+        RECORD.write_text(json.dumps(counts, indent=2) + "\n")
+    risen = [case for case, count in recorded.items() if counts[case] >= count * (1 + RISE_MAX)]
+    if risen:
+        sys.exit(f"risen by {RISE_MAX:.0%} or more: {', '.join(risen)}; see --profiles")
+
+
+if __name__ == "__main__":
+    main()
