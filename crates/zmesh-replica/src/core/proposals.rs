@@ -218,15 +218,25 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     }
 
     /// Proposes one entry for each operation and returns their indexes, or rejects them all.
-    /// Prepared operations keep their command, in case they turn out stale.
+    /// Prepared operations keep their command, in case they turn out stale, and their entries follow
+    /// those with their [parts](Machine::split).
     fn propose_operations(
         &mut self,
         operations: Vec<OpenOperation<T>>,
         entries: Vec<Bytes>,
         are_prepared: bool,
     ) -> Option<RangeInclusive<u64>> {
+        let parts = (entries.len() - operations.len()) as u64;
         match self.consensus.propose(entries) {
+            // A proposal of any size is accepted while nothing else is uncommitted, as in the
+            // exclusive round that this leads to.
+            Err(ProposeError::Full) if parts > 0 => {
+                operations.into_iter().for_each(|it| self.proposals.preparing.repeat(it));
+                self.has_more = true;
+                None
+            }
             Ok((first, term)) => {
+                let first = first + parts;
                 let indexes = first..=first + operations.len() as u64 - 1;
                 for (index, mut operation) in (first..).zip(operations) {
                     if !are_prepared {

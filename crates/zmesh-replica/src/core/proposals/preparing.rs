@@ -210,7 +210,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             self.proposals.preparing.pause_end =
                 Some(now + now.saturating_since(started) / PAUSE_DIVISOR);
         }
-        let (mut operations, mut entries) = (Vec::new(), Vec::new());
+        let (mut operations, mut entries, mut parts) = (Vec::new(), Vec::new(), Vec::new());
         for (operation, attempt) in attempted.into_iter().zip(attempts) {
             match attempt {
                 Attempt::Interrupted => self.proposals.preparing.slow.push_back(operation),
@@ -219,9 +219,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
                     self.proposals.bytes -= operation.size;
                 }
                 Attempt::Prepared(mut command) => {
-                    if command.len() > self.options.command_bytes_max && !self.space.is_full() {
-                        // Without its parts, the command turns out stale.
-                        let _may_be_lost = self.consensus.propose(self.machine.split(&mut command));
+                    if command.len() > self.options.command_bytes_max {
+                        parts.extend(self.machine.split(&mut command));
                     }
                     // With the time of the round, no key expires between preparing and applying.
                     entries.push(Stamp { time, step: None }.attach(&command));
@@ -232,7 +231,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         if self.space.is_full() {
             operations.into_iter().for_each(|it| self.reject(it, ReplicaError::NoSpace));
         } else if !operations.is_empty()
-            && let Some(indexes) = self.propose_operations(operations, entries, true)
+            && let Some(indexes) =
+                self.propose_operations(operations, [parts, entries].concat(), true)
         {
             self.proposals.preparing.awaited = (term, *indexes.end());
             self.proposed_ttl(*indexes.end());
