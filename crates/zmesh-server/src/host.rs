@@ -23,6 +23,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use zmesh_base::account::StatePlan;
 use zmesh_base::watch;
 use zmesh_node::__private::spawn_leader_task;
 use zmesh_node::__private::state_account;
@@ -238,7 +239,8 @@ impl Host {
                 Service::Store => {
                     let policy = policy.clone();
                     let observer = move |table| drop(policy.send_replace(table));
-                    let machine = KvMachine::within(node.budget()).observing_policy(observer);
+                    let machine = KvMachine::within(node.budget(), planned_store_bytes(node));
+                    let machine = machine.observing_policy(observer);
                     let store = Replica::try_start_on(disk, node, name, settings, machine)?;
                     // Set the label before any replica of the log announces itself.
                     node.set_system_label(GROUPS_LABEL, Some(log_groups.to_string()));
@@ -413,6 +415,11 @@ fn read_groups(disk: &dyn Disk, file: &Path) -> Result<u16, HostError> {
     number
         .filter(|number| *number <= GROUPS_MAX)
         .ok_or_else(|| HostError::Malformed { file: file.to_path_buf() })
+}
+
+/// The memory that a node announces for the store.
+fn planned_store_bytes(node: &Node) -> Option<u64> {
+    Some(StatePlan::parse(node.labels().get(StatePlan::LABEL)?)?.store)
 }
 
 /// Keeps the space allocated that the replicas need in order to shrink.

@@ -19,6 +19,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use zmesh_base::feature::Feature;
 
+use super::command::ceiling::Ceiling;
 use super::command::edit::{KvEdit, Step};
 use super::command::policy::PolicyTable;
 use super::command::replies::KvDone;
@@ -160,12 +161,14 @@ impl KvMachine {
         Self::default()
     }
 
-    /// An empty store whose scripts count against a node's budget.
+    /// An empty store whose scripts count against a node's budget, on a member that has planned
+    /// this many bytes for it.
     #[cfg_attr(not(feature = "lua"), expect(unused_variables, reason = "only scripts use it"))]
-    pub(crate) fn within(budget: &zmesh_base::memory::Budget) -> Self {
+    pub(crate) fn within(budget: &zmesh_base::memory::Budget, planned: Option<u64>) -> Self {
+        let ceiling = planned.map(|bytes| Ceiling { bytes, is_explicit: false });
         Self {
             #[cfg(feature = "lua")]
-            interpreter: Arc::new(redis::lua::Interpreter::within(budget.clone())),
+            interpreter: Arc::new(redis::lua::Interpreter::within(budget.clone(), ceiling)),
             ..Self::default()
         }
     }

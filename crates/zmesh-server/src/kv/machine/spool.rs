@@ -16,7 +16,7 @@ use bytes::Bytes;
 use zmesh_base::limit::SPOOL_TTL;
 
 use super::store::KeyStore;
-use crate::kv::command::VALUE_BYTES_MAX;
+use crate::kv::command::{Limits, VALUE_BYTES_MAX};
 use crate::replica::InvalidSnapshot;
 
 /// The size of the parts in which a batch or an outcome travels if it is larger than a message.
@@ -42,7 +42,11 @@ struct SpooledContent {
 
 /// The largest batch or outcome.
 pub(super) fn content_bytes_max(store: &KeyStore) -> usize {
-    usize::try_from(store.limits.bytes_max / 4).unwrap_or(usize::MAX / 4).max(REPLIES_BYTES_MAX)
+    content_bytes_within(store.limits)
+}
+
+pub(super) fn content_bytes_within(limits: Limits) -> usize {
+    usize::try_from(limits.bytes_max / 4).unwrap_or(usize::MAX / 4).max(REPLIES_BYTES_MAX)
 }
 
 impl Spool {

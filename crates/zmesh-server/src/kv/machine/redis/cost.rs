@@ -66,7 +66,7 @@ pub fn may_be_slow(words: &[Bytes]) -> bool {
 fn calls_of(words: Vec<Bytes>) -> Vec<Vec<Bytes>> {
     let [name, record] = &words[..] else { return vec![words] };
     match (name == RECORD).then(|| ScriptRecord::decode(record.clone())) {
-        Some(Ok(record)) => record.calls.into_iter().map(|(words, _)| words).collect(),
+        Some(Ok(record)) => record.calls().map(|(words, _)| words).collect(),
         Some(Err(_)) | None => vec![words],
     }
 }

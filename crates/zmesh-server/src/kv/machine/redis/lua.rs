@@ -28,6 +28,7 @@ use zmesh_lua as _;
 
 use super::reply::{Answer, Error, require};
 use super::script_cache::{NO_SCRIPT, name_of};
+use crate::kv::command::ceiling::Ceiling;
 pub(super) use limits::{INTERRUPTED, ScriptLimits, Stopwatch, is_limit};
 use limits::{ScriptRun, Switch, run_of};
 use random::Rand48;
@@ -54,6 +55,8 @@ pub(in crate::kv::machine) struct Interpreter {
     state: Mutex<Option<LuaState>>,
     switch: Arc<Switch>,
     budget: Option<Budget>,
+    /// What this member can hold, if that is known.
+    pub(in crate::kv::machine) ceiling: Option<Ceiling>,
 }
 
 struct LuaState {
@@ -88,8 +91,8 @@ pub(super) struct Invocation<'a> {
 
 impl Interpreter {
     /// Creates an interpreter whose running script counts against a budget.
-    pub(in crate::kv::machine) fn within(budget: Budget) -> Self {
-        Self { budget: Some(budget), ..Self::default() }
+    pub(in crate::kv::machine) fn within(budget: Budget, ceiling: Option<Ceiling>) -> Self {
+        Self { budget: Some(budget), ceiling, ..Self::default() }
     }
 
     /// Ends the running script. Returns whether there is one.

@@ -24,7 +24,7 @@ use super::commands::{Command, RECORD};
 use super::db::Db;
 use super::reply::{Answer, Error, Reply, require};
 use super::script_cache as cache;
-use crate::codec::{Encoding, List, Malformed, Reader, Value};
+use crate::codec::{Encoding, Malformed, Reader};
 
 pub const NOT_BUSY: Error = Error::new("NOTBUSY No scripts in execution right now.");
 const FLUSH_TOO_LARGE: Error =
@@ -59,14 +59,14 @@ pub(in crate::kv::machine) enum ScriptMode {
 }
 
 /// What a script did.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(in crate::kv::machine) struct ScriptRecord {
     /// The script's reply, in RESP. It is empty if the script has to wait for memory.
     pub(in crate::kv::machine) reply: Bytes,
     /// The script to add to the cache.
     cached: Option<cache::CachedScript>,
-    /// The commands, each with the [`digest`] of its reply.
-    pub(in crate::kv::machine) calls: Vec<(Vec<Bytes>, Bytes)>,
+    /// The encoded calls. Decoded, they would take several times the memory.
+    calls: Bytes,
 }
 
 impl Scripting {
@@ -94,24 +94,24 @@ impl Scripting {
 
     /// Repeats what a script did.
     fn replay(&mut self, db: &mut Db<'_>, record: &Bytes) -> Answer {
-        let ScriptRecord { reply, cached, calls } =
-            ScriptRecord::decode(record.clone()).map_err(|_| STALE)?;
-        let mut session = ScriptCalls::begin(db);
+        let record = ScriptRecord::decode(record.clone()).map_err(|_| STALE)?;
+        let (mut session, mut published) = (ScriptCalls::begin(db), Vec::new());
         let is_same = !self.is_stale
-            && cached.is_none_or(|script| cache::insert(db, &script).is_ok())
-            && calls.iter().all(|(words, expected)| {
-                let reply = session.call(db, words);
-                reply.is_ok_and(|reply| digest(&encoded(&reply, false)) == *expected)
+            && record.cached.as_ref().is_none_or(|script| cache::insert(db, script).is_ok())
+            && record.calls().all(|(words, expected)| {
+                let reply = session.call(db, &words);
+                let name = (words.len() == 3).then(|| Args::new(&words).name());
+                if name.is_some_and(|name| matches!(name.as_str(), "publish" | "spublish")) {
+                    published.push(words);
+                }
+                reply.is_ok_and(|reply| digest(&encoded(&reply, false)) == expected)
             });
         session.end(db);
         self.is_stale = !is_same;
         require(is_same, STALE)?;
-        db.awaits_memory = reply.is_empty();
-        let calls = calls.into_iter().map(|(words, _)| words);
-        self.published.extend(calls.filter(|words| {
-            words.len() == 3 && matches!(Args::new(words).name().as_str(), "publish" | "spublish")
-        }));
-        Ok(Reply::Encoded(reply))
+        db.awaits_memory = record.reply.is_empty();
+        self.published.append(&mut published);
+        Ok(Reply::Encoded(record.reply))
     }
 
     /// Whether a pipeline should start no further command.
@@ -132,8 +132,18 @@ impl ScriptRecord {
         } else {
             None
         };
-        let calls = List::<(Words, Value)>::read(&mut input)?;
+        let (count, calls) = (input.u32()?, input.clone());
+        for _ in 0..count {
+            // The words, and then the digest.
+            (0..=input.u32()?).try_for_each(|_| input.value().map(drop))?;
+        }
         input.end().map(|()| Self { reply, cached, calls })
+    }
+
+    /// The commands, each with the [`digest`] of its reply.
+    pub(in crate::kv::machine) fn calls(&self) -> impl Iterator<Item = (Vec<Bytes>, Bytes)> {
+        let mut input = self.calls.clone();
+        std::iter::from_fn(move || Some((Words::read(&mut input).ok()?, input.value().ok()?)))
     }
 }
 

@@ -9,7 +9,7 @@ use super::super::moment::Moment;
 use super::super::redis::batch::RedisBatch;
 use super::super::redis::scripts::recorder::{ROUND_TIME, ScriptRecorder};
 use super::super::redis::scripts::{ScriptMode, Scripting};
-use super::super::spool::{Spool, content_bytes_max};
+use super::super::spool::{Spool, content_bytes_within};
 use super::super::{KvMachine, redis};
 use crate::codec::{Feature, Row as _};
 use crate::kv::command::LogTime;
@@ -55,11 +55,11 @@ impl KvMachine {
                 Ok(StoreCommand::RunSpooledScripted(it)) => {
                     (copy.spooled_batch(it.id, it.seed).ok(), copy.spool.free_bytes(&copy.store, 0))
                 }
-                _ => (RedisBatch::decode(inner.slice(1..)).ok(), content_bytes_max(&copy.store)),
+                _ => (RedisBatch::decode(inner.slice(1..)).ok(), usize::MAX),
             };
             let Some(batch) = batch else { return Some(Attempt::Prepared(command.clone())) };
             let bytes_max = if batch.allows_spooling && copy.features().has(Feature::LargeRedis) {
-                spool_bytes.max(bytes_max)
+                spool_bytes.min(copy.record_bytes_max()).max(bytes_max)
             } else {
                 bytes_max
             };
@@ -109,6 +109,13 @@ impl KvMachine {
             recorder.rewrite(&mut batch.commands);
         }
         Some((drafted, batch))
+    }
+
+    /// The store of a new cluster gets its ceiling a moment after its first commands. Until then, this
+    /// member's own keeps a script from filling its memory.
+    fn record_bytes_max(&self) -> usize {
+        let own = self.interpreter.ceiling.filter(|_| self.store.ceiling.is_none());
+        content_bytes_within(own.map_or(self.store.limits, |it| it.fit(self.store.limits)))
     }
 
     fn commit_copy(&mut self, drafted: Drafted) {

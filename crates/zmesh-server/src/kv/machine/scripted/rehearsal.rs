@@ -31,7 +31,8 @@ pub fn rehearse(batch: RedisBatch) -> Answer<Rehearsal> {
     let record = prepared.and_then(|(_, batch)| batch.commands.last()?.get(1).cloned());
     let record = super::super::redis::scripts::ScriptRecord::decode(record.unwrap_or_default());
     let record = record.map_err(|_| "ERR the script's keys are too large (nothing was done)")?;
-    Ok(Rehearsal { reply: record.reply, calls: record.calls.into_iter().map(|it| it.0).collect() })
+    let calls = record.calls().map(|(words, _)| words).collect();
+    Ok(Rehearsal { reply: record.reply, calls })
 }
 
 /// Fails, because this build has no Lua.

@@ -328,7 +328,8 @@ fn script_takes_its_memory_from_the_budget_and_returns_it() {
     use zmesh_base::memory::{Budget, Priority};
     const GROW: &str = "local t = {} for i = 1, 300000 do t[i] = i end return #t";
     let budget = Budget::new(64 << 20);
-    let mut world = World { machine: Sessions::new(KvMachine::within(&budget)), ..World::new() };
+    let mut world =
+        World { machine: Sessions::new(KvMachine::within(&budget, None)), ..World::new() };
     world.apply(&Bytes::new());
     let all = || budget.try_reserve(budget.largest(Priority::Reply), Priority::Reply).unwrap();
     let taken = all();
@@ -352,4 +353,20 @@ fn script_takes_its_memory_from_the_budget_and_returns_it() {
     drop(taken);
     assert_eq!(world.eval(GROW), ":300000");
     drop(all());
+}
+
+#[test]
+fn script_fits_into_the_member_before_the_store_has_its_ceiling() {
+    const FILL: &str = "for i = 1, 20 do redis.call('set', 'k', string.rep('x', 5e5)) end return 1";
+    let budget = zmesh_base::memory::Budget::new(256 << 20);
+    let commands = vec![Vec::from(["eval", FILL, "0"].map(Bytes::from))];
+    let batch = RedisBatch { commands, allows_spooling: true, ..RedisBatch::default() };
+    for (planned, expected) in [(None, ":1"), (Some(20 << 20), "-ERR the script's commands")] {
+        let machine = Sessions::new(KvMachine::within(&budget, planned));
+        let mut world = World { machine, ..World::new() };
+        world.apply(&Bytes::new());
+        let submission = Submission::Once { command: batch.encode_scripted() }.encode();
+        let reply = world.reply(&world.prepare(&submission));
+        assert!(reply.starts_with(expected), "{reply}");
+    }
 }

@@ -18,7 +18,7 @@ use super::super::lua::{
 use super::super::reply::{Answer, Error, Reply, require};
 use super::super::restricted::check_call;
 use super::super::script_cache::{self as cache, NO_SCRIPT, name_of};
-use super::{ScriptCalls, ScriptRecord, digest, encoded, needs_lua};
+use super::{ScriptCalls, digest, encoded, needs_lua};
 use crate::codec::Writer;
 use crate::kv::machine::draft::DraftLimit;
 
@@ -70,11 +70,19 @@ pub(in crate::kv::machine) struct ScriptRecorder {
 struct Recording<'a, 'b> {
     db: &'a mut Db<'b>,
     session: ScriptCalls,
-    record: ScriptRecord,
+    record: RecordWriter,
     /// The size by which the record may still grow.
     bytes_left: usize,
     too_large: Error,
     was_limited: bool,
+}
+
+/// A [record](super::ScriptRecord) without its reply.
+#[derive(Default)]
+struct RecordWriter {
+    cached: Option<cache::CachedScript>,
+    count: u32,
+    calls: BytesMut,
 }
 
 impl ScriptRecorder {
@@ -115,18 +123,17 @@ impl ScriptRecorder {
         let (record, was_limited) = Default::default();
         let mut recording = Recording { db, session, record, bytes_left, too_large, was_limited };
         let reply = recording.run(self, args);
-        let Recording { db, session, mut record, was_limited, .. } = recording;
+        let Recording { db, session, record, was_limited, .. } = recording;
         db.awaits_memory = self.allows_spooling && reply == Err(Error::NO_BUDGET);
         let reply = if db.awaits_memory { Ok(Bytes::new()) } else { reply };
         self.was_limited |= was_limited || reply.as_ref().is_err_and(is_limit);
         session.end(db);
         self.is_interrupted = reply.as_ref().is_err_and(|error| *error == INTERRUPTED);
-        record.reply = reply.unwrap_or_else(|error| encoded(&error.into(), false));
-        let bytes = record.encode();
-        record.calls.clear();
+        let reply = reply.unwrap_or_else(|error| encoded(&error.into(), false));
+        let bytes = record.finish(&reply);
         self.bytes += bytes.len();
         self.records.push(bytes);
-        Reply::Encoded(record.reply)
+        Reply::Encoded(reply)
     }
 
     pub(super) fn has_done_enough(&self) -> bool {
@@ -191,7 +198,7 @@ impl Recording<'_, '_> {
             limits: ScriptLimits::of(&self.db.draft),
         };
         self.atomically(|this| {
-            let mut call = |words, is_resp3| this.call(words, is_resp3, may_write);
+            let mut call = |words: Vec<Bytes>, is_resp3| this.call(&words, is_resp3, may_write);
             let reply = interpreter.run(&script, &invocation, &mut call)?;
             this.spend(reply.len()).map(|()| reply)
         })
@@ -230,24 +237,26 @@ impl Recording<'_, '_> {
             let limit = self.db.draft.limit().or_else(|| self.db.draft.exhausted());
             self.was_limited |= matches!(limit, Some(DraftLimit::Memory | DraftLimit::Work));
             self.db.draft.restore(savepoint);
-            self.record.calls.clear();
+            (self.record.count, self.record.calls) = Default::default();
             (self.db.seed, self.bytes_left) = (seed, bytes_left);
         })
     }
 
     /// Runs a command of the script, and returns its reply in RESP. `Err` ends the script.
-    fn call(&mut self, words: Vec<Bytes>, is_resp3: bool, may_write: bool) -> Answer<Bytes> {
-        if let Err(refusal) = admit(&words, may_write) {
+    fn call(&mut self, words: &[Bytes], is_resp3: bool, may_write: bool) -> Answer<Bytes> {
+        if let Err(refusal) = admit(words, may_write) {
             return Ok(encoded(&refusal.into(), false));
         }
         if let Some(restriction) = self.db.draft.restriction {
-            check_call(restriction, &words)?;
+            check_call(restriction, words)?;
         }
-        let reply = self.session.call(self.db, &words)?;
+        let reply = self.session.call(self.db, words)?;
         let resp2 = encoded(&reply, false);
         let digest = digest(&resp2);
-        self.spend(batch::size(&words) + size_of::<u32>() + digest.len())?;
-        self.record.calls.push((words, digest));
+        self.spend(batch::size(words) + size_of::<u32>() + digest.len())?;
+        self.record.count += 1;
+        batch::put_words(&mut self.record.calls, words);
+        self.record.calls.put_value(&digest);
         Ok(if is_resp3 { encoded(&reply, true) } else { resp2 })
     }
 
@@ -259,19 +268,17 @@ impl Recording<'_, '_> {
     }
 }
 
-impl ScriptRecord {
-    fn encode(&self) -> Bytes {
-        let mut out = BytesMut::new();
-        out.put_value(&self.reply);
+impl RecordWriter {
+    fn finish(self, reply: &[u8]) -> Bytes {
+        let mut out = BytesMut::with_capacity(OVERHEAD_BYTES + reply.len() + self.calls.len());
+        out.put_value(reply);
         out.put_u8(self.cached.is_some().into());
         if let Some(cache::CachedScript { is_loaded, source }) = &self.cached {
             out.put_u8((*is_loaded).into());
             out.put_value(source);
         }
-        out.put_list(&self.calls, |out, (words, digest)| {
-            batch::put_words(out, words);
-            out.put_value(digest);
-        });
+        out.put_u32_le(self.count);
+        out.put_slice(&self.calls);
         out.freeze()
     }
 }
