@@ -3,8 +3,10 @@
 //! Buffering a reply does not wait. A read that finds no memory is refused and can be repeated, but
 //! a write cannot, and what a pop has taken would be lost.
 
+use std::sync::OnceLock;
+
 use bytes::Bytes;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, Semaphore};
 use tokio::time::timeout;
 use zmesh_base::limit::SPOOL_TTL;
 
@@ -12,34 +14,41 @@ use crate::kv::redis::batch::{Outcome, PART_BYTES, RedisBatch};
 use crate::kv::redis::commands;
 use crate::memory::{Budget, Priority, SMALL_BYTES_MAX};
 
-/// The pops of a port, whose outcomes wait for memory in order of arrival.
+/// The writes of a port whose outcomes wait for memory, in order of arrival.
 #[derive(Default)]
-pub(super) struct PopQueue(Mutex<()>);
+pub(super) struct PopQueue {
+    turn: Mutex<()>,
+    /// The bytes that the waiting outcomes of other writes than pops may have.
+    others: OnceLock<Semaphore>,
+}
 
 impl PopQueue {
-    /// Keeps a pop from taking more out of the store while earlier ones wait.
+    /// Keeps pops, moves and scripts from taking more out of the store while earlier outcomes wait.
     pub(super) async fn take_turn(&self, batch: &RedisBatch) {
-        if self.0.try_lock().is_err() && takes(batch) {
-            drop(self.0.lock().await);
+        let may_take = |name: &str| is_pop(name) || name.contains("move") || name.contains("eval");
+        if self.turn.try_lock().is_err() && names(batch).any(may_take) {
+            drop(self.turn.lock().await);
         }
     }
 
-    /// Charges the outcome of a write. That of a pop waits as long as its client does, because the
-    /// store has held as much. Any other waits at the cost of requests.
+    /// Charges the outcome of a write, and waits for that as long as its client does.
+    ///
+    /// The waiting outcomes of pops need no limit, because the store has held as much. A script may
+    /// be a pop too, or one of many that return the same value, so those have about the store's size.
     pub(super) async fn secure(
         &self,
         budget: &Budget,
         batch: &RedisBatch,
         outcome: Bytes,
     ) -> Bytes {
-        if takes(batch) {
-            let _turn = self.0.lock().await;
-            return charged(budget, outcome).await;
-        }
-        match budget.try_reserve(outcome.len(), Priority::Request) {
-            Ok(_meanwhile) => charged_in_time(budget, outcome).await,
-            Err(_) => outcome,
-        }
+        let bytes_max = (budget.limit() / 4 * 3).min(Semaphore::MAX_PERMITS);
+        let others = self.others.get_or_init(|| Semaphore::new(bytes_max));
+        let bytes = if names(batch).any(is_pop) { 0 } else { outcome.len() };
+        let Ok(_waiting) = others.try_acquire_many(u32::try_from(bytes).unwrap_or(u32::MAX)) else {
+            return outcome;
+        };
+        let _turn = self.turn.lock().await;
+        charged(budget, outcome).await
     }
 }
 
@@ -59,8 +68,11 @@ async fn charged(budget: &Budget, outcome: Bytes) -> Bytes {
     budget.share_in_turn(outcome.clone(), Priority::Reply).await.unwrap_or(outcome)
 }
 
-/// Whether a reply may be the only copy of data.
-fn takes(batch: &RedisBatch) -> bool {
-    let mut commands = batch.commands.iter().filter_map(|words| commands::named(words.first()?));
-    commands.any(|it| it.name.contains("pop") || matches!(it.name, "getdel" | "getset"))
+fn names(batch: &RedisBatch) -> impl Iterator<Item = &'static str> {
+    batch.commands.iter().filter_map(|words| Some(commands::named(words.first()?)?.name))
+}
+
+/// Whether the reply to a command is the only copy of what it has removed.
+fn is_pop(name: &str) -> bool {
+    name.contains("pop") || matches!(name, "getdel" | "getset")
 }
