@@ -164,7 +164,7 @@ impl Client {
         acks: Acks,
         deadline: Time,
     ) -> Option<Result<(NodeId, Applied), ClientError>> {
-        let id = identity.id();
+        let (id, mut full_since) = (identity.id(), None);
         let mut attempts =
             RetryState::numbered().of(Some(identity.cluster())).sending(command.len());
         loop {
@@ -198,14 +198,15 @@ impl Client {
                         continue;
                     }
                     Some(Outcome::Refused(SessionError::Full)) if self.has_time(deadline) => {
-                        if !identity.evict_lost() {
-                            // A full session admits its oldest command, unless it has just refused
-                            // it, as it does below feature level 4.
-                            tokio::select! {
-                                biased;
-                                () = self.pause(&mut attempts, deadline) => {}
-                                () = identity.until_oldest(), if lowest < id.serial => {}
-                            }
+                        let since = *full_since.get_or_insert_with(|| self.clock.now());
+                        if identity.evict_lost() {
+                            continue;
+                        }
+                        if lowest < id.serial {
+                            self.wait_behind(&identity, &mut attempts, since, deadline).await;
+                        } else {
+                            // Below feature level 4, a full session refuses its oldest command too.
+                            self.pause(&mut attempts, deadline).await;
                         }
                         continue;
                     }
@@ -227,6 +228,30 @@ impl Client {
                 identity.settle();
             }
             return Some(Err(error));
+        }
+    }
+
+    /// Waits until a command is the oldest, which a full session admits, or until it should try anyway.
+    ///
+    /// A refused attempt costs a log entry, and that of a script runs the script. So the pause grows
+    /// with the time `since` the first refusal; otherwise the attempts of many would delay the oldest.
+    async fn wait_behind(
+        &self,
+        identity: &CommandIdentity,
+        attempts: &mut RetryState,
+        since: Time,
+        deadline: Time,
+    ) {
+        let backoff = async {
+            self.pause(attempts, deadline).await;
+            let now = self.clock.now();
+            let longer = now.saturating_since(since).min(deadline.saturating_since(now) / 4);
+            self.until(now + longer, std::future::pending::<()>()).await;
+        };
+        tokio::select! {
+            biased;
+            () = backoff => {}
+            () = identity.until_oldest() => {}
         }
     }
 
