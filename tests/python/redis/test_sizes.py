@@ -7,6 +7,7 @@ import itertools
 import json
 import re
 import socket
+import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -82,25 +83,78 @@ def test_concurrent_large_pops_wait_for_memory(tmp_path: Path) -> None:
             assert sorted(itertools.chain.from_iterable(pops)) == jobs
 
 
-def test_slow_consumers_lose_no_job(tmp_path: Path) -> None:
-    """Their unsent replies need more than the port's memory for replies."""
-    jobs = [b"%06d" % it * 1_000_000 for it in range(12)]
+def test_many_scripts_with_large_replies_finish(tmp_path: Path) -> None:
+    """Their port's session keeps one such reply at a time."""
+    jobs = [b"%06d" % it * 100_000 for it in range(200)]
     with Cluster(tmp_path, ["n1"], f"--memory-max={MEBIBYTES}MiB") as cluster:
-        client = Redis("127.0.0.1", cluster.ports["n1"], socket_timeout=120)
+        client = Redis("127.0.0.1", cluster.ports["n1"], socket_timeout=120, retry=Retry(NoBackoff(), 0))
         for job in jobs:
             client.rpush("q", job)
-        consumers = [socket.create_connection(("127.0.0.1", cluster.ports["n1"]), 120) for _ in jobs]
-        for consumer in consumers:
-            consumer.sendall(b"LPOP q\r\n")
-        until(lambda: client.llen("q") <= len(jobs) // 3)
+        with ThreadPoolExecutor(len(jobs)) as pool:
+            assert sorted(pool.map(lambda _: client.eval("return redis.call('LPOP', 'q')", 0), jobs)) == jobs
+
+
+def test_slow_consumers_lose_no_job(tmp_path: Path) -> None:
+    """Their unsent replies need more than the port's memory for replies."""
+    script = b"""EVAL "return redis.call('LPOP', 'q')" 0\r\n"""
+    large = [b"%06d" % it * 1_000_000 for it in range(6)]
+    small = [b"%06d" % it * 150_000 for it in range(6, 46)]
+    with Cluster(tmp_path, ["n1"], f"--memory-max={MEBIBYTES}MiB", "--memory-messages=80MiB") as cluster:
+        client = Redis("127.0.0.1", cluster.ports["n1"], socket_timeout=120)
+        consumers: list[socket.socket] = []
+        for jobs, pop in [(large, b"LPOP q\r\n"), (small, script)]:
+            for job in jobs:
+                client.rpush("q", job)
+            for _ in jobs:
+                consumers.append(consumer := socket.socket())
+                consumer.settimeout(120)
+                consumer.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65_536)
+                consumer.connect(("127.0.0.1", cluster.ports["n1"]))
+                consumer.sendall(pop)
+            # The consumers are slow.
+            time.sleep(len(jobs) / 4)
 
         def receive(consumer: socket.socket) -> bytes:
             with consumer, consumer.makefile("rb") as replies:
-                assert replies.readline() == b"$6000000\r\n"
-                return replies.read(6_000_000)
+                header = replies.readline()
+                assert header.startswith(b"$"), header
+                return replies.read(int(header[1:]))
 
-        with ThreadPoolExecutor(len(jobs)) as pool:
-            assert sorted(pool.map(receive, consumers)) == jobs
+        with ThreadPoolExecutor(len(consumers)) as pool:
+            assert sorted(pool.map(receive, consumers)) == large + small
+
+
+@pytest.mark.parametrize("members", [["n1"], ["n1", "n2", "n3"]], ids=len)
+def test_script_writes_more_than_may_be_uncommitted(tmp_path: Path, members: list[str]) -> None:
+    fill = "local v = string.rep('x', 1000) for i = 1, 30000 do redis.call('SET', 'k' .. i, v) end"
+    with Cluster(tmp_path, members, f"--memory-max={MEBIBYTES}MiB") as cluster:
+        client = Redis("127.0.0.1", cluster.ports["n1"], socket_timeout=120, retry=Retry(NoBackoff(), 0))
+        with ThreadPoolExecutor() as pool:
+            script, writes = pool.submit(client.eval, fill, 0), 0
+            while not script.done():
+                writes += 1
+                assert client.incr("writes") == writes
+            script.result()
+        assert client.exists("k1", "k30000") == 2
+
+
+def test_script_moves_a_backlog_within_memory(tmp_path: Path) -> None:
+    move = """for _, id in ipairs(redis.call('ZRANGE', 'delayed', 0, -1)) do
+        redis.call('ZREM', 'delayed', id)
+        redis.call('LPUSH', 'wait', id)
+        redis.call('HSET', 'job:' .. id, 'delay', 0, 'state', 'waiting')
+    end"""
+    with Cluster(tmp_path, ["n1"], f"--memory-max={MEBIBYTES}MiB") as cluster:
+        client = Redis("127.0.0.1", cluster.ports["n1"], socket_timeout=120, retry=Retry(NoBackoff(), 0))
+        for start in range(0, 100_000, STEP):
+            pipeline = client.pipeline(transaction=False)
+            for it in range(start, start + STEP):
+                pipeline.hset(f"job:{it}", mapping={"name": "mail", "data": "x" * 105, "delay": 5, "ts": it})
+            pipeline.zadd("delayed", {str(it): it * 7_919 % 100_000 for it in range(start, start + STEP)})
+            pipeline.execute()
+        client.eval(move, 0)
+        assert (client.llen("wait"), client.zcard("delayed")) == (100_000, 0)
+        assert peak_mebibytes(cluster) < MEBIBYTES
 
 
 def test_work_of_short_commands_makes_a_snapshot_due(tmp_path: Path) -> None:
