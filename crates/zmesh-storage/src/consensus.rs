@@ -589,6 +589,7 @@ impl<L: Log> Consensus<L> {
             return Ok((self.last_index() + 1, self.term()));
         }
         let first = self.last_index() + 1;
+        self.correct_uncommitted_size();
         let mut message = Message::default();
         message.set_msg_type(MessageType::MsgPropose);
         message.from = self.raft_id;
@@ -596,6 +597,16 @@ impl<L: Log> Consensus<L> {
         let result = self.node.raft.step(message);
         self.after_call();
         result.map(|()| (first, self.term())).map_err(|_| ProposeError::Full)
+    }
+
+    /// The `raft` crate accepts a proposal of any size if its count of uncommitted bytes is 0. But it
+    /// never subtracts the protobuf form of a membership entry, because the log does not store that.
+    fn correct_uncommitted_size(&mut self) {
+        let raft = &mut self.node.raft;
+        if raft.uncommitted_size() > 0 && raft.raft_log.applied == raft.raft_log.last_index() {
+            let data = vec![0; raft.uncommitted_size()].into();
+            raft.reduce_uncommitted_size(&[Entry { index: u64::MAX, data, ..Entry::default() }]);
+        }
     }
 
     fn post(&mut self, messages: Vec<Message>) {

@@ -138,3 +138,16 @@ fn queued_writes_are_merged() {
         Persist { number: 6, hard_state: hard_state(3), entries: vec![entry(5, 2), entry(6, 3)] };
     assert_eq!(first, expected);
 }
+
+#[test]
+fn proposal_beyond_the_limit_is_accepted_only_while_nothing_is_uncommitted() {
+    let mut group = Group::new(3, 3);
+    let leader = group.elect();
+    group.at(leader).consensus.propose_level(2).unwrap();
+    group.pass(Duration::from_millis(200));
+    let mebibytes = usize::try_from(Options::default().uncommitted_bytes_max >> 20).unwrap();
+    let large = vec![Bytes::from(vec![0; 1 << 20]); mebibytes + 1];
+    let consensus = &mut group.at(leader).consensus;
+    consensus.propose(large.clone()).unwrap();
+    assert_eq!(consensus.propose(large), Err(ProposeError::Full));
+}
