@@ -379,8 +379,8 @@ impl<M: Machine + Send + 'static, N: NodeAccess> ReplicaDriver<'_, M, N> {
         }
         self.flush_outputs();
         self.begin_job();
-        self.begin_preparation();
         self.begin_slow_work();
+        self.begin_preparation();
         if self.core.may_leave() {
             for resigned in self.resigning.drain(..) {
                 // The caller may have stopped waiting.

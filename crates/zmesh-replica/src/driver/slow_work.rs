@@ -1,7 +1,8 @@
 //! Shell: Runs slow commands, slow reads and preparations on other threads.
 //!
 //! Each kind always gets the same thread. glibc keeps freed memory for the thread that allocated
-//! it, so on a pool, every thread would in time hold the memory of the largest job.
+//! it, so on a pool, every thread would in time hold the memory of the largest job. For the same
+//! reason, a prepared command is applied by the thread that has prepared it.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::mpsc;
@@ -20,9 +21,11 @@ use crate::time::Clock;
 /// The threads of one replica.
 #[derive(Debug, Default)]
 pub(super) struct SlowThreads {
-    commands: SlowThread,
+    /// For preparations and commands.
+    writes: SlowThread,
+    /// For commands during a preparation, which may run until it is killed.
+    spare: SlowThread,
     reads: SlowThread,
-    preparations: SlowThread,
 }
 
 /// A thread that starts with its first job, and ends when this is dropped.
@@ -55,7 +58,7 @@ impl<M: Machine + Send + 'static, N: NodeAccess> ReplicaDriver<'_, M, N> {
         let (blocks, clock) = (self.store.files().blocks(), self.shared.clock);
         if let Some(command) = self.core.take_slow_command() {
             let work = move || timed(clock, || command.run());
-            self.slow_command = Some(self.threads.commands.run(blocks, work));
+            self.slow_command = Some(self.command_thread().run(blocks, work));
         }
         if let Some(read) = self.core.take_slow_read() {
             let work = move || timed(clock, || read.run());
@@ -67,14 +70,19 @@ impl<M: Machine + Send + 'static, N: NodeAccess> ReplicaDriver<'_, M, N> {
     pub(super) fn begin_preparation(&mut self) {
         if let Some(preparation) = self.core.take_preparation() {
             let blocks = self.store.files().blocks();
-            self.preparation = Some(self.threads.preparations.run(blocks, || preparation.run()));
+            self.preparation = Some(self.threads.writes.run(blocks, || preparation.run()));
         }
     }
 
     pub(super) fn switch_to_fork(&mut self, done: (SlowCommand<M>, Duration)) {
         let former = self.core.slow_command_done(done.0, done.1);
         // It holds the last reference to whatever the command has deleted.
-        drop(self.threads.commands.run(self.store.files().blocks(), || drop(former)));
+        let blocks = self.store.files().blocks();
+        drop(self.command_thread().run(blocks, || drop(former)));
+    }
+
+    fn command_thread(&mut self) -> &mut SlowThread {
+        if self.preparation.is_some() { &mut self.threads.spare } else { &mut self.threads.writes }
     }
 }
 
