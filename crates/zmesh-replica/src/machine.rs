@@ -161,6 +161,12 @@ pub trait Machine {
         Box::new(|command, _| Some(Attempt::Prepared(command.clone())))
     }
 
+    /// The response to a command that the current state refuses before it runs. The leader sends
+    /// that instead of preparing the command in vain.
+    fn refusal(&self, _command: &Bytes) -> Option<Bytes> {
+        None
+    }
+
     /// Replaces a prepared command that is too large for one entry with a short one. Returns the
     /// commands that must precede that.
     fn split(&self, _prepared: &mut Bytes) -> Vec<Bytes> {

@@ -312,12 +312,9 @@ impl<M: Machine> Sessions<M> {
                 Err(SessionError::Mismatch)
             };
         }
-        let limits = self.limits;
-        let is_full =
-            session.kept.len() >= limits.results || session.kept_bytes >= limits.result_bytes;
         // The client can acknowledge nothing until its oldest command completes.
         let is_oldest = effects.has(Feature::OldestCommandAdmission) && id.serial == session.lowest;
-        if is_full && !is_oldest {
+        if session.is_full(lowest, &self.limits) && !is_oldest {
             return Err(SessionError::Full);
         }
         let response = self.apply_inner(index, command, effects);

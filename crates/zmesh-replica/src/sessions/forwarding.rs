@@ -199,6 +199,15 @@ impl<M: Machine> Machine for Sessions<M> {
         })
     }
 
+    fn refusal(&self, submission: &Bytes) -> Option<Bytes> {
+        let (owner, submission) = owner::split(submission);
+        let (id, lowest, _) = submission::numbered(submission)?;
+        let session = self.session(id.session, owner.unwrap_or(0))?;
+        let is_refused =
+            id.serial > lowest.max(session.lowest) && session.is_full(lowest, &self.limits);
+        is_refused.then(|| Outcome::Refused(SessionError::Full).encode())
+    }
+
     fn split(&self, submission: &mut Bytes) -> Vec<Bytes> {
         let mut command = submission::command_of(submission).unwrap_or_default();
         let envelope = submission.slice(..submission.len() - command.len());

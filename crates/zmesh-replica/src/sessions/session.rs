@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::SessionLimits;
 use super::responses::{KeptResponse, ResponseCache};
 use crate::machine::Alarm;
 use crate::submission::Submission;
@@ -81,6 +82,16 @@ impl ClientSession {
             self.kept_bytes -= response.size();
             self.inline_bytes -= response.inline_bytes();
             responses.release(index, &response);
+        }
+    }
+
+    /// Whether it can keep no further response, once those below `lowest` are acknowledged.
+    #[inline]
+    pub(super) fn is_full(&self, lowest: u64, limits: &SessionLimits) -> bool {
+        let is_full = |count, bytes| count >= limits.results || bytes >= limits.result_bytes;
+        is_full(self.kept.len(), self.kept_bytes) && {
+            let freed = self.kept.range(..lowest).map(|(_, it)| it.response.size());
+            is_full(self.kept.len() - freed.clone().count(), self.kept_bytes - freed.sum::<usize>())
         }
     }
 

@@ -320,6 +320,20 @@ fn oldest_command_is_admitted_to_a_full_session_from_level_4() {
     }
 }
 
+#[test]
+fn refusal_predicts_whether_a_session_is_full() {
+    for (serial, lowest) in [(2, 1), (2, 2), (7, 1), (7, 3), (7, 4), (7, 7)] {
+        let mut world = World::new(small());
+        let session = world.open();
+        (3..=6).for_each(|serial| drop(world.add(session, serial, 1, 1)));
+        let refusal = world.sessions.refusal(&numbered(session, serial, lowest, &[1]));
+        let outcome = world.add(session, serial, lowest, 1);
+        let expected = matches!(outcome, Outcome::Refused(_)).then(|| outcome.encode());
+        assert_eq!(refusal, expected, "{serial} after {lowest}");
+        assert_eq!(refusal.is_some(), lowest < serial && lowest < 4);
+    }
+}
+
 /// The inner state machine's timer ids must not collide with those of sessions, and its timer
 /// commands must reach it.
 #[test]

@@ -233,8 +233,8 @@ impl Client {
 
     /// Waits until a command is the oldest, which a full session admits, or until it should try anyway.
     ///
-    /// A refused attempt costs a log entry, and that of a script runs the script. So the pause grows
-    /// with the time `since` the first refusal; otherwise the attempts of many would delay the oldest.
+    /// The pause grows with the time `since` the first refusal, because the attempts of many would
+    /// delay the oldest.
     async fn wait_behind(
         &self,
         identity: &CommandIdentity,

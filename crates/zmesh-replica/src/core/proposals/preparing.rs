@@ -18,8 +18,10 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use super::Proposals;
-use crate::ack::Acks;
+use crate::ack::{self, AckLevel, Acks, Applied};
 use crate::consensus::Log;
 use crate::core::Core;
 use crate::core::operation::OpenOperation;
@@ -320,22 +322,34 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     /// Takes the next commands. A retry waits for the original, and then needs no preparation.
     fn choose_round(&mut self, queue: PreparationQueue) -> Vec<OpenOperation<T>> {
         let most = if queue == PreparationQueue::Slow { 1 } else { ROUND_MAX };
-        let queue = self.proposals.preparing.queue(queue);
         let (mut chosen, mut ids) = (Vec::new(), BTreeSet::new());
-        for operation in std::mem::take(queue) {
+        for operation in std::mem::take(self.proposals.preparing.queue(queue)) {
             if chosen.len() == most
                 || operation.is_abandoned()
                 || operation.id.is_some_and(|id| !ids.insert(id))
             {
-                queue.push_back(operation);
-            } else if self.machine.stage(&operation.bytes) == Stage::Unprepared {
-                chosen.push(operation);
-            } else {
+                self.proposals.preparing.queue(queue).push_back(operation);
+            } else if self.machine.stage(&operation.bytes) != Stage::Unprepared {
                 self.proposals.queued.push(operation);
                 self.has_more = true;
+            } else if let Some(response) = self.machine.refusal(&operation.bytes) {
+                self.refuse(operation, response);
+            } else {
+                chosen.push(operation);
             }
         }
         chosen
+    }
+
+    /// Answers a command with the state machine's refusal, without an entry.
+    fn refuse(&mut self, operation: OpenOperation<T>, response: Bytes) {
+        self.proposals.bytes -= operation.size;
+        self.has_more = true;
+        let Some(ticket) = operation.ticket else { return };
+        let (index, term) = (self.applier.index(), self.consensus.term());
+        let level = ack::held(AckLevel::Quorum, self.consensus.is_durable());
+        let applied = Applied { index, term, level, response };
+        self.acknowledge(applied, operation.acks, operation.deadline, ticket);
     }
 
     /// Proposes what was held back. Commands go first, because they may renew a lease.
