@@ -91,9 +91,8 @@ impl<M: Machine> Machine for Sessions<M> {
     }
 
     fn prefetch_commands(&self, commands: &mut dyn Iterator<Item = Bytes>) {
-        let mut inner = Vec::new();
-        commands.for_each(|entry| inner.extend(self.commands(&entry)));
-        self.inner.prefetch_commands(&mut inner.into_iter());
+        let mut inner = commands.flat_map(|entry| Vec::from_iter(self.commands(&entry)));
+        self.inner.prefetch_commands(&mut inner);
     }
 
     fn prefetch_queries(&self, queries: &mut dyn Iterator<Item = Bytes>) {

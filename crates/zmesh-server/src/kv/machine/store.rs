@@ -36,8 +36,9 @@ const FORGET_MAX: usize = 10_000;
 /// on after a third of these.
 const RECENT_CHANGES: usize = 12_288;
 
-/// The key count from which prefetching pays off. Smaller stores mostly fit in the CPU cache.
-const PREFETCH_FROM: usize = 4_096;
+/// The row count from which prefetching pays for its second lookup. Smaller stores mostly fit in
+/// the CPU's last cache.
+const PREFETCH_FROM: usize = 65_536;
 
 /// The current keys, their history and the size accounting.
 #[derive(Clone, Debug, Default)]
@@ -117,12 +118,14 @@ impl KeyStore {
 
     /// Prefetches the current versions of these keys into the CPU cache, unless the store is small.
     pub(super) fn prefetch(&self, keys: impl Iterator<Item: AsRef<[u8]>>) {
-        // Prefetching helps by overlapping the cache misses of several keys, so skip it for a
-        // single key.
-        if self.live.len() < PREFETCH_FROM || keys.size_hint().1.is_some_and(|most| most < 2) {
+        if self.live.len() < PREFETCH_FROM {
             return;
         }
         let keys = Vec::from_iter(keys);
+        // Prefetching helps by overlapping the cache misses of several keys.
+        if keys.len() < 2 {
+            return;
+        }
         let found = self.live.get_many::<[u8]>(keys.iter().map(|key| key.as_ref()));
         found.into_iter().flatten().for_each(|latest| latest.version.prefetch());
     }
