@@ -35,6 +35,7 @@ pub const NODE_ID_BYTES_MAX: usize = 64;
 pub struct NodeId(Arc<str>);
 
 impl Ord for NodeId {
+    #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
         // Most lookups use a clone of the stored key.
         if Arc::ptr_eq(&self.0, &other.0) { Ordering::Equal } else { self.0.cmp(&other.0) }

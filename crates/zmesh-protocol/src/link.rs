@@ -15,6 +15,7 @@ mod heartbeat;
 pub mod listener;
 #[doc(hidden)]
 pub mod rate;
+mod route_map;
 #[doc(hidden)]
 pub mod send_queue;
 #[doc(hidden)]

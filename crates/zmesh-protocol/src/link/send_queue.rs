@@ -7,13 +7,14 @@
 //!
 //! Pure.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::assembly::{Added, Assembly};
 use super::rate::Rate;
+use super::route_map::RouteMap;
 use super::tick_count::TickCount;
 use crate::id::{NodeId, RequestId};
 use crate::protocol::envelope::Kind;
@@ -245,9 +246,7 @@ impl SendQueue {
 /// The send queues of a node, served round-robin.
 #[derive(Debug, Default)]
 pub struct SendQueues {
-    // Looked up several times per message. A hash map would need a DoS-resistant hash, because
-    // unauthenticated peers choose the routing ids; a tree is faster than that.
-    queues: BTreeMap<Route, SendQueue>,
+    queues: RouteMap<SendQueue>,
     ready: VecDeque<Route>,
     /// Total bytes in all queues.
     queued_bytes: usize,
@@ -257,13 +256,13 @@ pub struct SendQueues {
 
 impl SendQueues {
     pub fn open(&mut self, route: Route) -> &mut SendQueue {
-        self.queues.entry(route).or_insert_with(SendQueue::new)
+        self.queues.get_or_insert_with(route, SendQueue::new)
     }
 
     /// Removes a link and returns its queued messages.
     pub fn close(&mut self, route: Route) -> VecDeque<Queued> {
         // Any entry for the route stays in `ready`; `next_frame` skips it.
-        let Some(link) = self.queues.remove(&route) else { return VecDeque::new() };
+        let Some(link) = self.queues.remove(route) else { return VecDeque::new() };
         self.queued_bytes -= link.queued_bytes;
         self.arriving_bytes -= link.assembly.bytes();
         link.queue
@@ -280,7 +279,7 @@ impl SendQueues {
         bytes_max: usize,
         limits: QueueLimits,
     ) -> Added {
-        let Some(link) = self.queues.get_mut(&route) else { return Added::Misplaced };
+        let Some(link) = self.queues.get_mut(route) else { return Added::Misplaced };
         let others = self.arriving_bytes - link.assembly.bytes();
         let fits = part.total <= bytes_max
             && (others == 0 || others + part.total <= limits.total_bytes_max);
@@ -292,12 +291,12 @@ impl SendQueues {
     /// Whether a heartbeat should be sent to a peer that is sending a large message. Returns `true`
     /// at most once per `after`.
     pub fn is_answer_due(&mut self, now: Time, route: Route, after: Duration) -> bool {
-        self.queues.get_mut(&route).is_some_and(|link| link.assembly.is_due(now, after))
+        self.queues.get_mut(route).is_some_and(|link| link.assembly.is_due(now, after))
     }
 
     /// Whether another message of `bytes` fits within both this route's limits and the total limit.
     pub fn has_capacity(&self, route: Route, bytes: usize, limits: QueueLimits) -> bool {
-        let Some(link) = self.queues.get(&route) else { return false };
+        let Some(link) = self.queues.get(route) else { return false };
         let all = self.queued_bytes;
         // When all queues are empty, a message of any size is accepted.
         link.has_capacity(bytes, limits) && (all == 0 || all + bytes <= limits.total_bytes_max)
@@ -312,17 +311,17 @@ impl SendQueues {
 
     #[inline]
     pub fn link(&mut self, route: Route) -> Option<&mut SendQueue> {
-        self.queues.get_mut(&route)
+        self.queues.get_mut(route)
     }
 
     #[inline]
     pub fn peek(&self, route: Route) -> Option<&SendQueue> {
-        self.queues.get(&route)
+        self.queues.get(route)
     }
 
     /// Appends a message to a queue. The caller has checked `has_capacity`.
     pub fn push(&mut self, route: Route, queued: Queued) {
-        let Some(link) = self.queues.get_mut(&route) else { return };
+        let Some(link) = self.queues.get_mut(route) else { return };
         self.queued_bytes += queued.message.len();
         link.count(&queued);
         link.tick_count.sent += u64::from(queued.is_tick());
@@ -337,7 +336,7 @@ impl SendQueues {
     /// [`sent`](Self::sent), [`blocked`](Self::blocked) or [`unsent`](Self::unsent).
     pub fn next_frame(&mut self) -> Option<Outbound> {
         while let Some(route) = self.ready.pop_front() {
-            let Some(link) = self.queues.get_mut(&route) else { continue };
+            let Some(link) = self.queues.get_mut(route) else { continue };
             link.listed = false;
             if link.blocked {
                 continue;
@@ -361,7 +360,7 @@ impl SendQueues {
 
     /// Records that the transport accepted a frame.
     pub fn sent(&mut self, outbound: &Outbound) {
-        let Some(link) = self.queues.get_mut(&outbound.route) else { return };
+        let Some(link) = self.queues.get_mut(outbound.route) else { return };
         let done = match outbound.content {
             OutboundContent::One { .. } => 0,
             OutboundContent::Many(count) => count,
@@ -377,7 +376,7 @@ impl SendQueues {
 
     /// Records that the transport is full. The frame's messages stay at the front of the queue.
     pub fn blocked(&mut self, outbound: Outbound) {
-        let Some(link) = self.queues.get_mut(&outbound.route) else { return };
+        let Some(link) = self.queues.get_mut(outbound.route) else { return };
         if let OutboundContent::One { request, kind } = outbound.content {
             self.queued_bytes += outbound.frame.len();
             link.push_front(Queued { message: outbound.frame, request, kind });
@@ -395,7 +394,7 @@ impl SendQueues {
             OutboundContent::Many(count) => self.lose(route, count),
             OutboundContent::Part { .. } => self.lose(route, 1),
         };
-        if let Some(link) = self.queues.get_mut(&route) {
+        if let Some(link) = self.queues.get_mut(route) {
             let ticks = lost.iter().filter(|queued| queued.is_tick()).count() as u64;
             link.tick_count.sent = link.tick_count.sent.saturating_sub(ticks);
         }
@@ -404,7 +403,7 @@ impl SendQueues {
     }
 
     fn lose(&mut self, route: Route, count: usize) -> Vec<Queued> {
-        let Some(link) = self.queues.get_mut(&route) else { return Vec::new() };
+        let Some(link) = self.queues.get_mut(route) else { return Vec::new() };
         link.part_offset = 0;
         let lost: Vec<Queued> = (0..count).filter_map(|_| link.pop()).collect();
         self.queued_bytes -= lost.iter().map(|queued| queued.message.len()).sum::<usize>();
@@ -413,7 +412,7 @@ impl SendQueues {
 
     /// Adds a route to `ready` if it has something to send.
     fn list(&mut self, route: Route) {
-        let Some(link) = self.queues.get_mut(&route) else { return };
+        let Some(link) = self.queues.get_mut(route) else { return };
         if !link.queue.is_empty() && !link.blocked && !link.listed {
             link.listed = true;
             self.ready.push_back(route);
@@ -422,7 +421,7 @@ impl SendQueues {
 
     /// Unblocks a route whose transport may have capacity again.
     pub fn writable(&mut self, route: Route) {
-        let Some(link) = self.queues.get_mut(&route) else { return };
+        let Some(link) = self.queues.get_mut(route) else { return };
         link.blocked = false;
         self.list(route);
     }
@@ -430,7 +429,7 @@ impl SendQueues {
     /// Unblocks every route.
     #[doc(hidden)]
     pub fn all_writable(&mut self) {
-        let routes: Vec<Route> = self.queues.keys().copied().collect();
+        let routes: Vec<Route> = self.queues.keys().collect();
         routes.into_iter().for_each(|route| self.writable(route));
     }
 

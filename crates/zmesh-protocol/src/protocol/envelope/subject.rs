@@ -71,6 +71,7 @@ impl Subject {
     }
 
     #[doc(hidden)]
+    #[inline]
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
@@ -81,6 +82,7 @@ impl Subject {
     }
 
     /// Whether this is a system subject, which starts with `_`.
+    #[inline]
     pub fn is_system(&self) -> bool {
         self.0.first() == Some(&b'_')
     }
