@@ -1,4 +1,4 @@
-//! `zmesh serve --threads`: members whose Raft groups run on threads of their own.
+//! `zmesh serve --threads`: members whose log runs on threads of its own.
 
 use zmesh::kv::Kv;
 use zmesh::log::{Log, Record};

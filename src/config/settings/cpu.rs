@@ -9,11 +9,10 @@ settings! {
     #[command(next_help_heading = "CPU")]
     #[non_exhaustive]
     cpu: CpuSettings {
-        /// Number of threads for the links and the Raft groups [default: 1].
+        /// Number of threads for the links and the Raft groups [default: half of the cores].
         ///
-        /// The links use one thread and the Raft groups the others, at most one each. Ports and
-        /// disk writes always have threads of their own. Larger values raise the throughput if there
-        /// are idle cores. With 1, a single operation takes the least time and CPU.
+        /// The links and the store use one thread, and the log's Raft groups the others, at most one
+        /// each. Ports and disk writes always have threads of their own.
         #[arg(long, env = "ZMESH_THREADS", value_name = "COUNT")]
         threads: u16, where not_zero;
     }

@@ -1,4 +1,7 @@
-//! Shell: The threads on which a server runs its Raft groups, away from the node's links.
+//! Shell: The threads on which a server runs the log's Raft groups, away from the node's links.
+//!
+//! The store stays on the thread of the links: a read would pass between two threads four times,
+//! which costs more than its lookup.
 //!
 //! Each has a current-thread runtime. A shared multi-thread runtime would wake a second worker for
 //! most messages, and the node could not busy-poll on it.
@@ -26,24 +29,23 @@ pub struct RaftThreads {
 }
 
 impl RaftThreads {
-    /// Starts the threads beyond the first of `threads`, and assigns the node's future replicas to
-    /// them. `log_groups` is `None` if the node is no member.
+    /// Starts the threads beyond the first of `threads`, and assigns the node's future replicas of
+    /// the log to them. `log_groups` is `None` if the node is no member.
     ///
     /// # Errors
     ///
     /// The operating system has refused a thread or its runtime.
     pub fn start(node: &Node, threads: Option<u16>, log_groups: Option<u16>) -> io::Result<Self> {
-        let services = log_groups.into_iter().flat_map(Service::all);
-        let count = raft_threads(threads, services.clone().count());
+        let log_groups = log_groups.unwrap_or(0);
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        let count = raft_threads(threads, cores, log_groups);
         tracing::info!(threads = 1 + count, "cpu");
         let (running, ended) = mpsc::channel();
         let started: io::Result<Vec<_>> =
             (0..count).map(|number| spawn(number, running.clone())).collect();
         let (runtimes, stops): (Vec<_>, _) = started?.into_iter().unzip();
-        for service in services {
-            if let Some(runtime) = runtimes.get(thread_of(service, count)) {
-                node.place_replica(service.name(), runtime.clone());
-            }
+        for (group, runtime) in (0..log_groups).zip(runtimes.iter().cycle()) {
+            node.place_replica(Service::Log(group).name(), runtime.clone());
         }
         Ok(Self { stops, ended: Mutex::new(ended) })
     }
@@ -76,18 +78,10 @@ fn spawn(number: usize, running: mpsc::Sender<()>) -> io::Result<(Handle, onesho
     Ok((reported.recv().map_err(io::Error::other)??, stop))
 }
 
-/// How many threads run Raft groups and nothing else.
-fn raft_threads(configured: Option<u16>, raft_groups: usize) -> usize {
-    configured.map_or(1, usize::from).saturating_sub(1).min(raft_groups)
-}
-
-/// The thread of a Raft group. The store has its own if there are several, because it cannot be
-/// split, whereas topics are spread over the log's Raft groups.
-fn thread_of(service: Service, threads: usize) -> usize {
-    match service {
-        Service::Log(group) if threads > 1 => 1 + usize::from(group) % (threads - 1),
-        Service::Log(_) | Service::Store => 0,
-    }
+/// How many threads run Raft groups and nothing else. By default, half of the cores are left to
+/// the ports, the disk writes and the kernel.
+fn raft_threads(configured: Option<u16>, cores: usize, log_groups: u16) -> usize {
+    configured.map_or(cores / 2, usize::from).saturating_sub(1).min(log_groups.into())
 }
 
 #[cfg(test)]
@@ -96,16 +90,13 @@ mod tests {
 
     #[test]
     fn raft_groups_get_the_threads_beyond_the_first() {
-        let threads = [None, Some(1), Some(3), Some(64)].map(|it| raft_threads(it, 5));
-        assert_eq!(threads, [0, 0, 2, 5]);
-        assert_eq!(raft_threads(Some(3), 0), 0, "the node is not a member");
+        assert_eq!([1, 3, 64].map(|it| raft_threads(Some(it), 8, 4)), [0, 2, 4]);
+        assert_eq!(raft_threads(Some(3), 8, 0), 0, "the node is not a member");
     }
 
     #[test]
-    fn store_gets_its_own_thread_first_and_no_thread_is_unused() {
-        let placed = |threads| Vec::from_iter(Service::all(4).map(|it| thread_of(it, threads)));
-        assert_eq!(placed(1), [0, 0, 0, 0, 0]);
-        assert_eq!(placed(3), [0, 1, 2, 1, 2]);
-        assert_eq!(placed(5), [0, 1, 2, 3, 4]);
+    fn default_takes_half_of_the_cores() {
+        let threads = [1, 2, 3, 4, 8, 64].map(|cores| 1 + raft_threads(None, cores, 4));
+        assert_eq!(threads, [1, 1, 1, 2, 4, 5]);
     }
 }
