@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import hashlib
 import itertools
 import json
 import re
@@ -83,15 +84,18 @@ def test_concurrent_large_pops_wait_for_memory(tmp_path: Path) -> None:
             assert sorted(itertools.chain.from_iterable(pops)) == jobs
 
 
-def test_many_scripts_with_large_replies_finish(tmp_path: Path) -> None:
-    """Their port's session keeps one such reply at a time."""
+def test_many_scripts_with_large_replies_finish(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+    """Their port's session keeps one such reply at a time. The others wait without running."""
     jobs = [b"%06d" % it * 100_000 for it in range(200)]
     with Cluster(tmp_path, ["n1"], f"--memory-max={MEBIBYTES}MiB") as cluster:
-        client = Redis("127.0.0.1", cluster.ports["n1"], socket_timeout=120, retry=Retry(NoBackoff(), 0))
+        port, never = cluster.ports["n1"], Retry(NoBackoff(), 0)
+        client = Redis("127.0.0.1", port, socket_timeout=120, retry=never, max_connections=len(jobs))
         for job in jobs:
             client.rpush("q", job)
+        pop = "redis.log(redis.LOG_WARNING, 'a pop runs') return redis.call('LPOP', 'q')"
         with ThreadPoolExecutor(len(jobs)) as pool:
-            assert sorted(pool.map(lambda _: client.eval("return redis.call('LPOP', 'q')", 0), jobs)) == jobs
+            assert sorted(pool.map(lambda _: client.eval(pop, 0), jobs)) == jobs
+    assert len(jobs) <= capfd.readouterr().err.count("a pop runs") < 2 * len(jobs)
 
 
 def test_slow_consumers_lose_no_job(tmp_path: Path) -> None:
@@ -154,6 +158,29 @@ def test_script_moves_a_backlog_within_memory(tmp_path: Path) -> None:
             pipeline.execute()
         client.eval(move, 0)
         assert (client.llen("wait"), client.zcard("delayed")) == (100_000, 0)
+        assert peak_mebibytes(cluster) < MEBIBYTES
+
+
+def test_script_reuses_the_memory_of_earlier_ones(tmp_path: Path) -> None:
+    """The first backlog is moved, and leaves too little memory for the second."""
+    move = """for _, id in ipairs(redis.call('ZRANGE', 'delayed', 0, -1)) do
+        redis.call('ZREM', 'delayed', id)
+        redis.call('LPUSH', 'wait', id)
+        redis.call('HSET', 'job:' .. id, 'state', 'waiting')
+    end"""
+    ids = [hashlib.sha256(b"%d" % it).hexdigest()[:36] for it in range(125_000)]
+    with Cluster(tmp_path, ["n1"], f"--memory-max={MEBIBYTES}MiB") as cluster:
+        client = Redis("127.0.0.1", cluster.ports["n1"], socket_timeout=120, retry=Retry(NoBackoff(), 0))
+
+        def fill_and_move() -> None:
+            for start in range(0, len(ids), STEP):
+                client.zadd("delayed", {it: start + at for at, it in enumerate(ids[start : start + STEP])})
+            client.eval(move, 0)
+
+        fill_and_move()
+        with pytest.raises(ResponseError, match="--memory-max"):
+            fill_and_move()
+        assert (client.llen("wait"), client.zcard("delayed")) == (len(ids), len(ids))
         assert peak_mebibytes(cluster) < MEBIBYTES
 
 
