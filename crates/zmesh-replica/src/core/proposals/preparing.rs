@@ -77,6 +77,17 @@ struct PreparationRound<T> {
     term: u64,
     /// The log time at which they run.
     time: u64,
+    /// The result that waits for a retry, and until when.
+    unclaimed: Option<(Vec<Attempt>, Time)>,
+}
+
+impl<T> PreparationRound<T> {
+    /// Whether a slow command is between two attempts of its client. Only an exclusive round holds
+    /// back other commands than scripts, so that one does not wait.
+    fn awaits_retry(&self) -> bool {
+        let may_wait = !self.is_trial && self.queue != PreparationQueue::Stale;
+        may_wait && self.operations.iter().all(OpenOperation::is_abandoned)
+    }
 }
 
 impl<T> OpenOperation<T> {
@@ -189,17 +200,47 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
 
     /// Takes the work of a new round. Pass its result to [`prepared`](Self::prepared).
     pub(crate) fn take_preparation(&mut self) -> Option<Preparation> {
+        self.claim_result();
         self.start_round();
         self.proposals.preparing.work.take()
     }
 
-    /// Proposes the prepared commands of the round, and queues the others again.
+    /// Takes the result of the round.
     pub(crate) fn prepared(&mut self, now: Time, attempts: Vec<Attempt>) {
         self.now = now;
         self.expire();
-        let Some(round) = self.proposals.preparing.round.take() else { return };
-        let PreparationRound { operations: mut attempted, queue, is_trial, started, term, time } =
-            round;
+        match &mut self.proposals.preparing.round {
+            Some(round) if round.awaits_retry() => {
+                round.unclaimed = Some((attempts, now + ABANDONED_MAX))
+            }
+            Some(_) | None => self.end_round(attempts),
+        }
+    }
+
+    /// Ends a round whose result has waited, once a retry has adopted it or none is to be expected.
+    fn claim_result(&mut self) {
+        let Some(round) = &mut self.proposals.preparing.round else { return };
+        let Some((attempts, end)) = round.unclaimed.take() else { return };
+        if round.awaits_retry() && self.now < end {
+            round.unclaimed = Some((attempts, end));
+            return self.answers.expire_at(end);
+        }
+        self.end_round(attempts);
+        self.has_more = true;
+    }
+
+    /// Proposes the prepared commands of the round, and queues the others again.
+    fn end_round(&mut self, attempts: Vec<Attempt>) {
+        let (now, Some(round)) = (self.now, self.proposals.preparing.round.take()) else { return };
+        let PreparationRound {
+            operations: mut attempted,
+            queue,
+            is_trial,
+            started,
+            term,
+            time,
+            ..
+        } = round;
         let may_propose =
             self.is_leader() && self.consensus.term() == term && !self.consensus.is_transferring();
         let rest = attempted.split_off(if may_propose { attempts.len() } else { 0 });
@@ -314,8 +355,15 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
                 operations.len() == 1 && self.proposals.preparing.slow.is_empty() && !is_paused;
             let (is_trial, started) = (queue == PreparationQueue::Fresh && !is_alone, self.now);
             self.proposals.preparing.work = Some(Preparation { preparer, commands, is_trial });
-            self.proposals.preparing.round =
-                Some(PreparationRound { operations, queue, is_trial, started, term, time });
+            self.proposals.preparing.round = Some(PreparationRound {
+                operations,
+                queue,
+                is_trial,
+                started,
+                term,
+                time,
+                unclaimed: None,
+            });
         }
     }
 
