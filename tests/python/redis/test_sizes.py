@@ -98,6 +98,23 @@ def test_many_scripts_with_large_replies_finish(tmp_path: Path, capfd: pytest.Ca
     assert len(jobs) <= capfd.readouterr().err.count("a pop runs") < 2 * len(jobs)
 
 
+def test_writes_wait_behind_scripts_with_large_replies(tmp_path: Path) -> None:
+    """The scripts keep the port's session full for longer than the timeout of a plain write."""
+    value, count = b"x" * 600_000, 600
+    with Cluster(tmp_path, ["n1"], "--memory-max=2GiB") as cluster:
+        port, never = cluster.ports["n1"], Retry(NoBackoff(), 0)
+        client = Redis("127.0.0.1", port, socket_timeout=120, retry=never, max_connections=count + 1)
+        client.set("v", value)
+        get = "redis.call('INCR', 'runs') return redis.call('GET', 'v')"
+        with ThreadPoolExecutor(count) as pool:
+            scripts, writes = [pool.submit(lambda: client.eval(get, 0) == value) for _ in range(count)], 0
+            while not all(it.done() for it in scripts):
+                writes += 1
+                assert client.incr("writes") == writes
+        assert all(it.result() for it in scripts)
+        assert client.get("runs") == b"%d" % count
+
+
 def test_slow_consumers_lose_no_job(tmp_path: Path) -> None:
     """Their unsent replies need more than the port's memory for replies."""
     script = b"""EVAL "return redis.call('LPOP', 'q')" 0\r\n"""

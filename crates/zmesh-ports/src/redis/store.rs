@@ -17,6 +17,7 @@ use super::reply_memory::PopQueue;
 use super::requeue::scalars;
 use super::{plain_reads, spool};
 use crate::access::Identity;
+use crate::error::{Effect, ErrorCode};
 use crate::kv;
 use crate::kv::Kv;
 use crate::kv::redis::batch::{BatchEnd, Outcome, RedisBatch, SpooledOutcome};
@@ -125,7 +126,7 @@ impl Store {
             batch.database.get_or_insert(0);
         }
         let (only_reads, mut has_started) = (!is_write, false);
-        let mut memory_pauses = MEMORY_PAUSES.iter();
+        let (mut memory_pauses, mut is_slow) = (MEMORY_PAUSES.iter(), may_be_slow(batch));
         loop {
             self.pops.take_turn(batch).await;
             let now = client.node().wall().unix_ms();
@@ -138,11 +139,17 @@ impl Store {
                 if is_plain { plain_reads::time_and_seed(now) } else { (now, self.seed()) };
             batch.allows_spooling = self.has(Feature::LargeRedis);
             // The future is boxed, because it is large and rarely needed.
-            let applied = if may_be_slow(batch) {
+            let applied = if is_slow {
                 Box::pin(exchange_slowly(client, batch, is_write)).await
             } else {
                 exchange(client, batch, is_write).await
             };
+            // Large replies make the session run its writes oldest first. A quick one must then be
+            // able to wait as long as the slow ones before it.
+            if !is_slow && applied.as_ref().is_err_and(is_session_full) {
+                is_slow = true;
+                continue;
+            }
             let mut applied = applied.map_err(|problem| match problem {
                 problem if only_reads => problem.of_read(),
                 problem if has_started => problem.in_part(),
@@ -247,6 +254,10 @@ async fn exchange_slowly(
         }
     });
     until_caller_leaves(leaderless, work).await
+}
+
+fn is_session_full(problem: &Problem) -> bool {
+    (problem.code, problem.effect) == (ErrorCode::SessionFull, Effect::None)
 }
 
 fn has_script(batch: &RedisBatch) -> bool {
