@@ -131,7 +131,7 @@ def running(binary: Path) -> Iterator[Member]:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("binary", type=Path, help="zmesh, built with the release profile")
+    parser.add_argument("binary", type=Path, help="zmesh, built with the dist profile")
     parser.add_argument("--record", action="store_true", help=f"write the counts to {RECORD.name}")
     parser.add_argument("--profiles", type=Path, help="directory for a callgrind file per case")
     arguments = parser.parse_args()
