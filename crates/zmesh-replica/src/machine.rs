@@ -161,6 +161,9 @@ pub trait Machine {
         Box::new(|command, _| Some(Attempt::Prepared(command.clone())))
     }
 
+    /// Ends the command that a [preparer](Self::preparer) is running, because its result is not needed.
+    fn interrupt_preparer(&self) {}
+
     /// The response to a command that the current state refuses before it runs. The leader sends
     /// that instead of preparing the command in vain.
     fn refusal(&self, _command: &Bytes) -> Option<Bytes> {

@@ -93,6 +93,26 @@ async fn endless_script_lets_other_writes_pass_and_can_be_killed() {
 }
 
 #[tokio::test]
+async fn one_kill_ends_a_script_whose_leader_has_left_and_returned() {
+    let mesh = Mesh::at_level(5).await;
+    let first = mesh.cluster.leader().await.unwrap();
+    let (mut runner, mut other) = (mesh.client(first).await, mesh.client(first).await);
+    assert_eq!(other.call("CONFIG SET work-limit 1000").await, "OK");
+    runner.send("EVAL 'while true do end' 0").await;
+    for next in [(first + 1) % 3, first] {
+        assert_eq!(other.call("SET other 1").await, "OK");
+        until("the leadership has moved", async || {
+            let leader = mesh.cluster.replica(mesh.cluster.leader().await.ok()?);
+            leader.transfer(mesh.cluster.id(next), DEADLINE).await.ok()
+        })
+        .await;
+    }
+    until("a script is killed", async || (other.call("SCRIPT KILL").await == "OK").then_some(()))
+        .await;
+    assert!(runner.read().await.contains("killed by user"));
+}
+
+#[tokio::test]
 #[ignore = "full tier: the scripts run until they time out"]
 async fn quick_script_passes_endless_ones_which_fail_without_blaming_the_quorum() {
     let mesh = Mesh::at_level(4).await;

@@ -198,6 +198,10 @@ impl<M: Machine> Machine for Sessions<M> {
         })
     }
 
+    fn interrupt_preparer(&self) {
+        self.inner.interrupt_preparer();
+    }
+
     fn refusal(&self, submission: &Bytes) -> Option<Bytes> {
         let (owner, submission) = owner::split(submission);
         let (id, lowest, _) = submission::numbered(submission)?;

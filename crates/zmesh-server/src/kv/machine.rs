@@ -486,6 +486,10 @@ impl Machine for KvMachine {
         self.script_preparer(now, bytes_max)
     }
 
+    fn interrupt_preparer(&self) {
+        self.kill_script();
+    }
+
     fn split(&self, prepared: &mut Bytes) -> Vec<Bytes> {
         spooled::split(prepared)
     }

@@ -200,9 +200,17 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
 
     /// Takes the work of a new round. Pass its result to [`prepared`](Self::prepared).
     pub(crate) fn take_preparation(&mut self) -> Option<Preparation> {
+        if self.proposals.preparing.round.as_ref().is_some_and(|it| !self.leads_in(it.term)) {
+            // Its result cannot be proposed, and it would delay the next round.
+            self.machine.interrupt_preparer();
+        }
         self.claim_result();
         self.start_round();
         self.proposals.preparing.work.take()
+    }
+
+    fn leads_in(&self, term: u64) -> bool {
+        self.is_leader() && self.consensus.term() == term
     }
 
     /// Takes the result of the round.
@@ -241,8 +249,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             time,
             ..
         } = round;
-        let may_propose =
-            self.is_leader() && self.consensus.term() == term && !self.consensus.is_transferring();
+        let may_propose = self.leads_in(term) && !self.consensus.is_transferring();
         let rest = attempted.split_off(if may_propose { attempts.len() } else { 0 });
         rest.into_iter().rev().for_each(|it| self.proposals.preparing.queue(queue).push_front(it));
         if is_trial {
