@@ -5,8 +5,10 @@
 //!
 //! Only the attempt is shared. Each operation keeps its id, its deadline and its retries.
 
+use std::future::poll_fn;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -45,9 +47,12 @@ pub(super) struct Merger {
     in_flight: AtomicUsize,
     /// About the size of the largest recent answer.
     answer_bytes: AtomicUsize,
-    /// The request that others can join. Its task owns it, so that they fail if the task is dropped.
-    open: Mutex<Weak<Mutex<Option<MergedRequest>>>>,
+    /// Their task owns them, so that the operations fail if the task is dropped.
+    unsent: Mutex<Weak<UnsentRequests>>,
 }
+
+/// The requests that leave next, of which others can join the last. Empty once they have left.
+type UnsentRequests = Mutex<Vec<MergedRequest>>;
 
 /// The result of an attempt, or `None` if the operation must be sent alone.
 type PartResult = Option<Result<ReplicaAnswer, ClientError>>;
@@ -89,13 +94,24 @@ impl Client {
         Some(MergeableAttempt { client: self, merger, operation, is_alone })
     }
 
-    /// Sends a request once no other task is ready to join it, and answers each part.
-    async fn send_merged(self, operation: OperationKind, open: Arc<Mutex<Option<MergedRequest>>>) {
+    /// Sends requests once no other task is ready to join them.
+    ///
+    /// One task sends all, so that they leave in order. If later commands filled the session, the
+    /// earlier ones would be admitted one at a time.
+    async fn send_in_order(self, operation: OperationKind, unsent: Arc<UnsentRequests>) {
         tokio::task::yield_now().await;
-        let Some(MergedRequest { terms: (_, cluster), limit, parts, .. }) = open.lock().take()
-        else {
-            return;
-        };
+        let requests = std::mem::take(&mut *unsent.lock()).into_iter();
+        let mut open = Vec::from_iter(requests.map(|it| Box::pin(self.send_merged(operation, it))));
+        poll_fn(|context| {
+            open.retain_mut(|request| request.as_mut().poll(context).is_pending());
+            if open.is_empty() { Poll::Ready(()) } else { Poll::Pending }
+        })
+        .await;
+    }
+
+    /// Sends a request, and answers each part.
+    async fn send_merged(&self, operation: OperationKind, request: MergedRequest) {
+        let MergedRequest { terms: (_, cluster), limit, parts, .. } = request;
         let result = if parts.len() > 1 {
             let bytes: usize = parts.iter().map(|(part, _)| merged::PART_BYTES + part.len()).sum();
             let mut request = MergedWriter::with_capacity(1 + bytes);
@@ -135,19 +151,22 @@ impl MergeableAttempt<'_> {
         let (terms, (caller, result)) = ((client.timeout, cluster), oneshot::channel());
         let bytes = merged::PART_BYTES + part.len().max(answer_bytes);
         let part = (part.clone(), caller);
-        let mut open = merger.open.lock();
-        let last = open.upgrade();
-        let mut last = last.as_ref().map(|it| it.lock());
-        match last.as_mut().and_then(|it| it.as_mut()).filter(|it| it.takes(terms, bytes)) {
-            Some(request) => {
-                (request.limit, request.bytes) = (request.limit.min(limit), request.bytes + bytes);
-                request.parts.push(part);
-            }
+        let mut slot = merger.unsent.lock();
+        let unsent = slot.upgrade();
+        let requests = unsent.as_ref().map(|it| it.lock()).filter(|it| !it.is_empty());
+        let new = |part| MergedRequest { terms, limit, bytes, parts: vec![part] };
+        match requests {
+            Some(mut requests) => match requests.last_mut().filter(|it| it.takes(terms, bytes)) {
+                Some(last) => {
+                    (last.limit, last.bytes) = (last.limit.min(limit), last.bytes + bytes);
+                    last.parts.push(part);
+                }
+                None => requests.push(new(part)),
+            },
             None => {
-                let request = MergedRequest { terms, limit, bytes, parts: vec![part] };
-                let request = Arc::new(Mutex::new(Some(request)));
-                *open = Arc::downgrade(&request);
-                client.node.spawn_task(client.clone().send_merged(operation, request));
+                let unsent = Arc::new(Mutex::new(vec![new(part)]));
+                *slot = Arc::downgrade(&unsent);
+                client.node.spawn_task(client.clone().send_in_order(operation, unsent));
             }
         }
         let effect = if is_command { Effect::Unknown } else { Effect::None };
