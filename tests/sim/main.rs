@@ -4,6 +4,7 @@
 #![expect(clippy::unwrap_used, reason = "`allow-unwrap-in-tests` does not cover helper functions")]
 
 mod ageing;
+mod bursts;
 mod cluster;
 mod document;
 mod leaders;

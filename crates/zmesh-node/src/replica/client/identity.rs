@@ -37,14 +37,6 @@ impl CommandIdentity {
         matches!(self, Self::Serial(number) if number.evict_lost())
     }
 
-    /// See [`SequenceNumber::until_oldest`]. A named command is in no order with others.
-    pub(super) async fn until_oldest(&self) {
-        match self {
-            Self::Name(_) => std::future::pending().await,
-            Self::Serial(number) => number.until_oldest().await,
-        }
-    }
-
     pub(super) fn id(&self) -> CommandId {
         match self {
             Self::Name(name) => name.id,

@@ -17,6 +17,8 @@ use crate::replica::submission::CommandId;
 /// The maximum distance from the lowest needed sequence number to the next one. The replicas cache
 /// this many results.
 const WINDOW: u64 = 1_024;
+/// After this many commands have ended without a refusal, the session may hold one more.
+const ENDS_PER_PROBE: u64 = 4;
 
 /// Assigns the sequence numbers of one session.
 #[derive(Debug)]
@@ -30,12 +32,18 @@ pub(super) struct Sequencer {
     queue: Arc<tokio::sync::Mutex<()>>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct SequenceState {
     next: u64,
     in_flight: BTreeSet<u64>,
     /// The lost commands: those abandoned without a known outcome, which may be looked up later.
     lost: BTreeSet<u64>,
+    /// The number of commands that wait to be sent again. A new command would take their room in
+    /// the session, and its response could not be acknowledged before theirs.
+    refused: usize,
+    /// How many commands the session held at its latest refusal, and how many have ended since.
+    held: u64,
+    ended: u64,
 }
 
 /// The sequence number of one command. If it is dropped without [`SequenceNumber::settle`], the
@@ -47,9 +55,13 @@ pub(super) struct SequenceNumber {
     is_settled: bool,
 }
 
+/// A command that a full session has refused. No new command starts until this is dropped.
+#[derive(Debug)]
+pub(super) struct RefusedCommand<'a>(&'a SequenceNumber);
+
 impl Sequencer {
     pub(super) fn new(cluster: Uuid, session: u64) -> Self {
-        let state = SequenceState { next: 1, in_flight: BTreeSet::new(), lost: BTreeSet::new() };
+        let state = SequenceState { next: 1, ..SequenceState::default() };
         Self {
             cluster,
             session,
@@ -102,6 +114,9 @@ impl SequenceState {
     /// Takes the next sequence number if the window has capacity. Lost commands are evicted to free
     /// capacity, oldest first.
     fn take(&mut self) -> Option<u64> {
+        if self.refused > 0 {
+            return None;
+        }
         while self.next - self.lowest() >= WINDOW {
             let lowest = self.lowest();
             if !self.lost.remove(&lowest) {
@@ -112,6 +127,11 @@ impl SequenceState {
         self.next += 1;
         self.in_flight.insert(serial);
         Some(serial)
+    }
+
+    /// An estimate of how many commands the session holds, while it refuses some.
+    fn room(&self) -> u64 {
+        if self.refused == 0 { WINDOW } else { self.held.max(1) + self.ended / ENDS_PER_PROBE }
     }
 
     fn lowest(&self) -> u64 {
@@ -142,15 +162,12 @@ impl SequenceNumber {
         state.lost.remove(&lowest)
     }
 
-    /// Waits until no earlier command is in flight.
-    pub(super) async fn until_oldest(&self) {
-        loop {
-            let ended = self.sequencer.capacity.notified();
-            if self.sequencer.state.lock().in_flight.first() == Some(&self.serial) {
-                return;
-            }
-            ended.await;
-        }
+    /// Records that the session had no room for the command, which was sent with the mark `lowest`.
+    pub(super) fn refused(&self, lowest: u64) -> RefusedCommand<'_> {
+        let mut state = self.sequencer.state.lock();
+        (state.held, state.ended) = (state.room().min(self.serial - lowest), 0);
+        state.refused += 1;
+        RefusedCommand(self)
     }
 
     /// Marks the outcome as known, so that the replicas may drop it.
@@ -159,10 +176,41 @@ impl SequenceNumber {
     }
 }
 
+impl RefusedCommand<'_> {
+    /// How far it is behind the oldest command in flight.
+    pub(super) fn distance(&self) -> u64 {
+        self.0.sequencer.state.lock().in_flight.first().map_or(0, |oldest| self.0.serial - oldest)
+    }
+
+    /// Waits until it fits into the session with all commands before it.
+    pub(super) async fn until_it_fits(&self) {
+        loop {
+            let ended = self.0.sequencer.capacity.notified();
+            let room = self.0.sequencer.state.lock().room();
+            if self.distance() < room {
+                return;
+            }
+            ended.await;
+        }
+    }
+}
+
+impl Drop for RefusedCommand<'_> {
+    fn drop(&mut self) {
+        let mut state = self.0.sequencer.state.lock();
+        state.refused -= 1;
+        if state.refused == 0 {
+            drop(state);
+            self.0.sequencer.capacity.notify_waiters();
+        }
+    }
+}
+
 impl Drop for SequenceNumber {
     fn drop(&mut self) {
         let mut state = self.sequencer.state.lock();
         state.in_flight.remove(&self.serial);
+        state.ended += 1;
         if !self.is_settled {
             state.lost.insert(self.serial);
         }
@@ -213,16 +261,22 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn command_becomes_the_oldest_when_earlier_ones_end() {
+    async fn refused_command_waits_for_earlier_ones_and_holds_back_new_ones() {
         let sequencer = Arc::new(Sequencer::new(Uuid::nil(), 7));
         let [first, second, third] =
             [sequencer.next().await, sequencer.next().await, sequencer.next().await];
-        let mut oldest = Box::pin(third.until_oldest());
+        let (refused, mut context) =
+            (third.refused(second.serial), Context::from_waker(Waker::noop()));
+        let mut oldest = Box::pin(refused.until_it_fits());
         for earlier in [second, first] {
-            assert!(oldest.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+            assert!(oldest.as_mut().poll(&mut context).is_pending());
             drop(earlier);
         }
         oldest.await;
+        let mut new = Box::pin(sequencer.next());
+        assert!(new.as_mut().poll(&mut context).is_pending());
+        drop(refused);
+        assert_eq!(new.await.serial, 4);
     }
 
     /// Without FIFO order, some of thousands of callers would starve until their deadline.

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::attempts::RetryState;
 use super::identity::{CommandIdentity, CommandName};
 use super::request::ReplicaAnswer;
-use super::sequence::Sequencer;
+use super::sequence::{RefusedCommand, Sequencer};
 use super::{Client, ClusterInfo};
 use crate::error::{Effect, ErrorCode};
 use crate::feature::Feature;
@@ -164,7 +164,7 @@ impl Client {
         acks: Acks,
         deadline: Time,
     ) -> Option<Result<(NodeId, Applied), ClientError>> {
-        let (id, mut full_since) = (identity.id(), None);
+        let id = identity.id();
         let mut attempts =
             RetryState::numbered().of(Some(identity.cluster())).sending(command.len());
         loop {
@@ -197,17 +197,9 @@ impl Client {
                         self.pause(&mut attempts, deadline).await;
                         continue;
                     }
-                    Some(Outcome::Refused(SessionError::Full)) if self.has_time(deadline) => {
-                        let since = *full_since.get_or_insert_with(|| self.clock.now());
-                        if identity.evict_lost() {
-                            continue;
-                        }
-                        if lowest < id.serial {
-                            self.wait_behind(&identity, &mut attempts, since, deadline).await;
-                        } else {
-                            // Below feature level 4, a full session refuses its oldest command too.
-                            self.pause(&mut attempts, deadline).await;
-                        }
+                    Some(Outcome::Refused(SessionError::Full))
+                        if self.await_room(&identity, lowest, &mut attempts, deadline).await =>
+                    {
                         continue;
                     }
                     Some(Outcome::Refused(error @ SessionError::AlreadyApplied)) => {
@@ -231,27 +223,52 @@ impl Client {
         }
     }
 
-    /// Waits until a command is the oldest, which a full session admits, or until it should try anyway.
-    ///
-    /// The pause grows with the time `since` the first refusal, because the attempts of many would
-    /// delay the oldest.
-    async fn wait_behind(
+    /// Waits to repeat a command that a full session has refused with the mark `lowest`. Returns
+    /// whether there is time for that.
+    async fn await_room(
         &self,
         identity: &CommandIdentity,
+        lowest: u64,
         attempts: &mut RetryState,
-        since: Time,
+        deadline: Time,
+    ) -> bool {
+        match identity {
+            _ if !self.has_time(deadline) || identity.evict_lost() => {}
+            CommandIdentity::Serial(number) if lowest < number.id().serial => {
+                self.wait_behind(number.refused(lowest), attempts, deadline).await;
+            }
+            // Below feature level 4, a full session refuses its oldest command too.
+            CommandIdentity::Serial(_) | CommandIdentity::Name(_) => {
+                self.pause(attempts, deadline).await;
+            }
+        }
+        self.has_time(deadline)
+    }
+
+    /// Waits until a command should fit into the session, or until the oldest has stalled.
+    ///
+    /// Responses are acknowledged in order. If later commands filled the session, the earlier ones
+    /// would be admitted only as the oldest, one for each round trip.
+    async fn wait_behind(
+        &self,
+        refused: RefusedCommand<'_>,
+        attempts: &mut RetryState,
         deadline: Time,
     ) {
-        let backoff = async {
-            self.pause(attempts, deadline).await;
-            let now = self.clock.now();
-            let longer = now.saturating_since(since).min(deadline.saturating_since(now) / 4);
-            self.until(now + longer, std::future::pending::<()>()).await;
+        let stall = async {
+            let mut distance = None;
+            while distance.replace(refused.distance()) != distance && self.has_time(deadline) {
+                self.pause(attempts, deadline).await;
+                // The write's age is at least a round trip.
+                let (now, left) = (self.clock.now(), deadline.saturating_since(self.clock.now()));
+                let longer = self.timeout.saturating_sub(left).min(left / 4);
+                self.until(now + longer, std::future::pending::<()>()).await;
+            }
         };
         tokio::select! {
             biased;
-            () = backoff => {}
-            () = identity.until_oldest() => {}
+            () = stall => {}
+            () = refused.until_it_fits() => {}
         }
     }
 
