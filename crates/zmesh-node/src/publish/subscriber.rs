@@ -9,7 +9,7 @@
 //!
 //! Pure: time enters as `now`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::iter::repeat_n;
 use std::time::Duration;
 
@@ -54,6 +54,8 @@ pub(super) struct Subscriber {
     departed: Departed,
     /// The earliest deadline that arose since the last [`poll_timeout`](Self::poll_timeout).
     soonest: Option<Time>,
+    /// The subscriptions that may be waiting for a missing message. Only these have a deadline.
+    incomplete: BTreeSet<u64>,
     /// The subscriptions with news for their readers, other than received messages.
     woken: Vec<u64>,
     /// The totals of the subscriptions that were dropped.
@@ -346,8 +348,9 @@ impl Subscriber {
                 deliver(last, content);
             }
             for &(id, _) in targets {
-                self.soonest =
-                    earliest(self.soonest, inbox.due(PublisherFeed { publisher: origin, id }));
+                let due = inbox.due(PublisherFeed { publisher: origin, id });
+                self.soonest = earliest(self.soonest, due);
+                self.incomplete.extend(due.map(|_| owner));
             }
             taken.push(owner);
         }
@@ -370,7 +373,9 @@ impl Subscriber {
             if let Some(LocalSubscription { inbox, .. }) = self.subscriptions.get_mut(&subscription)
             {
                 inbox.record_counts(now, PublisherFeed { publisher, id }, node, counts);
-                self.soonest = earliest(self.soonest, inbox.due(PublisherFeed { publisher, id }));
+                let due = inbox.due(PublisherFeed { publisher, id });
+                self.soonest = earliest(self.soonest, due);
+                self.incomplete.extend(due.map(|_| subscription));
                 self.woken.push(subscription);
             }
         }
@@ -398,10 +403,9 @@ impl Subscriber {
 
     /// Declares overdue messages lost, and reports the publishers that have vanished.
     pub(super) fn handle_timeout(&mut self, now: Time) {
-        let is_due = |inbox: &Inbox| inbox.poll_timeout().is_some_and(|due| due <= now);
-        let due = self.subscriptions.iter().filter(|(_, subscription)| is_due(&subscription.inbox));
-        let due: Vec<u64> = due.map(|(id, _)| *id).collect();
-        for id in due {
+        let deadline = |id: &u64| self.subscriptions.get(id)?.inbox.poll_timeout();
+        let due = self.incomplete.iter().filter(|id| deadline(id).is_some_and(|due| due <= now));
+        for id in Vec::from_iter(due.copied()) {
             if let Some(subscription) = self.subscriptions.get_mut(&id) {
                 subscription.inbox.handle_timeout(now);
             }
@@ -415,7 +419,9 @@ impl Subscriber {
     /// due.
     pub(super) fn poll_timeout(&mut self) -> Option<Time> {
         self.soonest = None;
-        let inboxes = self.subscriptions.values().filter_map(|it| it.inbox.poll_timeout()).min();
+        let deadline = |id: &u64| self.subscriptions.get(id)?.inbox.poll_timeout();
+        self.incomplete.retain(|id| deadline(id).is_some());
+        let inboxes = self.incomplete.iter().filter_map(deadline).min();
         let updates =
             self.publishers.values().filter_map(|it| it.due(self.journal.revision())).min();
         earliest(earliest(inboxes, updates), self.departed.poll_timeout())
