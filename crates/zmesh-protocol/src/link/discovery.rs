@@ -67,6 +67,8 @@ pub struct Discovery {
     avoided: BTreeSet<Address>,
     /// Peers we are linked to, in either direction or both.
     linked: BTreeMap<NodeId, LinkedTarget>,
+    /// What we gossip about those of them that listen. Thousands of others may only dial.
+    entries: BTreeMap<NodeId, KnownPeer>,
     gossip_at: Option<Time>,
     /// Whether anything changed since gossip was last sent to all peers. If not, `turn` selects
     /// which part of the peers gets the next round.
@@ -91,6 +93,7 @@ impl Discovery {
             outside: BTreeSet::new(),
             avoided: BTreeSet::new(),
             linked: BTreeMap::new(),
+            entries: BTreeMap::new(),
             gossip_at: None,
             has_changes: false,
             turn: 0,
@@ -179,7 +182,12 @@ impl Discovery {
 
     /// The gossip entry for a node that we are linked to.
     pub fn known(&self, node: &NodeId) -> Option<&KnownPeer> {
-        self.linked.get(node)?.entry.as_ref()
+        self.entries.get(node)
+    }
+
+    /// The gossip entries of all nodes that we are linked to.
+    pub fn entries(&self) -> impl Iterator<Item = &KnownPeer> {
+        self.entries.values()
     }
 
     /// The seeds that neither have a link nor lead to a node that is linked by another address.
@@ -324,15 +332,20 @@ impl Discovery {
     }
 
     fn changed(&mut self, now: Time, peer: &PeerInfo) {
-        let Some(linked) = self.linked.get_mut(&peer.node) else { return };
+        if !self.linked.contains_key(&peer.node) {
+            return;
+        }
         let address = peer.address.clone();
         let entry = address.filter(|address| self.trust.may_dial(address).is_ok()).map(|address| {
             KnownPeer { node: peer.node.clone(), incarnation: peer.incarnation, address }
         });
-        if linked.entry == entry {
+        if self.known(&peer.node) == entry.as_ref() {
             return;
         }
-        linked.entry.clone_from(&entry);
+        match &entry {
+            Some(entry) => self.entries.insert(peer.node.clone(), entry.clone()),
+            None => self.entries.remove(&peer.node),
+        };
         if let Some(entry) = entry {
             self.learn(now, entry.node, entry.address);
             self.gossip_soon(now);
@@ -361,6 +374,7 @@ impl Discovery {
         }
         if !linked.up && !linked.down {
             self.linked.remove(node);
+            self.entries.remove(node);
         }
     }
 
@@ -448,7 +462,7 @@ impl Discovery {
         if self.gossip_at.is_none_or(|at| now < at) {
             return;
         }
-        let mut peers: Vec<_> = self.linked.values().filter_map(|l| l.entry.clone()).collect();
+        let mut peers = Vec::from_iter(self.entries().cloned());
         if peers.is_empty() {
             self.gossip_at = None;
             return;
@@ -587,8 +601,6 @@ pub enum Output {
 struct LinkedTarget {
     up: bool,
     down: bool,
-    /// The peer's gossip entry; `None` if it cannot be dialed.
-    entry: Option<KnownPeer>,
 }
 
 #[derive(Debug)]

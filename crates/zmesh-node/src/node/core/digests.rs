@@ -72,8 +72,8 @@ impl<T> Core<T> {
 
     /// Neither end of a link lists itself, so both leave out the other.
     fn known_except<'a>(&'a self, peer: &'a NodeId) -> impl Iterator<Item = &'a KnownPeer> {
-        let others = self.peers.linked().filter(move |(node, ..)| *node != peer);
-        others.filter_map(|(node, ..)| self.discovery.known(node))
+        let others = self.discovery.entries().filter(move |known| known.node != *peer);
+        others.filter(|known| self.peers.route(known.node.as_str()).is_some())
     }
 
     fn digest_for(&self, peer: &NodeId) -> GossipDigest {
