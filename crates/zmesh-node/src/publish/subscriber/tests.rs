@@ -152,3 +152,30 @@ fn forgotten_removals_cause_a_full_list() {
     }
     assert_eq!(ids(&confirm_next(&mut subscriber, secs(0)).unwrap()), (0, vec![1], vec![]));
 }
+
+/// The timers are polled after each new subscription, so they must not visit all of them.
+#[test]
+fn timers_visit_only_subscriptions_that_miss_a_message() {
+    let mut subscriber = subscriber();
+    let ids = ["a", "b", "c"].map(|pattern| subscriber.subscribe(options(pattern)).unwrap());
+    confirm_next(&mut subscriber, secs(0)).unwrap();
+    let mut visited_after = |id: u64, subject: &str, sent: u64| {
+        let envelope = PublishEnvelope {
+            origin: Incarnation(1),
+            targets: vec![(id, SentCounts { sent, dropped: 0 })],
+            from: None,
+            contents: vec![Publication {
+                format: Format::Raw,
+                subject: Subject::new(subject).unwrap(),
+                payload: bytes::Bytes::new(),
+                headers: Headers::new(),
+            }],
+        };
+        subscriber.receive(secs(0), &node("p"), envelope, &Screening::default());
+        subscriber.poll_timeout();
+        Vec::from_iter(subscriber.incomplete.iter().copied())
+    };
+    assert_eq!(visited_after(ids[0], "a", 1), [0; 0]);
+    assert_eq!(visited_after(ids[1], "b", 2), [ids[1]]);
+    assert_eq!(visited_after(ids[1], "b", 1), [0; 0]);
+}

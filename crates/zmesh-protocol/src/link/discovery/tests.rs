@@ -374,3 +374,18 @@ fn gossiped_addresses_are_dialed_as_handshakes_complete_and_dead_ones_do_not_blo
     run(&mut node, 2.0);
     assert_eq!(node.dialed().count(), names.len());
 }
+
+/// Each join computes a digest of the entries, so they must not grow with the clients.
+#[test]
+fn only_linked_nodes_that_listen_have_entries() {
+    let mut discovery = discovery();
+    let names = |discovery: &Discovery| {
+        Vec::from_iter(discovery.entries().map(|known| known.node.to_string()))
+    };
+    join_up(&mut discovery, 0.0, "a", "a");
+    let peer = PeerInfo { address: None, ..peer("client") };
+    feed(&mut discovery, 0.0, Input::Joined { dialed: None, peer });
+    assert_eq!(names(&discovery), ["a"]);
+    leave_up(&mut discovery, 1.0, "a", "a");
+    assert_eq!(names(&discovery), [""; 0]);
+}
