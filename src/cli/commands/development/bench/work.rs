@@ -105,6 +105,12 @@ impl RunningLoad {
         let clock = Clock::start();
         let mut nodes = Vec::new();
         for _ in 0..plan.clients {
+            if *stop.borrow() {
+                return Err(Failure::new(
+                    Exit::Refused,
+                    "interrupted while connecting the clients",
+                ));
+            }
             let node = client(plan.transport)?;
             if !client::joins(&node, peer, OPERATION_TIMEOUT).await {
                 let message = format!("{peer} did not respond within {OPERATION_TIMEOUT:?}");
