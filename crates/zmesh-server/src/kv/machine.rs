@@ -24,10 +24,7 @@ use super::command::edit::{KvEdit, Step};
 use super::command::policy::PolicyTable;
 use super::command::replies::KvDone;
 use super::command::{Failure, InvalidCommand, Limits, LogTime, Operation, Response, Settled};
-use super::layout::{HEADERS, with_name};
-use super::table::{
-    ClearKey, GetEntry, GetValue, SetKey, StoreCommand, StoreQuery, TransactOutbox,
-};
+use super::table::{StoreCommand, StoreQuery, TransactOutbox};
 use crate::codec::Row as _;
 
 #[cfg(feature = "lua")]
@@ -215,12 +212,13 @@ impl KvMachine {
             mirrors::check(&self.store, std::iter::once(&key)).map_err(failed)?;
         }
         let added = value.as_ref().map_or(0, |value| cost(key.len(), value.len()));
-        let has_header = self.index.headers > 0
-            && with_name([HEADERS, &key], |row| self.store.get(row).is_some());
+        let rows = (self.index.headers > 0).then(|| self.store.rows_of(&key));
+        let (path, has_header) = rows.map_or((None, false), |it| (it.path, it.header.is_some()));
         // The common case needs no draft.
         let is_plain = !has_header && !self.index.notified.is_on() && self.restriction.is_none();
         if is_plain && self.store.fits_quota(added, 0) {
-            let new = value.as_deref().map(NewValue::of);
+            let new =
+                value.as_deref().map(|it| NewValue { path, is_bare: true, ..NewValue::of(it) });
             if self.has_feeds() {
                 let mut changes = RowChanges::default();
                 changes.insert(&key, new);
@@ -430,26 +428,6 @@ impl Machine for KvMachine {
             Ok(Unwrapped { query: StoreQuery::GetEntries(_), .. }) | Err(_) => true,
             Ok(Unwrapped { query, at_least, .. }) => self.is_ready(&query, at_least),
         }
-    }
-
-    fn prefetch_commands(&self, commands: &mut dyn Iterator<Item = Bytes>) {
-        let key = |command| match StoreCommand::decode(&command, |it| it == Feature::Initial)? {
-            Ok(
-                StoreCommand::ClearKey(ClearKey { key }) | StoreCommand::SetKey(SetKey { key, .. }),
-            ) => Some(key),
-            _ => None,
-        };
-        self.store.prefetch(commands.filter_map(key));
-    }
-
-    fn prefetch_queries(&self, queries: &mut dyn Iterator<Item = Bytes>) {
-        self.store.prefetch(queries.filter_map(|query| match Unwrapped::decode(&query) {
-            Ok(
-                Unwrapped { query: StoreQuery::GetEntry(GetEntry { key, .. }), .. }
-                | Unwrapped { query: StoreQuery::GetValue(GetValue { key }), .. },
-            ) => Some(key),
-            _ => None,
-        }));
     }
 
     fn is_mergeable(&self, command: &[u8]) -> bool {

@@ -355,7 +355,7 @@ impl<'a> Draft<'a> {
         }
         let is_new = self.ended.contains(row);
         let path = self.last_found.get().filter(|(last, _)| last.key() == row).map(|it| it.1);
-        self.change_stored(row, Some(NewValue { value, lease, is_new, path }));
+        self.change_stored(row, Some(NewValue { value, lease, is_new, path, is_bare: false }));
     }
 
     fn check_size(&self, row: &[u8], value: &[u8]) {

@@ -92,32 +92,38 @@ pub(super) struct LatestChange {
     pub(super) version: Version,
     /// The number of the change that created this version, or 0 if it was never in the history.
     number: u64,
-    /// The number of the last marked change, or 0 for none.
-    mark: u64,
+    /// The distance to the last marked change, if any. That is in the same block.
+    mark: Option<u16>,
+    /// Whether the key is known to have no header, which saves looking for one.
+    pub(super) is_bare: bool,
 }
 
 impl LatestChange {
     /// Wraps a version whose change is not in the history.
     pub(super) fn given(version: Version) -> Self {
-        Self { version, number: 0, mark: 0 }
+        Self { version, number: 0, mark: None, is_bare: false }
     }
 
     /// Creates a key's first known version and the corresponding change.
     pub(super) fn first(version: Version, number: u64) -> (Self, HistoryEvent) {
         let event = HistoryEvent::unlinked(version.clone(), None);
-        (Self { version, number, mark: 0 }, event)
+        (Self { number, ..Self::given(version) }, event)
     }
 
     /// Replaces the version and returns the change.
     pub(super) fn change(&mut self, now: Version, number: u64) -> HistoryEvent {
         let before = Some(std::mem::replace(&mut self.version, now.clone()));
+        let marked = self.marked();
         let previous = distance(std::mem::replace(&mut self.number, number), number);
-        let mark = if number / BLOCK == self.mark / BLOCK {
-            0
-        } else {
-            distance(std::mem::replace(&mut self.mark, number), number)
-        };
+        let is_marked = number / BLOCK != marked / BLOCK;
+        self.mark = if is_marked { Some(0) } else { u16::try_from(number - marked).ok() };
+        let mark = if is_marked { distance(marked, number) } else { 0 };
         HistoryEvent { now, before, previous, mark, kind: ChangedRow::Ordinary }
+    }
+
+    /// The number of the last marked change, or 0 for none.
+    fn marked(&self) -> u64 {
+        self.mark.map_or(0, |distance| self.number - u64::from(distance))
     }
 }
 
@@ -238,7 +244,7 @@ impl RowHistory {
 
     /// The numbers of a key's last change and of its marked changes after a revision, newest first.
     fn heads(&self, latest: &LatestChange, after: u64) -> impl Iterator<Item = u64> {
-        let marks = successors(Some(latest.mark), |mark| {
+        let marks = successors(Some(latest.marked()), |mark| {
             Some(mark - u64::from(self.numbered(*mark)?.mark)).filter(|before| before < mark)
         });
         let is_after = move |number: &u64| {

@@ -11,12 +11,13 @@
 //! The entries of the [`ScoreIndex`] are rows too, but most have no versions. See [`rows`].
 //!
 //! Pure. Invariants: an old version is retained exactly as long as the change that replaced it, and
-//! a tombstone as long as its own change. A key is in at most one of the two maps.
+//! a tombstone as long as its own change. A key is in at most one of the two maps. No bare key in
+//! `live` has a header there.
 
 mod rows;
 
 use super::super::command::ceiling::Ceiling;
-use super::super::command::{Failure, KeyRange, Limits, Position, State};
+use super::super::command::{Failure, KeyRange, Limits, Position, State, is_internal};
 use super::archive::Archive;
 use super::history::{ChangedRow, HistoryEvent, LatestChange, RowHistory};
 use super::key::{Key, bounds};
@@ -26,7 +27,7 @@ use super::score_index::ScoreIndex;
 use super::spans::KeySpans;
 use super::version::{Version, VersionNumbers};
 use crate::cow::{Map, MapPath};
-use crate::kv::layout::{HEADERS, Row};
+use crate::kv::layout::{HEADERS, Row, with_name};
 
 /// Maximum history changes that one command drops, unless the store exceeds its ceiling. This keeps
 /// a large reduction of the history limits from stalling other commands.
@@ -75,12 +76,23 @@ pub(super) struct NewValue<'a> {
     pub(super) is_new: bool,
     /// Where the command has found the key.
     pub(super) path: Option<MapPath>,
+    /// Whether the command has found that the key has no header.
+    pub(super) is_bare: bool,
 }
 
 impl<'a> NewValue<'a> {
     pub(super) fn of(value: &'a [u8]) -> Self {
         Self { value, ..Self::default() }
     }
+}
+
+/// The current rows of a key.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RowsOfKey<'a> {
+    pub(super) own: Option<&'a Version>,
+    /// Where its own row is.
+    pub(super) path: Option<MapPath>,
+    pub(super) header: Option<&'a Version>,
 }
 
 /// How a command's changes are committed.
@@ -114,6 +126,46 @@ impl KeyStore {
 
     pub(super) fn find(&self, key: &[u8]) -> Option<(&Version, MapPath)> {
         self.live.find(key).map(|(latest, path)| (&latest.version, path))
+    }
+
+    /// Looks up a key's own row and its header. For a bare key, that takes one lookup.
+    #[inline]
+    pub(super) fn rows_of(&self, key: &[u8]) -> RowsOfKey<'_> {
+        let found = self.live.find(key);
+        let is_bare = found.is_some_and(|(latest, _)| latest.is_bare);
+        debug_assert!(!is_bare || self.header(key).is_none());
+        RowsOfKey {
+            own: found.map(|(latest, _)| &latest.version),
+            path: found.map(|(_, path)| path),
+            header: if is_bare { None } else { self.header(key) },
+        }
+    }
+
+    fn header(&self, key: &[u8]) -> Option<&Version> {
+        with_name([HEADERS, key], |row| self.get(row))
+    }
+
+    /// Keeps the key of a new row from being bare, if that row is its header.
+    fn note_new_row(&mut self, row: &[u8]) {
+        if let Some(key) = row.strip_prefix(HEADERS)
+            && let Some((_, path)) = self.live.find(key).filter(|(latest, _)| latest.is_bare)
+            && let Some(latest) = self.live.get_mut_at(path, key)
+        {
+            latest.is_bare = false;
+        }
+    }
+
+    /// Makes a version current without a change in the history.
+    fn give(&mut self, version: Version, is_bare: bool) {
+        self.note_new_row(version.key());
+        let mut latest = LatestChange::given(version);
+        latest.is_bare = is_bare;
+        self.live.insert(latest.version.key.clone(), latest);
+    }
+
+    /// Whether a restored row is bare. Internal rows are not looked up as keys.
+    fn is_restored_bare(&self, row: &[u8]) -> bool {
+        !is_internal(row) && self.header(row).is_none()
     }
 
     /// Prefetches the current versions of these keys into the CPU cache, unless the store is small.
@@ -166,8 +218,8 @@ impl KeyStore {
             let row = event.key();
             if all.contains(row) || Row::of(row).key().is_some_and(|key| all.contains(key)) {
                 store.cleared.remove(row);
-                match event.replaced().cloned().map(LatestChange::given) {
-                    Some(before) => drop(store.live.insert(event.now.key.clone(), before)),
+                match event.replaced() {
+                    Some(before) => store.give(before.clone(), false),
                     None => drop(store.live.remove(row)),
                 }
             }
@@ -265,9 +317,7 @@ impl KeyStore {
                 _ if self.is_unversioned(key, mode.is_compact) => {
                     self.change_unversioned(key, new.is_some(), revision)
                 }
-                Some(new) => {
-                    Some(self.put(key, new.path, |before| next(revision, key, before, &new)))
-                }
+                Some(new) => Some(self.put(key, &new, |before| next(revision, key, before, &new))),
                 None => self
                     .clear(key, |before| Version::cleared(before.key.clone(), revision))
                     .or_else(|| {
@@ -305,28 +355,34 @@ impl KeyStore {
     fn put(
         &mut self,
         key: &[u8],
-        path: Option<MapPath>,
+        new: &NewValue<'_>,
         make: impl FnOnce(Option<&Version>) -> Version,
     ) -> HistoryEvent {
         let (number, cleared, mut event) = (self.events.next(), &mut self.cleared, None);
-        if let Some(latest) = path.and_then(|path| self.live.get_mut_at(path, key)) {
+        if let Some(latest) = new.path.and_then(|path| self.live.get_mut_at(path, key)) {
+            latest.is_bare |= new.is_bare;
             return latest.change(make(Some(&latest.version)), number);
         }
+        let rows = self.live.len();
         self.live.upsert(key, |found| {
             if let Some(latest) = found {
+                latest.is_bare |= new.is_bare;
                 event = Some(latest.change(make(Some(&latest.version)), number));
                 return None;
             }
-            let (latest, change) = match cleared.remove(key) {
+            let (mut latest, change) = match cleared.remove(key) {
                 Some((_, mut latest)) => {
                     let change = latest.change(make(None), number);
                     (latest, change)
                 }
                 None => LatestChange::first(make(None), number),
             };
-            event = Some(change);
+            (latest.is_bare, event) = (new.is_bare, Some(change));
             Some((latest.version.key.clone(), latest))
         });
+        if self.live.len() > rows {
+            self.note_new_row(key);
+        }
         event.expect("the map calls the function")
     }
 
@@ -490,7 +546,8 @@ impl KeyStore {
     pub(super) fn restore_base(&mut self, version: Version) {
         self.live_bytes += version.charge();
         self.scores.replaced(None, &version);
-        self.live.insert(version.key.clone(), LatestChange::given(version));
+        let is_bare = self.is_restored_bare(version.key());
+        self.give(version, is_bare);
     }
 
     /// Replays the next change from a snapshot. Returns false if it deletes a key that does not
@@ -500,7 +557,9 @@ impl KeyStore {
         let event = if version.is_clear() {
             self.clear(version.key(), |_| made)
         } else {
-            Some(self.put(version.key(), None, |_| made))
+            let new =
+                NewValue { is_bare: self.is_restored_bare(version.key()), ..NewValue::default() };
+            Some(self.put(version.key(), &new, |_| made))
         };
         let has_existed = event.is_some();
         let event = event.unwrap_or_else(|| self.trace(version));

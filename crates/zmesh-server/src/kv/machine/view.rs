@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::merge::merged;
 use super::moment::Moment;
-use super::store::KeyStore;
+use super::store::{KeyStore, RowsOfKey};
 use super::version::Version;
 use crate::kv::command::{Annotation, Entry, KeyRange, Kind, is_internal};
 use crate::kv::layout::{HEADERS, Header, Row, header_rows, string_rows, with_name};
@@ -42,10 +42,17 @@ impl<'a> KeyView<'a> {
         if self.moment.is_some() && is_internal(key) {
             return None;
         }
-        let has_header = self.moment.is_some() && self.has_headers;
-        match has_header.then(|| with_name([HEADERS, key], |row| self.row(row))).flatten() {
-            Some(header) => self.with_header(header),
-            None => self.row(key).map(FoundKey::plain),
+        let (own, header) = if self.moment.is_none() || !self.has_headers {
+            (self.row(key), None)
+        } else if self.revision == self.store.revision {
+            let RowsOfKey { own, header, .. } = self.store.rows_of(key);
+            (own, header)
+        } else {
+            (self.row(key), with_name([HEADERS, key], |row| self.row(row)))
+        };
+        match header {
+            Some(header) => self.with_header(header, || own),
+            None => own.map(FoundKey::plain),
         }
     }
 
@@ -70,7 +77,10 @@ impl<'a> KeyView<'a> {
             let key = Row::of(name).key()?;
             Some((
                 key,
-                row.map_or_else(|| self.row(key).map(FoundKey::plain), |it| self.with_header(it)),
+                row.map_or_else(
+                    || self.row(key).map(FoundKey::plain),
+                    |it| self.with_header(it, || self.row(key)),
+                ),
             ))
         });
         merged(headers, strings, is_reverse)
@@ -103,13 +113,17 @@ impl<'a> KeyView<'a> {
         }
     }
 
-    fn with_header(&self, row: &'a Version) -> Option<FoundKey<'a>> {
+    fn with_header(
+        &self,
+        row: &'a Version,
+        own: impl FnOnce() -> Option<&'a Version>,
+    ) -> Option<FoundKey<'a>> {
         let (key, header) =
             (Row::of(row.key()).key()?, Header::decode(row.value()).unwrap_or_default());
         if self.moment.is_some_and(|moment| moment.is_past(header.expiry)) {
             return None;
         }
-        FoundKey::collection(row).or_else(|| Some(FoundKey { key, row: self.row(key)?, header }))
+        FoundKey::collection(row).or_else(|| Some(FoundKey { key, row: own()?, header }))
     }
 }
 

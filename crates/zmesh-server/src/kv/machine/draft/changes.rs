@@ -148,7 +148,7 @@ impl RowChanges {
     /// Adds a change, and returns whether it is the row's first.
     pub(super) fn push(&mut self, row: &[u8], new: Option<NewValue<'_>>, is_upkeep: bool) -> bool {
         let position = narrowed(self.log.len());
-        let NewValue { value, lease, is_new, mut path } = new.unwrap_or_default();
+        let NewValue { value, lease, is_new, mut path, .. } = new.unwrap_or_default();
         let head = NameHead::of(row);
         let previous = match self.search_by(&head, row) {
             Ok((run, at)) => {
@@ -278,7 +278,7 @@ impl RowChanges {
             block, offsets: [_, start, end], is_deletion, is_new, lease, path, ..
         } = self.log[position as usize];
         let value = &self.blocks[block as usize][start as usize..end as usize];
-        (!is_deletion).then_some(NewValue { value, lease, is_new, path })
+        (!is_deletion).then_some(NewValue { value, lease, is_new, path, is_bare: false })
     }
 }
 

@@ -82,7 +82,7 @@ impl KeyStore {
         match value {
             None => drop((self.live.remove(row), self.scores.set(row, false))),
             Some(_) if is_score_row(row) => drop(self.scores.set(row, true)),
-            Some(value) => self.give(Version::first(Key::new(row), value, 1)),
+            Some(value) => self.give(Version::first(Key::new(row), value, 1), false),
         }
     }
 
@@ -107,7 +107,7 @@ impl KeyStore {
         for row in rows.take(count).filter(|row| self.get_at(row.bytes(), revision).is_none()) {
             let store = store.get_or_insert_with(|| self.clone());
             store.cleared.remove(row.bytes());
-            store.give(Version::first(row.clone(), &[], 1));
+            store.give(Version::first(row.clone(), &[], 1), false);
         }
         store
     }
@@ -144,9 +144,5 @@ impl KeyStore {
 
     fn has_versioned_score(&self, row: &[u8]) -> bool {
         self.scores.versioned > 0 && self.get(row).is_some()
-    }
-
-    fn give(&mut self, version: Version) {
-        self.live.insert(version.key.clone(), LatestChange::given(version));
     }
 }

@@ -265,3 +265,24 @@ fn pinned_revision_outlasts_the_history() {
     let read = Query::Entry { key: "k".into(), revision: pinned.revision };
     assert!(try_ask(&world.machine, &read).is_err());
 }
+
+#[test]
+fn key_is_bare_only_while_it_has_no_header() {
+    let mut world = Timed::new();
+    let set = Command::Set { key: "k".into(), value: "v".into() };
+    let is_bare = |world: &Timed| world.machine.store.live.get(&b"k"[..]).unwrap().is_bare;
+    let has_header = |world: &Timed| world.machine.store.rows_of(b"k").header.is_some();
+    world.redis("hset other f 1");
+    for attach in ["pexpire k 900", "set k w px 900", "del k; set k w px 900"] {
+        world.command(&set);
+        assert!(!has_header(&world));
+        world.command(&set);
+        assert!(is_bare(&world));
+        world.restore();
+        assert!(is_bare(&world));
+        world.redis(attach);
+        assert!(has_header(&world), "{attach}");
+        world.restore();
+        assert!(has_header(&world), "{attach}");
+    }
+}
