@@ -113,6 +113,19 @@ async fn one_kill_ends_a_script_whose_leader_has_left_and_returned() {
 }
 
 #[tokio::test]
+async fn killed_script_does_not_run_again_at_the_next_leader() {
+    let mut mesh = Mesh::at_level(5).await;
+    let leader = mesh.cluster.leader().await.unwrap();
+    let (mut runner, mut other) = (mesh.client(leader + 1).await, mesh.client(leader).await);
+    assert_eq!(other.call("CONFIG SET work-limit 1000").await, "OK");
+    runner.send("EVAL 'while true do end' 0").await;
+    until("it is killed", async || (other.call("SCRIPT KILL").await == "OK").then_some(())).await;
+    mesh.cluster.kill(leader);
+    assert!(runner.read().await.contains("killed by user"));
+    assert!(runner.call("SCRIPT KILL").await.starts_with("NOTBUSY"));
+}
+
+#[tokio::test]
 #[ignore = "full tier: the scripts run until they time out"]
 async fn quick_script_passes_endless_ones_which_fail_without_blaming_the_quorum() {
     let mesh = Mesh::at_level(4).await;

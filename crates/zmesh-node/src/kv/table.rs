@@ -29,7 +29,9 @@ use super::command::{
     EventQuery, Events, Eviction, InvalidCommand, Limits, PAGE_LIMIT_MAX, Page, Response,
     Selection, Settled, State, Transaction, Usage, check_key, check_pair,
 };
-use crate::codec::{Feature, Key, List, Malformed, Name, Plain, Rest, Row as _, Tagged, Value};
+use crate::codec::{
+    Feature, Key, List, Malformed, Name, Optional, Plain, Rest, Row as _, Tagged, Value,
+};
 use crate::log::ValidName;
 use crate::log::relayed::{Parcel, Run};
 
@@ -203,8 +205,12 @@ zmesh_protocol::table! {
 
     /// Runs Redis commands up to the first that writes.
     [10] RedisBatches => QueryBatch { batch: Bytes as Rest } -> Bytes as Rest;
-    /// Ends the script that the replica runs, and returns whether there was one.
+    /// Ends the present run of a script, and returns whether there was one.
     [21] Scripts => KillScript {} -> bool;
+    /// Names the script that the replica runs.
+    [29, 3] LargeRedis => FindScript {} -> Option<u64> as Tagged<29, Optional>;
+    /// Ends every run of that script. Once its result is applied, returns whether it was killed.
+    [29, 4] LargeRedis => KillFoundScript { script: u64 } -> Option<bool> as Tagged<29, Optional>;
     /// Reads the next bytes of an outcome in the spool. There are none if it has expired.
     [29, 0] LargeRedis => ReadSpooled { id: u64, offset: u64 } -> Bytes as Tagged<29, Rest>;
     /// Counts the Redis commands that have reached a limit of work or memory on this replica.

@@ -5,8 +5,12 @@
 //! strings that it names in `KEYS`: it watches and reads these, runs the script on a copy, and sends
 //! its writes as a transaction.
 
+use std::time::Duration;
+
 use bytes::{Bytes, BytesMut};
+use tokio::time::{sleep, timeout};
 use uuid::Uuid;
+use zmesh_base::feature::Feature;
 use zmesh_protocol::codec::Row;
 
 use super::channels::{self, Kind};
@@ -18,10 +22,10 @@ use crate::kv;
 use crate::kv::redis::args::{Args, parsed};
 use crate::kv::redis::batch::{BatchEnd, Outcome, RedisBatch};
 use crate::kv::redis::commands::{self, NO_LUA};
-use crate::kv::redis::reply::{Answer, OK, Reply, require};
+use crate::kv::redis::reply::{Answer, Error, OK, Reply, require};
 use crate::kv::redis::script_cache::NO_SCRIPT;
 use crate::kv::redis::scripts::{NOT_BUSY, needs_lua};
-use crate::kv::table::KillScript;
+use crate::kv::table::{FindScript, KillFoundScript, KillScript};
 use crate::kv::{Rehearsal, rehearse};
 use crate::node::Node;
 use crate::port::problem::Problem;
@@ -31,6 +35,14 @@ const ATTEMPTS_MAX: usize = 32;
 /// The commands that such a script may call. Each names only one key, or only keys.
 const ON_ONE_KEY: &str = "decr decrby expire get incr incrby persist pexpire pttl set setnx ttl";
 const ON_KEYS: &str = "del exists unlink";
+
+/// How long `SCRIPT KILL` waits for the commit of the script's failure. That allows for a failover.
+const KILL_TIMEOUT: Duration = Duration::from_secs(10);
+const KILL_POLL_INTERVAL: Duration = Duration::from_millis(10);
+const NOT_COMMITTED: Error = Error::new(
+    "UNCERTAIN the script's failure was not committed within 10 s, so it may run again: repeat \
+     SCRIPT KILL",
+);
 
 /// Runs a batch of a client, as [`Store::run`] does, with the port's part in its scripts.
 pub(super) async fn run(
@@ -58,11 +70,36 @@ pub(super) async fn run(
     Ok(outcome)
 }
 
-/// Runs `SCRIPT KILL`.
+/// Runs `SCRIPT KILL`. It succeeds only once the script's failure is committed, because until then
+/// another leader may run the script again.
 pub(super) async fn kill(store: &Store) -> Answer {
-    let answer = store.kv.client().query(Bytes::from_static(KillScript::OPCODE)).await;
+    if !store.has(Feature::LargeRedis) {
+        Box::pin(learns_extension(store)).await?;
+    }
+    let was_killed = if !store.has(Feature::LargeRedis) {
+        query(store, &KillScript {}).await?
+    } else if let Some(script) = query(store, &FindScript {}).await? {
+        let outcome = async {
+            loop {
+                match query(store, &KillFoundScript { script }).await {
+                    Ok(Some(was_killed)) => return was_killed,
+                    Ok(None) | Err(_) => sleep(KILL_POLL_INTERVAL).await,
+                }
+            }
+        };
+        timeout(KILL_TIMEOUT, outcome).await.map_err(|_| NOT_COMMITTED)?
+    } else {
+        false
+    };
+    require(was_killed, NOT_BUSY).map(|()| OK)
+}
+
+async fn query<R: Row>(store: &Store, row: &R) -> Result<R::Response, Problem> {
+    let request = row.request().unwrap_or_default();
+    let answer = store.kv.client().query(request).await;
     let (_, applied) = answer.map_err(|error| Problem::from(kv::Error::from(error)).of_read())?;
-    require(KillScript::response(&applied.response) == Some(true), NOT_BUSY).map(|()| OK)
+    R::response(&applied.response)
+        .ok_or_else(|| Problem::busy("the leader has refused SCRIPT KILL"))
 }
 
 /// Publishes the messages of scripts that have committed.

@@ -145,6 +145,7 @@ pub struct KvMachine {
     /// Runs scripts while this replica is the leader.
     #[cfg(feature = "lua")]
     interpreter: Arc<redis::lua::Interpreter>,
+    switch: Arc<redis::scripts::switch::Switch>,
 }
 
 // Released programs may hold a machine across `catch_unwind`. The fields with locks are not part of
@@ -465,7 +466,7 @@ impl Machine for KvMachine {
     }
 
     fn interrupt_preparer(&self) {
-        self.kill_script();
+        self.switch.interrupt();
     }
 
     fn split(&self, prepared: &mut Bytes) -> Vec<Bytes> {
@@ -522,9 +523,9 @@ impl Machine for KvMachine {
         let (restored, pins) = (snapshot::read(snapshot)?, std::mem::take(&mut self.pins));
         #[cfg(feature = "lua")]
         let restored = Self { interpreter: Arc::clone(&self.interpreter), ..restored };
-        let policy_observer = self.policy_observer.clone();
+        let (policy_observer, switch) = (self.policy_observer.clone(), Arc::clone(&self.switch));
         let (gauge, limited) = (self.gauge, Arc::clone(&self.limited));
-        *self = Self { pins, policy_observer, gauge, limited, ..restored };
+        *self = Self { pins, policy_observer, gauge, limited, switch, ..restored };
         self.report_policy();
         self.update_gauge();
         Ok(())

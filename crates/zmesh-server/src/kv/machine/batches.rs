@@ -52,6 +52,9 @@ impl KvMachine {
             effects.reject_as_stale();
             return Ok(outcome.encode());
         }
+        for (script, was_killed) in scripting.replayed {
+            self.switch.applied(script, was_killed);
+        }
         let response = outcome.encode();
         self.is_redis_commit = self.features().has(Feature::LargeRedis);
         self.commit_draft(revision, drafted);

@@ -121,7 +121,13 @@ impl KvMachine {
                 it.answer(|it| Ok(self.spool.read(it.id, owner(restriction), it.offset)))
             }
             Q::CountLimited(it) => it.answer(|_| Ok(self.limited.load(Ordering::Relaxed))),
-            Q::KillScript(it) if restriction.is_none() => it.answer(|_| Ok(self.kill_script())),
+            Q::KillScript(it) if restriction.is_none() => {
+                it.answer(|_| Ok(self.switch.interrupt()))
+            }
+            Q::FindScript(it) if restriction.is_none() => it.answer(|_| Ok(self.switch.find())),
+            Q::KillFoundScript(it) if restriction.is_none() => {
+                it.answer(|it| Ok(self.switch.kill(it.script)))
+            }
 
             Q::ListBacklogs(it) => it.answer(|it| Ok(reader.backlogs(it.after))),
             Q::CountDelayed(it) => it.answer(|_| Ok(reader.delayed())),
@@ -132,7 +138,9 @@ impl KvMachine {
 
             // Where these are valid, they were handled or unwrapped above.
             Q::AtLeast(_)
+            | Q::FindScript(_)
             | Q::GetRowEvents(_)
+            | Q::KillFoundScript(_)
             | Q::KillScript(_)
             | Q::Logical(_)
             | Q::MergedQueries(_)

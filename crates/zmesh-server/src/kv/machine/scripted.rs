@@ -4,7 +4,6 @@
 
 use bytes::Bytes;
 
-use super::KvMachine;
 use super::redis::batch::{BatchEnd, Outcome};
 use super::redis::commands::NO_LUA;
 use crate::codec::Row;
@@ -29,17 +28,6 @@ pub(super) fn stage(command: &[u8]) -> Stage {
 /// runs, so that the port can run the scripts in their place in the pipeline.
 pub(super) fn unprepared() -> Bytes {
     Outcome { end: BatchEnd::Failed(NO_LUA), ..Outcome::default() }.encode()
-}
-
-impl KvMachine {
-    /// Stops the script that this replica is running. Returns whether there was one.
-    pub(super) fn kill_script(&self) -> bool {
-        #[cfg(feature = "lua")]
-        if self.interpreter.kill() {
-            return true;
-        }
-        false
-    }
 }
 
 #[cfg(all(test, feature = "lua"))]

@@ -66,7 +66,9 @@ impl RightsCheck<'_, '_> {
             Q::ListProcessed(_) | Q::ListProcessors(_) => self.administrator(Read, "the outbox"),
 
             Q::AtLeast(_)
+            | Q::FindScript(_)
             | Q::GetRowEvents(_)
+            | Q::KillFoundScript(_)
             | Q::KillScript(_)
             | Q::Logical(_)
             | Q::RestrictedQuery(_) => self.unknown(Read),

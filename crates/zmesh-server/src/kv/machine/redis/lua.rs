@@ -28,9 +28,10 @@ use zmesh_lua as _;
 
 use super::reply::{Answer, Error, require};
 use super::script_cache::{NO_SCRIPT, name_of};
+use super::scripts::switch::Switch;
 use crate::kv::command::ceiling::Ceiling;
 pub(super) use limits::{INTERRUPTED, ScriptLimits, Stopwatch, is_limit};
-use limits::{ScriptRun, Switch, run_of};
+use limits::{ScriptRun, run_of};
 use random::Rand48;
 
 /// The chunk name of a script, as in Redis.
@@ -53,7 +54,6 @@ pub(super) type ScriptCall<'a> = dyn FnMut(Vec<Bytes>, bool) -> Answer<Bytes> + 
 #[derive(Default)]
 pub(in crate::kv::machine) struct Interpreter {
     state: Mutex<Option<LuaState>>,
-    switch: Arc<Switch>,
     budget: Option<Budget>,
     /// What this member can hold, if that is known.
     pub(in crate::kv::machine) ceiling: Option<Ceiling>,
@@ -83,6 +83,7 @@ pub(super) struct Invocation<'a> {
     /// The protocol of the script's own reply.
     pub(super) is_resp3: bool,
     pub(super) seed: u64,
+    pub(super) switch: &'a Arc<Switch>,
     pub(super) stopwatch: Stopwatch,
     pub(super) limits: ScriptLimits,
     /// When the script is [interrupted](INTERRUPTED), if it is on trial.
@@ -93,11 +94,6 @@ impl Interpreter {
     /// Creates an interpreter whose running script counts against a budget.
     pub(in crate::kv::machine) fn within(budget: Budget, ceiling: Option<Ceiling>) -> Self {
         Self { budget: Some(budget), ceiling, ..Self::default() }
-    }
-
-    /// Ends the running script. Returns whether there is one.
-    pub(in crate::kv::machine) fn kill(&self) -> bool {
-        self.switch.kill()
     }
 
     /// Returns the script with this name, and compiles its source if necessary.
@@ -137,12 +133,7 @@ impl Interpreter {
         let mut slot = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         let state = slot.take().ok_or(NO_SCRIPT)?;
         let memory = self.budget.as_ref().and_then(|it| it.try_reserve(0, Priority::Reply).ok());
-        state.lua.set_app_data(ScriptRun::new(
-            invocation,
-            Arc::clone(&self.switch),
-            memory,
-            &state.lua,
-        ));
+        state.lua.set_app_data(ScriptRun::new(invocation, memory, &state.lua));
         state.lua.set_app_data(json::CjsonSettings::default());
         // mlua panics if a script exhausts its references. That must not stop the replica.
         let reply = catch_unwind(AssertUnwindSafe(|| state.run(script, invocation, call)));

@@ -28,6 +28,7 @@ impl KvMachine {
             time: LogTime { now: self.time.now.max(now), ..self.time },
             index: self.index.clone(),
             interpreter: Arc::clone(&self.interpreter),
+            switch: Arc::clone(&self.switch),
             spool: self.spool.clone(),
             level: self.level,
             limited: Arc::clone(&self.limited),
@@ -86,6 +87,7 @@ impl KvMachine {
         batch.now = self.time.now;
         let recorder = ScriptRecorder::new(
             Arc::clone(&self.interpreter),
+            Arc::clone(&self.switch),
             &batch,
             started,
             bytes_max,

@@ -25,7 +25,7 @@ pub struct Rehearsal {
 /// The error reply, if the keys are too large.
 #[cfg(feature = "lua")]
 pub fn rehearse(batch: RedisBatch) -> Answer<Rehearsal> {
-    let mut machine = super::KvMachine::new();
+    let mut machine = super::super::KvMachine::new();
     machine.time.now = batch.now;
     let prepared = machine.prepare(batch, tokio::time::Instant::now(), 1 << 20, false);
     let record = prepared.and_then(|(_, batch)| batch.commands.last()?.get(1).cloned());

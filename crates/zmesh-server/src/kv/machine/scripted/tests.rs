@@ -3,9 +3,12 @@
 
 use super::super::redis::batch::RedisBatch;
 use super::*;
-use crate::kv::{Command, Limits};
+use crate::kv::table::{FindScript, KillFoundScript};
+use crate::kv::{Command, KvMachine, Limits};
 use crate::replica::session::{Outcome as Submitted, Sessions, Submission};
-use crate::replica::{Attempt, CommandId, Effects, FEATURE_LEVEL, Machine, Stamp, image_bytes};
+use crate::replica::{
+    Attempt, CommandId, Effects, FEATURE_LEVEL, Machine, NoAppliedLog, Stamp, image_bytes,
+};
 
 const COUNT: &str =
     "local n = (redis.call('get', 'n') or 0) + 1 redis.call('set', 'n', n) return n";
@@ -57,11 +60,66 @@ impl World {
     fn eval(&mut self, script: &str) -> String {
         self.run(&["eval", script, "0"])
     }
+
+    fn ask<R: Row>(&self, query: &R) -> R::Response {
+        R::response(&self.machine.query(&query.request().ok().unwrap(), &NoAppliedLog)).unwrap()
+    }
+
+    /// Prepares an endless script on another thread, and calls `end` once it runs.
+    fn prepare_endless(&self, seed: u64, end: impl FnOnce(u64)) -> Bytes {
+        let mut preparer = self.machine.preparer(self.now, 8 << 20);
+        let running = std::thread::spawn(move || preparer(&endless(seed), false));
+        let found = std::iter::repeat_with(|| self.ask(&FindScript {}));
+        end(found.take_while(|_| !running.is_finished()).flatten().next().unwrap());
+        let Some(Attempt::Prepared(prepared)) = running.join().unwrap() else { panic!() };
+        prepared
+    }
 }
 
 fn scripted(words: &[&str]) -> Bytes {
     let commands = vec![words.iter().map(|word| Bytes::from(word.to_string())).collect()];
     RedisBatch { commands, ..RedisBatch::default() }.encode_scripted()
+}
+
+fn endless(seed: u64) -> Bytes {
+    let commands = vec![vec!["eval".into(), "while true do end".into(), "0".into()]];
+    let command = RedisBatch { seed, commands, ..RedisBatch::default() }.encode_scripted();
+    Submission::Once { command }.encode()
+}
+
+#[test]
+fn kill_succeeds_once_the_failure_is_applied_whichever_leader_has_run_the_script() {
+    let [mut first, mut second, mut third] = [(); 3].map(|()| World::new());
+    let mut kill = KillFoundScript { script: 0 };
+    let lost = first.prepare_endless(1, |script| {
+        kill.script = script;
+        assert_eq!(first.ask(&kill), None);
+    });
+    assert_eq!((first.ask(&FindScript {}), first.ask(&kill)), (None, None), "{lost:?}");
+    // The next leader is asked before the script's retry reaches it.
+    assert_eq!(second.ask(&kill), None);
+    let prepared = second.prepare(&endless(1));
+    for world in [&mut first, &mut second, &mut third] {
+        assert!(world.reply(&prepared).contains("killed by user"));
+        assert_eq!([world.ask(&kill), world.ask(&kill)], [Some(true); 2]);
+    }
+}
+
+#[test]
+fn kill_ends_no_other_script_and_reports_one_that_was_not_killed() {
+    let (mut leader, mut found) = (World::new(), 0);
+    leader.prepare_endless(1, |script| {
+        found = script;
+        leader.machine.interrupt_preparer();
+    });
+    assert_eq!(leader.ask(&KillFoundScript { script: found }), None);
+    assert_eq!(leader.eval(COUNT), ":1");
+    // Another leader has run the same batch to its end.
+    let commands = vec![vec!["eval".into(), "return 7".into(), "0".into()]];
+    let command = RedisBatch { seed: 1, commands, ..RedisBatch::default() }.encode_scripted();
+    let prepared = World::new().prepare(&Submission::Once { command }.encode());
+    assert_eq!(leader.reply(&prepared), ":7");
+    assert_eq!(leader.ask(&KillFoundScript { script: found }), Some(false));
 }
 
 #[test]

@@ -7,7 +7,6 @@
 //! cannot continue.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, Instant};
 
 use mlua::{AppDataRefMut, HookTriggers, Lua, Table, Value, VmState};
@@ -16,6 +15,7 @@ use zmesh_base::limit::{LUA_BYTES_MIN, SCRIPT_TIME_PER_MILLION};
 use zmesh_base::memory::{Exhausted, Reservation};
 
 use super::super::reply::Error;
+use super::super::scripts::switch::{KILLED, Switch};
 use super::Invocation;
 use super::random::Rand48;
 use crate::kv::machine::draft::Draft;
@@ -37,8 +37,6 @@ pub(super) const MEMORY: Error = Error::new(
 );
 pub(super) const STACK: Error =
     Error::new("ERR the script's recursion caused a stack overflow (nothing was changed)");
-const KILLED: Error =
-    Error::new("ERR Script killed by user with SCRIPT KILL... (nothing was changed)");
 /// Ends a trial. No client sees this error.
 pub(in super::super) const INTERRUPTED: Error = Error::new("ERR the script must wait for its turn");
 
@@ -56,10 +54,6 @@ pub(in super::super) struct ScriptLimits {
     time: Duration,
     bytes: usize,
 }
-
-/// Lets another thread end the running script.
-#[derive(Debug, Default)]
-pub(super) struct Switch(AtomicU8);
 
 /// The state of the running script.
 pub(super) struct ScriptRun {
@@ -109,31 +103,15 @@ pub(in super::super) fn is_limit(error: &Error) -> bool {
     [TIME, MEMORY, Error::NO_BUDGET].contains(error)
 }
 
-impl Switch {
-    const IDLE: u8 = 0;
-    const RUNNING: u8 = 1;
-    const KILLED: u8 = 2;
-
-    pub(super) fn kill(&self) -> bool {
-        let kill = |state| (state != Self::IDLE).then_some(Self::KILLED);
-        self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, kill).is_ok()
-    }
-}
-
 impl ScriptRun {
-    pub(super) fn new(
-        invocation: &Invocation<'_>,
-        switch: Arc<Switch>,
-        memory: Option<Reservation>,
-        lua: &Lua,
-    ) -> Self {
-        switch.0.store(Switch::RUNNING, Ordering::Relaxed);
+    pub(super) fn new(invocation: &Invocation<'_>, memory: Option<Reservation>, lua: &Lua) -> Self {
+        invocation.switch.begin(invocation.seed);
         let _always_supported = lua.set_memory_limit(invocation.limits.bytes);
         Self {
             stopwatch: invocation.stopwatch,
             limits: invocation.limits,
             trial_end: invocation.trial_end,
-            switch,
+            switch: Arc::clone(invocation.switch),
             memory,
             covered: lua.used_memory() + UNCOUNTED_BYTES,
             exceeded: None,
@@ -152,7 +130,7 @@ impl ScriptRun {
 
 impl Drop for ScriptRun {
     fn drop(&mut self) {
-        self.switch.0.store(Switch::IDLE, Ordering::Relaxed);
+        self.switch.end();
     }
 }
 
@@ -176,7 +154,7 @@ pub(super) fn run_of(lua: &Lua) -> mlua::Result<AppDataRefMut<'_, ScriptRun>> {
 /// Fails if the script must end.
 pub(super) fn check(lua: &Lua) -> mlua::Result<()> {
     let mut run = run_of(lua)?;
-    if run.switch.0.load(Ordering::Relaxed) == Switch::KILLED {
+    if run.switch.is_off() {
         run.exceeded.get_or_insert(KILLED);
     } else if run.stopwatch.has_passed(run.limits.time) {
         run.exceeded.get_or_insert(TIME);

@@ -18,6 +18,7 @@ use super::super::lua::{
 use super::super::reply::{Answer, Error, Reply, require};
 use super::super::restricted::check_call;
 use super::super::script_cache::{self as cache, NO_SCRIPT, name_of};
+use super::switch::Switch;
 use super::{ScriptCalls, digest, encoded, needs_lua};
 use crate::codec::Writer;
 use crate::kv::machine::draft::DraftLimit;
@@ -49,6 +50,7 @@ const FORBIDDEN: &str = "auth client cluster command config discard eval eval_ro
 /// The records of a batch's scripts, and what the scripts may still use.
 pub(in crate::kv::machine) struct ScriptRecorder {
     interpreter: Arc<Interpreter>,
+    switch: Arc<Switch>,
     is_resp3: bool,
     /// One for each command that [needs Lua](needs_lua) and has run.
     records: Vec<Bytes>,
@@ -88,6 +90,7 @@ struct RecordWriter {
 impl ScriptRecorder {
     pub(in crate::kv::machine) fn new(
         interpreter: Arc<Interpreter>,
+        switch: Arc<Switch>,
         batch: &RedisBatch,
         started: Instant,
         bytes_max: usize,
@@ -99,6 +102,7 @@ impl ScriptRecorder {
         let fixed = OVERHEAD_BYTES + batch.commands.iter().map(size).chain(watched).sum::<usize>();
         Self {
             interpreter,
+            switch,
             is_resp3: batch.is_resp3,
             records: Vec::new(),
             bytes: 0,
@@ -193,6 +197,7 @@ impl Recording<'_, '_> {
             args: args.rest(),
             is_resp3: recorder.is_resp3,
             seed: self.session.seed,
+            switch: &recorder.switch,
             stopwatch: recorder.stopwatch,
             trial_end: recorder.trial_end(),
             limits: ScriptLimits::of(&self.db.draft),

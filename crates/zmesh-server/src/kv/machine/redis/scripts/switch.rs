@@ -1,0 +1,109 @@
+//! Shell: Lets another thread end the running script, and learn how it ended.
+//!
+//! A run decides nothing: a script is repeated until the record of one run is applied. So
+//! `SCRIPT KILL` names a script by its seed, which all its runs share, and asks until there is such a
+//! record. Asking twice does no more than asking once. None of this is replicated state.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::Mutex;
+
+use super::super::reply::Error;
+
+pub(in crate::kv::machine) const KILLED: Error =
+    Error::new("ERR Script killed by user with SCRIPT KILL... (nothing was changed)");
+/// How many scripts are remembered. Each `SCRIPT KILL` needs one, for a few seconds.
+const FATES_MAX: usize = 64;
+
+#[derive(Debug, Default)]
+pub(in crate::kv::machine) struct Switch {
+    /// Whether the running script must end.
+    is_off: AtomicBool,
+    scripts: Mutex<KnownScripts>,
+}
+
+#[derive(Debug, Default)]
+struct KnownScripts {
+    running: Option<u64>,
+    fates: VecDeque<(u64, ScriptFate)>,
+}
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum ScriptFate {
+    /// `SCRIPT KILL` has found it, and will ask again.
+    Found,
+    /// Each of its runs on this replica is ended.
+    Doomed,
+    Applied {
+        was_killed: bool,
+    },
+}
+
+impl Switch {
+    /// Returns the running script, and starts to track it.
+    pub(in crate::kv::machine) fn find(&self) -> Option<u64> {
+        let mut scripts = self.scripts.lock();
+        let script = scripts.running?;
+        if scripts.fate(script).is_none() {
+            scripts.remember(script, ScriptFate::Found);
+        }
+        Some(script)
+    }
+
+    /// Ends this script whenever it runs. Once its record is applied, returns whether it was killed.
+    pub(in crate::kv::machine) fn kill(&self, script: u64) -> Option<bool> {
+        let mut scripts = self.scripts.lock();
+        if let Some(ScriptFate::Applied { was_killed }) = scripts.fate(script) {
+            return Some(was_killed);
+        }
+        scripts.remember(script, ScriptFate::Doomed);
+        self.is_off.fetch_or(scripts.running == Some(script), Ordering::Relaxed);
+        None
+    }
+
+    /// Ends the present run, but no later one. Returns whether there is one.
+    pub(in crate::kv::machine) fn interrupt(&self) -> bool {
+        let scripts = self.scripts.lock();
+        self.is_off.store(true, Ordering::Relaxed);
+        scripts.running.is_some()
+    }
+
+    /// Notes that the record of a script is applied. Every replica remembers a killed one, because
+    /// it may be the next leader.
+    pub(in crate::kv::machine) fn applied(&self, script: u64, was_killed: bool) {
+        let mut scripts = self.scripts.lock();
+        if was_killed || scripts.fate(script).is_some() {
+            scripts.remember(script, ScriptFate::Applied { was_killed });
+        }
+    }
+}
+
+#[cfg(feature = "lua")]
+impl Switch {
+    pub(in crate::kv::machine) fn begin(&self, script: u64) {
+        let mut scripts = self.scripts.lock();
+        scripts.running = Some(script);
+        self.is_off.store(scripts.fate(script) == Some(ScriptFate::Doomed), Ordering::Relaxed);
+    }
+
+    pub(in crate::kv::machine) fn end(&self) {
+        self.scripts.lock().running = None;
+    }
+
+    pub(in crate::kv::machine) fn is_off(&self) -> bool {
+        self.is_off.load(Ordering::Relaxed)
+    }
+}
+
+impl KnownScripts {
+    fn fate(&self, script: u64) -> Option<ScriptFate> {
+        self.fates.iter().find(|(known, _)| *known == script).map(|(_, fate)| *fate)
+    }
+
+    fn remember(&mut self, script: u64, fate: ScriptFate) {
+        self.fates.retain(|(known, _)| *known != script);
+        self.fates.truncate(FATES_MAX - 1);
+        self.fates.push_front((script, fate));
+    }
+}
