@@ -126,6 +126,27 @@ async fn killed_script_does_not_run_again_at_the_next_leader() {
 }
 
 #[tokio::test]
+async fn script_is_killed_although_its_failure_is_not_committed() {
+    let mesh = Mesh::at_level(5).await;
+    let (mut runner, mut other) = (mesh.client(0).await, mesh.client(1).await);
+    assert_eq!(other.call("CONFIG SET work-limit 1000").await, "OK");
+    let endless = "EVAL 'while true do end' 0";
+    let mut kill = async || {
+        let reply = other.call("SCRIPT KILL").await;
+        assert!(reply == "OK" || reply.starts_with("NOTBUSY"), "{reply}");
+        (reply == "OK").then_some(())
+    };
+    // The transaction continues with its second script.
+    for command in ["MULTI", endless, endless] {
+        runner.call(command).await;
+    }
+    runner.send("EXEC").await;
+    until("the first is killed", &mut kill).await;
+    until("the second is killed", &mut kill).await;
+    assert_eq!(runner.read().await.matches("killed by user").count(), 2);
+}
+
+#[tokio::test]
 #[ignore = "full tier: the scripts run until they time out"]
 async fn quick_script_passes_endless_ones_which_fail_without_blaming_the_quorum() {
     let mesh = Mesh::at_level(4).await;

@@ -81,6 +81,8 @@ zmesh_protocol::table! {
     [29, 3] LargeRedis => RunSpooledPrepared { id: u64 } -> Bytes as Rest;
     /// Removes a batch or an outcome from the spool.
     [29, 4] LargeRedis => DropSpooled { id: u64 } -> KvDone;
+    /// A [`KillFoundScript`] for every replica, since each may become the leader.
+    [29, 5] LargeRedis => DoomScript { script: u64 } -> KvDone;
 
     /// Applies several steps atomically.
     #[wire(check = |it: &Self| it.edit.check())]
@@ -209,7 +211,7 @@ zmesh_protocol::table! {
     [21] Scripts => KillScript {} -> bool;
     /// Names the script that the replica runs.
     [29, 3] LargeRedis => FindScript {} -> Option<u64> as Tagged<29, Optional>;
-    /// Ends every run of that script. Once its result is applied, returns whether it was killed.
+    /// Ends every run of that script here. Returns whether it was killed, once that is known.
     [29, 4] LargeRedis => KillFoundScript { script: u64 } -> Option<bool> as Tagged<29, Optional>;
     /// Reads the next bytes of an outcome in the spool. There are none if it has expired.
     [29, 0] LargeRedis => ReadSpooled { id: u64, offset: u64 } -> Bytes as Tagged<29, Rest>;

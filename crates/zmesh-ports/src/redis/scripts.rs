@@ -25,7 +25,7 @@ use crate::kv::redis::commands::{self, NO_LUA};
 use crate::kv::redis::reply::{Answer, Error, OK, Reply, require};
 use crate::kv::redis::script_cache::NO_SCRIPT;
 use crate::kv::redis::scripts::{NOT_BUSY, needs_lua};
-use crate::kv::table::{FindScript, KillFoundScript, KillScript};
+use crate::kv::table::{DoomScript, FindScript, KillFoundScript, KillScript};
 use crate::kv::{Rehearsal, rehearse};
 use crate::node::Node;
 use crate::port::problem::Problem;
@@ -36,12 +36,11 @@ const ATTEMPTS_MAX: usize = 32;
 const ON_ONE_KEY: &str = "decr decrby expire get incr incrby persist pexpire pttl set setnx ttl";
 const ON_KEYS: &str = "del exists unlink";
 
-/// How long `SCRIPT KILL` waits for the commit of the script's failure. That allows for a failover.
+/// How long `SCRIPT KILL` waits for its commit. That allows for a failover.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 const KILL_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const NOT_COMMITTED: Error = Error::new(
-    "UNCERTAIN the script's failure was not committed within 10 s, so it may run again: repeat \
-     SCRIPT KILL",
+    "UNCERTAIN the kill is not committed, so the script may run again: repeat SCRIPT KILL",
 );
 
 /// Runs a batch of a client, as [`Store::run`] does, with the port's part in its scripts.
@@ -70,8 +69,8 @@ pub(super) async fn run(
     Ok(outcome)
 }
 
-/// Runs `SCRIPT KILL`. It succeeds only once the script's failure is committed, because until then
-/// another leader may run the script again.
+/// Runs `SCRIPT KILL`. It succeeds only once the kill is committed, because until then another leader
+/// may run the script again.
 pub(super) async fn kill(store: &Store) -> Answer {
     if !store.has(Feature::LargeRedis) {
         Box::pin(learns_extension(store)).await?;
@@ -79,19 +78,29 @@ pub(super) async fn kill(store: &Store) -> Answer {
     let was_killed = if !store.has(Feature::LargeRedis) {
         query(store, &KillScript {}).await?
     } else if let Some(script) = query(store, &FindScript {}).await? {
-        let outcome = async {
-            loop {
-                match query(store, &KillFoundScript { script }).await {
-                    Ok(Some(was_killed)) => return was_killed,
-                    Ok(None) | Err(_) => sleep(KILL_POLL_INTERVAL).await,
-                }
-            }
-        };
-        timeout(KILL_TIMEOUT, outcome).await.map_err(|_| NOT_COMMITTED)?
+        let killed = timeout(KILL_TIMEOUT, kill_everywhere(store, script)).await;
+        killed.ok().flatten().ok_or(NOT_COMMITTED)?
     } else {
         false
     };
     require(was_killed, NOT_BUSY).map(|()| OK)
+}
+
+/// Returns whether a script was killed, unless that is unknown.
+async fn kill_everywhere(store: &Store, script: u64) -> Option<bool> {
+    let is_killed = async || loop {
+        match query(store, &KillFoundScript { script }).await {
+            Ok(Some(is_killed)) => return is_killed,
+            Ok(None) | Err(_) => sleep(KILL_POLL_INTERVAL).await,
+        }
+    };
+    // The query goes first, because the script may be holding back all commands.
+    if !is_killed().await {
+        return Some(false);
+    }
+    store.kv.client().command(DoomScript { script }.request().ok()?).await.ok()?;
+    // Another leader may have run the script to its end meanwhile.
+    Some(is_killed().await)
 }
 
 async fn query<R: Row>(store: &Store, row: &R) -> Result<R::Response, Problem> {

@@ -127,16 +127,13 @@ impl Store {
         }
         let (only_reads, mut has_started) = (!is_write, false);
         let (mut memory_pauses, mut is_slow) = (MEMORY_PAUSES.iter(), may_be_slow(batch));
+        // `SCRIPT KILL` knows a script by the seed of its batch.
+        let kept_seed = (is_slow && has_script(batch)).then(|| self.seed());
         loop {
             self.pops.take_turn(batch).await;
             let now = client.node().wall().unix_ms();
-            // In the spool, the seed identifies a batch.
-            let is_plain = !is_write
-                && plain_reads::are_all(batch)
-                && self.is_extended()
-                && !spool::is_needed(batch);
             (batch.now, batch.seed) =
-                if is_plain { plain_reads::time_and_seed(now) } else { (now, self.seed()) };
+                kept_seed.map_or_else(|| self.time_and_seed(batch, is_write, now), |it| (now, it));
             batch.allows_spooling = self.has(Feature::LargeRedis);
             // The future is boxed, because it is large and rarely needed.
             let applied = if is_slow {
@@ -192,6 +189,15 @@ impl Store {
                 sleep(*memory_pauses.next().ok_or_else(busy)?).await;
             }
         }
+    }
+
+    fn time_and_seed(&self, batch: &RedisBatch, is_write: bool, now: u64) -> (u64, u64) {
+        // In the spool, the seed identifies a batch.
+        let is_plain = !is_write
+            && plain_reads::are_all(batch)
+            && self.is_extended()
+            && !spool::is_needed(batch);
+        if is_plain { plain_reads::time_and_seed(now) } else { (now, self.seed()) }
     }
 
     /// Runs one command that the port itself needs, and returns the content of its reply, which is a

@@ -18,6 +18,7 @@ use super::keyspace::Keyspace;
 use super::moment::Moment;
 use super::redis::batch::{BatchEnd, Outcome, RedisBatch, SpooledOutcome};
 use super::redis::restricted::exceed_quota;
+use super::redis::scripts::switch::script_id;
 use super::redis::scripts::{ScriptMode, Scripting};
 use super::redis::{REPLIES_BYTES, commands};
 use super::restricted::owner;
@@ -52,8 +53,8 @@ impl KvMachine {
             effects.reject_as_stale();
             return Ok(outcome.encode());
         }
-        for (script, was_killed) in scripting.replayed {
-            self.switch.applied(script, was_killed);
+        for (position, was_killed) in scripting.killed.into_iter().enumerate() {
+            self.switch.applied(script_id(batch.seed, position), was_killed);
         }
         let response = outcome.encode();
         self.is_redis_commit = self.features().has(Feature::LargeRedis);

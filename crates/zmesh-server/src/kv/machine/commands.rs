@@ -80,6 +80,10 @@ impl KvMachine {
             C::RunSpooledScripted(it) => Ok(self.unprepared_spooled(it.id)),
             C::RunSpooledPrepared(it) => self.run_spooled_prepared(revision, it.id, effects),
             C::DropSpooled(it) => it.answer(|it| Ok(self.drop_spooled(it.id))),
+            C::DoomScript(it) => it.answer(|it| {
+                self.switch.kill(it.script);
+                Ok(self.done())
+            }),
 
             C::TransactOutbox(it) => it.answer(|base| {
                 let (revocations, delayed) = Default::default();

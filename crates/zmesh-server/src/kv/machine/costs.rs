@@ -109,6 +109,7 @@ pub(super) fn disk_use(command: &Bytes) -> DiskUse {
             C::ClearKey(_)
             | C::CompactHistory(_)
             | C::DiscardDelayed(_)
+            | C::DoomScript(_)
             | C::DropSpooled(_)
             | C::RevokeLease(_)
             | C::SetLimits(_),

@@ -157,6 +157,7 @@ impl RightsCheck<'_, '_> {
 
             C::AmendPolicy(_)
             | C::ChangePolicy(_)
+            | C::DoomScript(_)
             | C::RestrictedCommand(_)
             | C::RunPrepared(_)
             | C::RunSpooledPrepared(_) => self.unknown(Write),

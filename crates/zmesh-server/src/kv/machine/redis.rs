@@ -54,7 +54,7 @@ pub(super) fn run(
 ) -> (Drafted, Outcome) {
     let mut db = Db::new(keyspace, batch.seed);
     db.is_query = !may_write;
-    scripting.replayed.clear();
+    scripting.killed.clear();
     let (is_resp3, allows_spooling) = (batch.is_resp3, batch.allows_spooling);
     // The spool may hold a script's own batch, so a script must not wait for that memory.
     let spooled = if matches!(scripting.mode, ScriptMode::Refuse) { spool.bytes() } else { 0 };
@@ -105,7 +105,7 @@ pub(super) fn run(
         db.draft.roll_back(0);
         replies.all.clear();
         scripting.published.clear();
-        scripting.replayed.clear();
+        scripting.killed.clear();
     }
     let (numbered, published) = (db.numbered, std::mem::take(&mut scripting.published));
     let lookups = if batch.database.is_some() { db.lookups.counts } else { [0; 2] };

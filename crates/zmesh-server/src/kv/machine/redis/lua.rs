@@ -83,6 +83,8 @@ pub(super) struct Invocation<'a> {
     /// The protocol of the script's own reply.
     pub(super) is_resp3: bool,
     pub(super) seed: u64,
+    /// Its name at the switch.
+    pub(super) id: u64,
     pub(super) switch: &'a Arc<Switch>,
     pub(super) stopwatch: Stopwatch,
     pub(super) limits: ScriptLimits,

@@ -47,8 +47,8 @@ pub(in crate::kv::machine) struct Scripting {
     pub(in crate::kv::machine) is_stale: bool,
     /// The `PUBLISH` commands that the port runs after the commit.
     pub(super) published: Vec<Vec<Bytes>>,
-    /// The seeds of the scripts that were replayed, and whether each had been killed.
-    pub(in crate::kv::machine) replayed: Vec<(u64, bool)>,
+    /// For each record that was replayed, whether its script had been killed.
+    pub(in crate::kv::machine) killed: Vec<bool>,
 }
 
 /// What happens to the scripts in a batch.
@@ -111,7 +111,7 @@ impl Scripting {
             });
         let was_killed = record.reply.strip_prefix(b"-").map(<[u8]>::trim_ascii_end)
             == Some(switch::KILLED.text().as_bytes());
-        self.replayed.push((session.seed, was_killed));
+        self.killed.push(was_killed);
         session.end(db);
         self.is_stale = !is_same;
         require(is_same, STALE)?;
@@ -169,7 +169,8 @@ pub fn needs_lua(words: &[Bytes]) -> bool {
 
 /// The calls of one script. Recording and replaying share this, so that they act alike.
 struct ScriptCalls {
-    /// The seed of `math.random`. It also names the script for `SCRIPT KILL`.
+    /// The seed of `math.random`.
+    #[cfg_attr(not(feature = "lua"), expect(dead_code))]
     seed: u64,
     /// The highest priority of any call, by which the script as a whole must fit into the store.
     priority: SpacePriority,

@@ -3,7 +3,7 @@
 
 use super::super::redis::batch::RedisBatch;
 use super::*;
-use crate::kv::table::{FindScript, KillFoundScript};
+use crate::kv::table::{DoomScript, FindScript, KillFoundScript};
 use crate::kv::{Command, KvMachine, Limits};
 use crate::replica::session::{Outcome as Submitted, Sessions, Submission};
 use crate::replica::{
@@ -88,16 +88,16 @@ fn endless(seed: u64) -> Bytes {
 }
 
 #[test]
-fn kill_succeeds_once_the_failure_is_applied_whichever_leader_has_run_the_script() {
+fn killed_script_fails_at_every_later_leader() {
     let [mut first, mut second, mut third] = [(); 3].map(|()| World::new());
     let mut kill = KillFoundScript { script: 0 };
-    let lost = first.prepare_endless(1, |script| {
+    let _lost_with_its_leader = first.prepare_endless(1, |script| {
         kill.script = script;
         assert_eq!(first.ask(&kill), None);
     });
-    assert_eq!((first.ask(&FindScript {}), first.ask(&kill)), (None, None), "{lost:?}");
-    // The next leader is asked before the script's retry reaches it.
-    assert_eq!(second.ask(&kill), None);
+    assert_eq!((first.ask(&FindScript {}), first.ask(&kill)), (None, Some(true)));
+    let command = DoomScript { script: kill.script }.request().unwrap();
+    second.apply(&Submission::Once { command }.encode());
     let prepared = second.prepare(&endless(1));
     for world in [&mut first, &mut second, &mut third] {
         assert!(world.reply(&prepared).contains("killed by user"));

@@ -105,7 +105,7 @@ pub(in super::super) fn is_limit(error: &Error) -> bool {
 
 impl ScriptRun {
     pub(super) fn new(invocation: &Invocation<'_>, memory: Option<Reservation>, lua: &Lua) -> Self {
-        invocation.switch.begin(invocation.seed);
+        invocation.switch.begin(invocation.id);
         let _always_supported = lua.set_memory_limit(invocation.limits.bytes);
         Self {
             stopwatch: invocation.stopwatch,
@@ -154,8 +154,8 @@ pub(super) fn run_of(lua: &Lua) -> mlua::Result<AppDataRefMut<'_, ScriptRun>> {
 /// Fails if the script must end.
 pub(super) fn check(lua: &Lua) -> mlua::Result<()> {
     let mut run = run_of(lua)?;
-    if run.switch.is_off() {
-        run.exceeded.get_or_insert(KILLED);
+    if run.exceeded.is_none() && run.switch.ends_run() {
+        run.exceeded = Some(KILLED);
     } else if run.stopwatch.has_passed(run.limits.time) {
         run.exceeded.get_or_insert(TIME);
     } else if run.trial_end.is_some_and(|end| tokio::time::Instant::now() > end) {

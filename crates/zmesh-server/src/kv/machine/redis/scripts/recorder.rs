@@ -18,7 +18,7 @@ use super::super::lua::{
 use super::super::reply::{Answer, Error, Reply, require};
 use super::super::restricted::check_call;
 use super::super::script_cache::{self as cache, NO_SCRIPT, name_of};
-use super::switch::Switch;
+use super::switch::{Switch, script_id};
 use super::{ScriptCalls, digest, encoded, needs_lua};
 use crate::codec::Writer;
 use crate::kv::machine::draft::DraftLimit;
@@ -51,6 +51,8 @@ const FORBIDDEN: &str = "auth client cluster command config discard eval eval_ro
 pub(in crate::kv::machine) struct ScriptRecorder {
     interpreter: Arc<Interpreter>,
     switch: Arc<Switch>,
+    /// That of the batch.
+    seed: u64,
     is_resp3: bool,
     /// One for each command that [needs Lua](needs_lua) and has run.
     records: Vec<Bytes>,
@@ -103,6 +105,7 @@ impl ScriptRecorder {
         Self {
             interpreter,
             switch,
+            seed: batch.seed,
             is_resp3: batch.is_resp3,
             records: Vec::new(),
             bytes: 0,
@@ -197,6 +200,7 @@ impl Recording<'_, '_> {
             args: args.rest(),
             is_resp3: recorder.is_resp3,
             seed: self.session.seed,
+            id: script_id(recorder.seed, recorder.records.len()),
             switch: &recorder.switch,
             stopwatch: recorder.stopwatch,
             trial_end: recorder.trial_end(),

@@ -1,8 +1,8 @@
 //! Shell: Lets another thread end the running script, and learn how it ended.
 //!
-//! A run decides nothing: a script is repeated until the record of one run is applied. So
-//! `SCRIPT KILL` names a script by its seed, which all its runs share, and asks until there is such a
-//! record. Asking twice does no more than asking once. None of this is replicated state.
+//! A script is repeated until the record of one run is applied, possibly by another leader. So
+//! `SCRIPT KILL` names a script by an id that all its runs share, and tells every replica.
+//! Telling one twice does no more than telling it once. None of this is replicated state.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 
 use super::super::reply::Error;
+use crate::kv::layout::mixed;
 
 pub(in crate::kv::machine) const KILLED: Error =
     Error::new("ERR Script killed by user with SCRIPT KILL... (nothing was changed)");
@@ -35,9 +36,15 @@ enum ScriptFate {
     Found,
     /// Each of its runs on this replica is ended.
     Doomed,
-    Applied {
-        was_killed: bool,
-    },
+    /// It is doomed, and one run has been ended.
+    Killed,
+    /// The record of a run that ended by itself is applied.
+    Finished,
+}
+
+/// The id of a script, from the seed of its batch and its position among the batch's records.
+pub(in crate::kv::machine) fn script_id(seed: u64, position: usize) -> u64 {
+    mixed(seed).wrapping_add(position as u64)
 }
 
 impl Switch {
@@ -51,11 +58,11 @@ impl Switch {
         Some(script)
     }
 
-    /// Ends this script whenever it runs. Once its record is applied, returns whether it was killed.
+    /// Ends this script whenever it runs. Returns whether it was killed, once that is known.
     pub(in crate::kv::machine) fn kill(&self, script: u64) -> Option<bool> {
         let mut scripts = self.scripts.lock();
-        if let Some(ScriptFate::Applied { was_killed }) = scripts.fate(script) {
-            return Some(was_killed);
+        if let Some(fate @ (ScriptFate::Killed | ScriptFate::Finished)) = scripts.fate(script) {
+            return Some(fate == ScriptFate::Killed);
         }
         scripts.remember(script, ScriptFate::Doomed);
         self.is_off.fetch_or(scripts.running == Some(script), Ordering::Relaxed);
@@ -74,7 +81,8 @@ impl Switch {
     pub(in crate::kv::machine) fn applied(&self, script: u64, was_killed: bool) {
         let mut scripts = self.scripts.lock();
         if was_killed || scripts.fate(script).is_some() {
-            scripts.remember(script, ScriptFate::Applied { was_killed });
+            let fate = if was_killed { ScriptFate::Killed } else { ScriptFate::Finished };
+            scripts.remember(script, fate);
         }
     }
 }
@@ -84,15 +92,25 @@ impl Switch {
     pub(in crate::kv::machine) fn begin(&self, script: u64) {
         let mut scripts = self.scripts.lock();
         scripts.running = Some(script);
-        self.is_off.store(scripts.fate(script) == Some(ScriptFate::Doomed), Ordering::Relaxed);
+        let is_off = matches!(scripts.fate(script), Some(ScriptFate::Doomed | ScriptFate::Killed));
+        self.is_off.store(is_off, Ordering::Relaxed);
     }
 
     pub(in crate::kv::machine) fn end(&self) {
         self.scripts.lock().running = None;
     }
 
-    pub(in crate::kv::machine) fn is_off(&self) -> bool {
-        self.is_off.load(Ordering::Relaxed)
+    /// Whether the running script must end. If so, the caller ends it.
+    pub(in crate::kv::machine) fn ends_run(&self) -> bool {
+        if !self.is_off.load(Ordering::Relaxed) {
+            return false;
+        }
+        let mut scripts = self.scripts.lock();
+        let is_doomed = |script: &u64| scripts.fate(*script) == Some(ScriptFate::Doomed);
+        if let Some(script) = scripts.running.filter(is_doomed) {
+            scripts.remember(script, ScriptFate::Killed);
+        }
+        true
     }
 }
 
