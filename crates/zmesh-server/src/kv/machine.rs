@@ -145,7 +145,7 @@ pub struct KvMachine {
     /// Runs scripts while this replica is the leader.
     #[cfg(feature = "lua")]
     interpreter: Arc<redis::lua::Interpreter>,
-    switch: Arc<redis::scripts::switch::Switch>,
+    switch: Arc<redis::switch::Switch>,
 }
 
 // Released programs may hold a machine across `catch_unwind`. The fields with locks are not part of

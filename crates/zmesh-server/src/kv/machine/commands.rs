@@ -80,10 +80,7 @@ impl KvMachine {
             C::RunSpooledScripted(it) => Ok(self.unprepared_spooled(it.id)),
             C::RunSpooledPrepared(it) => self.run_spooled_prepared(revision, it.id, effects),
             C::DropSpooled(it) => it.answer(|it| Ok(self.drop_spooled(it.id))),
-            C::DoomScript(it) => it.answer(|it| {
-                self.switch.kill(it.script);
-                Ok(self.done())
-            }),
+            C::DoomScript(it) => it.answer(|it| Ok(self.doom(it.script))),
 
             C::TransactOutbox(it) => it.answer(|base| {
                 let (revocations, delayed) = Default::default();
@@ -168,6 +165,11 @@ impl KvMachine {
             self.commit_rows(revision, changes, effects);
         }
         Ok(self.done())
+    }
+
+    fn doom(&self, script: u64) -> KvDone {
+        self.switch.kill(script);
+        self.done()
     }
 
     fn compact(&mut self, revision: u64) -> KvDone {

@@ -19,6 +19,7 @@ pub mod reply;
 pub(super) mod restricted;
 pub mod script_cache;
 pub mod scripts;
+pub(super) mod switch;
 mod watch;
 
 use bytes::{Bytes, BytesMut};

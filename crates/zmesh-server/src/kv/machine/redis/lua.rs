@@ -28,7 +28,7 @@ use zmesh_lua as _;
 
 use super::reply::{Answer, Error, require};
 use super::script_cache::{NO_SCRIPT, name_of};
-use super::scripts::switch::Switch;
+use super::switch::Switch;
 use crate::kv::command::ceiling::Ceiling;
 pub(super) use limits::{INTERRUPTED, ScriptLimits, Stopwatch, is_limit};
 use limits::{ScriptRun, run_of};

@@ -13,7 +13,6 @@
 
 #[cfg(feature = "lua")]
 pub(in crate::kv::machine) mod recorder;
-pub(in crate::kv::machine) mod switch;
 
 use bytes::{Bytes, BytesMut};
 
@@ -25,6 +24,7 @@ use super::commands::{Command, RECORD};
 use super::db::Db;
 use super::reply::{Answer, Error, Reply, require};
 use super::script_cache as cache;
+use super::switch;
 use crate::codec::{Encoding, Malformed, Reader};
 
 pub const NOT_BUSY: Error = Error::new("NOTBUSY No scripts in execution right now.");

@@ -15,7 +15,7 @@ use zmesh_base::limit::{LUA_BYTES_MIN, SCRIPT_TIME_PER_MILLION};
 use zmesh_base::memory::{Exhausted, Reservation};
 
 use super::super::reply::Error;
-use super::super::scripts::switch::{KILLED, Switch};
+use super::super::switch::{KILLED, Switch};
 use super::Invocation;
 use super::random::Rand48;
 use crate::kv::machine::draft::Draft;

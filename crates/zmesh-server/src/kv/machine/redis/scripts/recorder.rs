@@ -18,7 +18,7 @@ use super::super::lua::{
 use super::super::reply::{Answer, Error, Reply, require};
 use super::super::restricted::check_call;
 use super::super::script_cache::{self as cache, NO_SCRIPT, name_of};
-use super::switch::{Switch, script_id};
+use super::super::switch::{Switch, script_id};
 use super::{ScriptCalls, digest, encoded, needs_lua};
 use crate::codec::Writer;
 use crate::kv::machine::draft::DraftLimit;

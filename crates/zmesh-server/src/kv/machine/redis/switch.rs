@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 
-use super::super::reply::Error;
+use super::reply::Error;
 use crate::kv::layout::mixed;
 
 pub(in crate::kv::machine) const KILLED: Error =
