@@ -4,8 +4,8 @@
 #![expect(clippy::unwrap_used, reason = "`allow-unwrap-in-tests` does not cover helper functions")]
 
 mod ageing;
-mod bursts;
 mod cluster;
+mod distant_client;
 mod document;
 mod leaders;
 mod replicas;

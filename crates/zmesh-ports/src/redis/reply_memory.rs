@@ -25,8 +25,8 @@ pub(super) struct PopQueue {
 impl PopQueue {
     /// Keeps pops, moves and scripts from taking more out of the store while earlier outcomes wait.
     pub(super) async fn take_turn(&self, batch: &RedisBatch) {
-        let may_take = |name: &str| is_pop(name) || name.contains("move") || name.contains("eval");
-        if self.turn.try_lock().is_err() && names(batch).any(may_take) {
+        let may_take = |name: &str| name.contains("move") || name.contains("eval");
+        if self.turn.try_lock().is_err() && (has_pop(batch) || names(batch).any(may_take)) {
             drop(self.turn.lock().await);
         }
     }
@@ -43,7 +43,7 @@ impl PopQueue {
     ) -> Bytes {
         let bytes_max = (budget.limit() / 4 * 3).min(Semaphore::MAX_PERMITS);
         let others = self.others.get_or_init(|| Semaphore::new(bytes_max));
-        let bytes = if names(batch).any(is_pop) { 0 } else { outcome.len() };
+        let bytes = if has_pop(batch) { 0 } else { outcome.len() };
         let Ok(_waiting) = others.try_acquire_many(u32::try_from(bytes).unwrap_or(u32::MAX)) else {
             return outcome;
         };
@@ -72,7 +72,11 @@ fn names(batch: &RedisBatch) -> impl Iterator<Item = &'static str> {
     batch.commands.iter().filter_map(|words| Some(commands::named(words.first()?)?.name))
 }
 
-/// Whether the reply to a command is the only copy of what it has removed.
-fn is_pop(name: &str) -> bool {
-    name.contains("pop") || matches!(name, "getdel" | "getset")
+/// Whether the reply to one of the commands is the only copy of what it has removed.
+pub(super) fn has_pop(batch: &RedisBatch) -> bool {
+    batch.commands.iter().filter_map(|words| words.first()).any(|name| {
+        name.windows(3).any(|it| it.eq_ignore_ascii_case(b"pop"))
+            || name.eq_ignore_ascii_case(b"getdel")
+            || name.eq_ignore_ascii_case(b"getset")
+    })
 }

@@ -13,7 +13,7 @@ use zmesh_base::feature::Feature;
 use zmesh_node::__private::has_leader;
 
 use super::cursors::Cursors;
-use super::reply_memory::PopQueue;
+use super::reply_memory::{PopQueue, has_pop};
 use super::requeue::scalars;
 use super::{plain_reads, spool};
 use crate::access::Identity;
@@ -126,7 +126,9 @@ impl Store {
             batch.database.get_or_insert(0);
         }
         let (only_reads, mut has_started) = (!is_write, false);
-        let (mut memory_pauses, mut is_slow) = (MEMORY_PAUSES.iter(), may_be_slow(batch));
+        // A pop that timed out behind other commands would lose what it takes.
+        let mut is_slow = may_be_slow(batch) || (is_write && has_pop(batch));
+        let mut memory_pauses = MEMORY_PAUSES.iter();
         // `SCRIPT KILL` knows a script by the seed of its batch.
         let kept_seed = (is_slow && has_script(batch)).then(|| self.seed());
         loop {

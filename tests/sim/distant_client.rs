@@ -1,4 +1,4 @@
-//! A distant client starts more writes than its session can keep responses for, in virtual time.
+//! A client that is far from its member, in virtual time.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,27 +9,39 @@ use zmesh::Node;
 use zmesh::host::Host;
 use zmesh::kv::Kv;
 use zmesh::replica::ReplicaSettings;
+use zmesh::tcp::RedisStore;
 use zmesh::transport::memory::{Faults, Network};
 use zmesh::transport::{Address, Options};
 use zmesh::wal::{self, MemoryDisk};
+use zmesh_server::kv::redis::batch::RedisBatch;
 
 const ROUND_TRIP: Duration = Duration::from_millis(30);
 
-/// The round trips that concurrent writes take, if each returns a previous value of this size.
-async fn round_trips(count: u64, bytes: usize) -> u64 {
-    let (network, address) = (Network::new(0), Address::tcp("memory", 7_000));
-    let delay = ROUND_TRIP / 2;
+fn set_round_trip(network: &Network, round_trip: Duration) {
+    let delay = round_trip / 2;
     network.set_faults(Faults { delay_min: delay, delay_max: delay, ..Faults::default() });
+}
+
+/// Starts a cluster of one member, and returns it with a client.
+async fn start(network: &Network) -> (Host, Kv) {
+    set_round_trip(network, ROUND_TRIP);
+    let address = Address::tcp("memory", 7_000);
     let node = |name| Node::builder(name).transport(network.transport(Options::default()));
     let member = node("member").bind(address.clone()).start().unwrap();
     let settings = ReplicaSettings {
         wal: wal::Options { segment_bytes: 1 << 20, reserve_bytes: 0, ..Default::default() },
         ..ReplicaSettings::new("/data", vec![member.id().clone()])
     };
-    let _host = Host::start_on(Arc::new(MemoryDisk::new()), &member, &settings, 1).unwrap();
+    let host = Host::start_on(Arc::new(MemoryDisk::new()), &member, &settings, 1).unwrap();
     let client = node("client").connect(address).start().unwrap();
-    let kv = Kv::new(&client).with_timeout(Duration::from_secs(600));
     sleep(Duration::from_secs(5)).await;
+    (host, Kv::new(&client))
+}
+
+/// The round trips that concurrent writes take, if each returns a previous value of this size.
+async fn round_trips(count: u64, bytes: usize) -> u64 {
+    let (_host, kv) = start(&Network::new(0)).await;
+    let kv = kv.with_timeout(Duration::from_secs(600));
     // These open the session.
     for _ in 0..10 {
         kv.set("key", vec![0; bytes]).await.unwrap();
@@ -50,4 +62,24 @@ async fn burst_beyond_the_session_does_not_take_a_round_trip_for_each_write() {
         let round_trips = round_trips(count, bytes).await;
         assert!(round_trips < count / 4, "{round_trips} for {count} writes of {bytes} bytes");
     }
+}
+
+/// A pop that timed out would take its job with it.
+#[tokio::test(start_paused = true)]
+async fn pop_waits_for_a_slow_leader() {
+    let network = Network::new(0);
+    let (_host, kv) = start(&network).await;
+    let store = RedisStore::with_seed(kv, 0);
+    let run = async |line: &'static str| {
+        let commands = vec![line.split(' ').map(Into::into).collect()];
+        let mut batch = RedisBatch { commands, ..RedisBatch::default() };
+        store.run(&mut batch, true, None).await.map(|outcome| outcome.replies.concat())
+    };
+    run("RPUSH queue job").await.unwrap();
+    set_round_trip(&network, Duration::from_secs(6));
+    let restore = async {
+        sleep(Duration::from_secs(8)).await;
+        set_round_trip(&network, ROUND_TRIP);
+    };
+    assert_eq!(tokio::join!(run("LPOP queue"), restore).0.unwrap(), b"$3\r\njob\r\n");
 }
