@@ -22,26 +22,33 @@ fn set_round_trip(network: &Network, round_trip: Duration) {
     network.set_faults(Faults { delay_min: delay, delay_max: delay, ..Faults::default() });
 }
 
-/// Starts a cluster of one member, and returns it with a client.
-async fn start(network: &Network) -> (Host, Kv) {
-    set_round_trip(network, ROUND_TRIP);
-    let address = Address::tcp("memory", 7_000);
-    let node = |name| Node::builder(name).transport(network.transport(Options::default()));
-    let member = node("member").bind(address.clone()).start().unwrap();
+fn node(network: &Network, name: &str) -> zmesh::node::Builder {
+    Node::builder(name).transport(network.transport(Options::default()))
+}
+
+/// Starts the only member of a cluster.
+fn member(network: &Network, disk: &MemoryDisk) -> (Node, Host) {
+    let member = node(network, "member").bind(Address::tcp("memory", 7_000)).start().unwrap();
     let settings = ReplicaSettings {
         wal: wal::Options { segment_bytes: 1 << 20, reserve_bytes: 0, ..Default::default() },
         ..ReplicaSettings::new("/data", vec![member.id().clone()])
     };
-    let host = Host::start_on(Arc::new(MemoryDisk::new()), &member, &settings, 1).unwrap();
-    let client = node("client").connect(address).start().unwrap();
+    let host = Host::start_on(Arc::new(disk.clone()), &member, &settings, 1).unwrap();
+    (member, host)
+}
+
+async fn client(network: &Network) -> Kv {
+    set_round_trip(network, ROUND_TRIP);
+    let client = node(network, "client").connect(Address::tcp("memory", 7_000)).start().unwrap();
     sleep(Duration::from_secs(5)).await;
-    (host, Kv::new(&client))
+    Kv::new(&client)
 }
 
 /// The round trips that concurrent writes take, if each returns a previous value of this size.
 async fn round_trips(count: u64, bytes: usize) -> u64 {
-    let (_host, kv) = start(&Network::new(0)).await;
-    let kv = kv.with_timeout(Duration::from_secs(600));
+    let network = Network::new(0);
+    let _member = member(&network, &MemoryDisk::new());
+    let kv = client(&network).await.with_timeout(Duration::from_secs(600));
     // These open the session.
     for _ in 0..10 {
         kv.set("key", vec![0; bytes]).await.unwrap();
@@ -66,10 +73,10 @@ async fn burst_beyond_the_session_does_not_take_a_round_trip_for_each_write() {
 
 /// A pop that timed out would take its job with it.
 #[tokio::test(start_paused = true)]
-async fn pop_waits_for_a_slow_leader() {
-    let network = Network::new(0);
-    let (_host, kv) = start(&network).await;
-    let store = RedisStore::with_seed(kv, 0);
+async fn pop_waits_for_a_leader_that_is_slow_and_briefly_gone() {
+    let (network, disk) = (Network::new(0), MemoryDisk::new());
+    let (node, host) = member(&network, &disk);
+    let store = RedisStore::with_seed(client(&network).await, 0);
     let run = async |line: &'static str| {
         let commands = vec![line.split(' ').map(Into::into).collect()];
         let mut batch = RedisBatch { commands, ..RedisBatch::default() };
@@ -78,8 +85,12 @@ async fn pop_waits_for_a_slow_leader() {
     run("RPUSH queue job").await.unwrap();
     set_round_trip(&network, Duration::from_secs(6));
     let restore = async {
-        sleep(Duration::from_secs(8)).await;
+        sleep(Duration::from_secs(6)).await;
         set_round_trip(&network, ROUND_TRIP);
+        host.close().await;
+        node.stop().await;
+        sleep(Duration::from_secs(4)).await;
+        member(&network, &disk)
     };
     assert_eq!(tokio::join!(run("LPOP queue"), restore).0.unwrap(), b"$3\r\njob\r\n");
 }

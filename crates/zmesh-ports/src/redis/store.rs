@@ -32,7 +32,7 @@ use crate::replica::{Applied, Client, until_caller_leaves};
 const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 /// Retry delays while the members of a new cluster agree on their feature level.
 const AGREEMENT_PAUSES: [Duration; 20] = [Duration::from_millis(100); 20];
-/// The timeout of a batch that may be slow. Without a leader, it has the usual one.
+/// The timeout of a batch that may be slow. It ends earlier after the usual one without a leader.
 const SLOW_TIMEOUT: Duration = Duration::from_secs(60);
 const USUAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a command waits for other replies to free their memory, before it runs again.
@@ -247,11 +247,12 @@ async fn exchange_slowly(
     batch: &RedisBatch,
     is_write: bool,
 ) -> Result<Applied, Problem> {
-    let (client, usual) = (&client.clone().with_timeout(SLOW_TIMEOUT), sleep(USUAL_TIMEOUT));
+    let client = &client.clone().with_timeout(SLOW_TIMEOUT);
     let leaderless = async {
-        usual.await;
-        while has_leader(client) {
+        let mut time = Duration::ZERO;
+        while time < USUAL_TIMEOUT {
             sleep(LEADER_POLL_INTERVAL).await;
+            time = if has_leader(client) { Duration::ZERO } else { time + LEADER_POLL_INTERVAL };
         }
     };
     let work = pin!(async {
