@@ -163,8 +163,8 @@ impl KeyStore {
         self.live.insert(latest.version.key.clone(), latest);
     }
 
-    /// Whether a restored row is bare. Internal rows are not looked up as keys.
-    fn is_restored_bare(&self, row: &[u8]) -> bool {
+    /// Whether a row is a key without a header. Internal rows are not looked up as keys.
+    fn lacks_header(&self, row: &[u8]) -> bool {
         !is_internal(row) && self.header(row).is_none()
     }
 
@@ -317,7 +317,12 @@ impl KeyStore {
                 _ if self.is_unversioned(key, mode.is_compact) => {
                     self.change_unversioned(key, new.is_some(), revision)
                 }
-                Some(new) => Some(self.put(key, &new, |before| next(revision, key, before, &new))),
+                Some(mut new) => {
+                    // A native transaction that has not found the key is probably creating it.
+                    let is_unknown = !new.is_bare && new.path.is_none() && !mode.is_of_redis;
+                    new.is_bare |= is_unknown && self.lacks_header(key);
+                    Some(self.put(key, &new, |before| next(revision, key, before, &new)))
+                }
                 None => self
                     .clear(key, |before| Version::cleared(before.key.clone(), revision))
                     .or_else(|| {
@@ -546,7 +551,7 @@ impl KeyStore {
     pub(super) fn restore_base(&mut self, version: Version) {
         self.live_bytes += version.charge();
         self.scores.replaced(None, &version);
-        let is_bare = self.is_restored_bare(version.key());
+        let is_bare = self.lacks_header(version.key());
         self.give(version, is_bare);
     }
 
@@ -557,8 +562,7 @@ impl KeyStore {
         let event = if version.is_clear() {
             self.clear(version.key(), |_| made)
         } else {
-            let new =
-                NewValue { is_bare: self.is_restored_bare(version.key()), ..NewValue::default() };
+            let new = NewValue { is_bare: self.lacks_header(version.key()), ..NewValue::default() };
             Some(self.put(version.key(), &new, |_| made))
         };
         let has_existed = event.is_some();

@@ -273,6 +273,8 @@ fn key_is_bare_only_while_it_has_no_header() {
     let is_bare = |world: &Timed| world.machine.store.live.get(&b"k"[..]).unwrap().is_bare;
     let has_header = |world: &Timed| world.machine.store.rows_of(b"k").header.is_some();
     world.redis("hset other f 1");
+    world.edit([Step::Operation(Operation::set("k", "v"))]);
+    assert!(is_bare(&world));
     for attach in ["pexpire k 900", "set k w px 900", "del k; set k w px 900"] {
         world.command(&set);
         assert!(!has_header(&world));
