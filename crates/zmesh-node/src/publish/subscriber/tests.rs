@@ -48,6 +48,21 @@ fn confirm_next(subscriber: &mut Subscriber, now: Time) -> Option<Interest> {
     Some(update.interest)
 }
 
+/// The message with the number `sent` for a subscription.
+fn message(id: u64, subject: &str, sent: u64) -> PublishEnvelope {
+    PublishEnvelope {
+        origin: Incarnation(1),
+        targets: vec![(id, SentCounts { sent, dropped: 0 })],
+        from: None,
+        contents: vec![Publication {
+            format: Format::Raw,
+            subject: Subject::new(subject).unwrap(),
+            payload: bytes::Bytes::new(),
+            headers: Headers::new(),
+        }],
+    }
+}
+
 fn ids(interest: &Interest) -> (u64, Vec<u64>, Vec<u64>) {
     let added = interest.added.iter().map(|wanted| wanted.id).collect();
     (interest.base, added, interest.removed.clone())
@@ -107,17 +122,7 @@ fn progress_is_reported_when_a_publisher_may_be_waiting() {
     let id = subscriber.subscribe(options("a")).unwrap();
     confirm_next(&mut subscriber, secs(0)).unwrap();
     for sent in 1..=4 {
-        let envelope = PublishEnvelope {
-            origin: Incarnation(1),
-            targets: vec![(id, SentCounts { sent, dropped: 0 })],
-            from: None,
-            contents: vec![Publication {
-                format: Format::Raw,
-                subject: Subject::new("a").unwrap(),
-                payload: bytes::Bytes::new(),
-                headers: Headers::new(),
-            }],
-        };
+        let envelope = message(id, "a", sent);
         assert_eq!(subscriber.receive(secs(0), &node("p"), envelope, &Screening::default()), [id]);
     }
     assert!(confirm_next(&mut subscriber, secs(0)).is_none());
@@ -160,17 +165,7 @@ fn timers_visit_only_subscriptions_that_miss_a_message() {
     let ids = ["a", "b", "c"].map(|pattern| subscriber.subscribe(options(pattern)).unwrap());
     confirm_next(&mut subscriber, secs(0)).unwrap();
     let mut visited_after = |id: u64, subject: &str, sent: u64| {
-        let envelope = PublishEnvelope {
-            origin: Incarnation(1),
-            targets: vec![(id, SentCounts { sent, dropped: 0 })],
-            from: None,
-            contents: vec![Publication {
-                format: Format::Raw,
-                subject: Subject::new(subject).unwrap(),
-                payload: bytes::Bytes::new(),
-                headers: Headers::new(),
-            }],
-        };
+        let envelope = message(id, subject, sent);
         subscriber.receive(secs(0), &node("p"), envelope, &Screening::default());
         subscriber.poll_timeout();
         Vec::from_iter(subscriber.incomplete.iter().copied())
