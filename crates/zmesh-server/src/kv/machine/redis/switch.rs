@@ -4,18 +4,20 @@
 //! `SCRIPT KILL` names a script by an id that all its runs share, and tells every replica.
 //! Telling one twice does no more than telling it once. None of this is replicated state.
 
-use std::collections::VecDeque;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::reply::Error;
 use crate::kv::layout::mixed;
 
 pub(in crate::kv::machine) const KILLED: Error =
     Error::new("ERR Script killed by user with SCRIPT KILL... (nothing was changed)");
-/// How many scripts are remembered. Each `SCRIPT KILL` needs one, for a few seconds.
-const FATES_MAX: usize = 64;
+/// How long a script is remembered. Its port repeats it for 60 s, and waits as long for memory.
+const FATE_TTL: Duration = Duration::from_secs(300);
 
 #[derive(Debug, Default)]
 pub(in crate::kv::machine) struct Switch {
@@ -27,7 +29,8 @@ pub(in crate::kv::machine) struct Switch {
 #[derive(Debug, Default)]
 struct KnownScripts {
     running: Option<u64>,
-    fates: VecDeque<(u64, ScriptFate)>,
+    /// At most one for each `SCRIPT KILL`, with the time of its last change.
+    fates: BTreeMap<u64, (ScriptFate, Instant)>,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -116,12 +119,28 @@ impl Switch {
 
 impl KnownScripts {
     fn fate(&self, script: u64) -> Option<ScriptFate> {
-        self.fates.iter().find(|(known, _)| *known == script).map(|(_, fate)| *fate)
+        self.fates.get(&script).map(|(fate, _)| *fate)
     }
 
     fn remember(&mut self, script: u64, fate: ScriptFate) {
-        self.fates.retain(|(known, _)| *known != script);
-        self.fates.truncate(FATES_MAX - 1);
-        self.fates.push_front((script, fate));
+        let now = Instant::now();
+        if self.fates.insert(script, (fate, now)).is_none() {
+            self.fates.retain(|_, (_, since)| now - *since < FATE_TTL);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn killed_script_is_forgotten_with_time_and_not_by_other_kills() {
+        let switch = Switch::default();
+        (0..1_000).for_each(|script| switch.applied(script, true));
+        assert_eq!(switch.kill(0), Some(true));
+        tokio::time::advance(FATE_TTL).await;
+        switch.applied(1_000, true);
+        assert_eq!(switch.scripts.lock().fates.len(), 1);
     }
 }
