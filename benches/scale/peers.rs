@@ -14,8 +14,8 @@ use super::{Options, print};
 /// A timeout that expires only if something is broken.
 const DEADLINE: Duration = Duration::from_secs(60);
 const ROUND_TRIPS: u64 = 3_000;
-/// The time to reach a steady state.
-const SETTLING: Duration = Duration::from_secs(2);
+/// The time to reach a steady state, and then to observe it. Peers compare their lists as often.
+const PERIOD: Duration = Duration::from_secs(12);
 
 /// The direction of the connections, seen from the central node.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -115,9 +115,9 @@ async fn measure(options: &Options, direction: Direction, count: usize, baseline
     let began = Instant::now();
     let (center, nodes) = start_mesh(options, direction, count).await;
     let joined = began.elapsed();
-    // Wait for the one-time peer announcements.
-    tokio::time::sleep(SETTLING).await;
-    let idle = Duration::from_secs(if options.test { 1 } else { 5 });
+    let idle = if options.test { Duration::from_secs(1) } else { PERIOD };
+    // Wait for the one-time announcements and routes.
+    tokio::time::sleep(idle).await;
     let before = Usage::of(center.pid()).unwrap();
     tokio::time::sleep(idle).await;
     let used = Usage::of(center.pid()).unwrap() - before;
@@ -139,6 +139,7 @@ async fn measure(options: &Options, direction: Direction, count: usize, baseline
     };
     let figures = [
         ("joined_ms", joined.as_secs_f64() * 1e3),
+        ("join_cpu_ms", before.cpu.as_secs_f64() * 1e3),
         ("resident_mib", resident),
         ("kib_per_peer", point.kib),
         ("descriptors", center.descriptors() as f64),

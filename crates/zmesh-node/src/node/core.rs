@@ -165,7 +165,7 @@ impl<T> Core<T> {
             listener,
             dialers: Dialers::default(),
             discovery,
-            gossip: Gossip::default(),
+            gossip: Gossip::new(settings.gossip),
             name_conflicts: NameConflicts::new(settings.heartbeat.ghost_timeout),
             links: Links::new(identity.incarnation, settings.queue),
             peers: Peers::default(),

@@ -31,8 +31,11 @@ impl<T> Core<T> {
         while let Some(due) = self.gossip.poll(now, &mut self.rng) {
             let Some((_, route)) = self.peers.route(due.peer.as_str()) else { continue };
             let digest = self.digest_for(&due.peer);
-            let count = if due.is_repair { 0 } else { digest.count };
-            self.send_digest(now, route, GossipDigest { count, ..digest });
+            // A list is of no use to a node that would neither dial nor recognize any node in it.
+            if self.settings.gossip || digest.count > 0 {
+                let count = if due.is_repair { 0 } else { digest.count };
+                self.send_digest(now, route, GossipDigest { count, ..digest });
+            }
         }
     }
 

@@ -21,12 +21,16 @@ const DEBOUNCE: Duration = Duration::from_millis(100);
 const GAP: Duration = Duration::from_millis(250);
 /// The longest time between two comparisons, which repair whatever was missed.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(12);
+/// The same for a node that dials only its seeds. Its list always differs from those of its peers,
+/// which only show it whether two processes have one name.
+const SEEDS_ONLY_INTERVAL: Duration = Duration::from_secs(60);
 /// The least time between two lists for one peer.
 const LIST_GAP: Duration = Duration::from_millis(50);
 
 /// The peers that understand digests, and the comparisons that are due.
 #[derive(Debug, Default)]
 pub(crate) struct Gossip {
+    repair_interval: Duration,
     partners: BTreeMap<NodeId, GossipPartner>,
     /// The peer to compare with next, and when.
     next: Option<(NodeId, Time)>,
@@ -50,10 +54,15 @@ pub(crate) struct DueComparison {
 }
 
 impl Gossip {
+    pub(crate) fn new(dials_gossiped: bool) -> Self {
+        let repair_interval = if dials_gossiped { REPAIR_INTERVAL } else { SEEDS_ONLY_INTERVAL };
+        Self { repair_interval, ..Self::default() }
+    }
+
     pub(crate) fn joined(&mut self, now: Time, peer: &NodeId, is_source: bool) {
         self.partners.entry(peer.clone()).or_default().is_source = is_source;
         if is_source {
-            self.repair_at.get_or_insert(now + REPAIR_INTERVAL / 2);
+            self.repair_at.get_or_insert(now + self.repair_interval / 2);
             self.compare_soon(now, peer);
         }
     }
@@ -93,7 +102,7 @@ impl Gossip {
         self.repair_at.take_if(|at| *at <= now)?;
         let sources = self.partners.iter().filter(|(_, it)| it.is_source);
         let peer = rng.choice(Vec::from_iter(sources))?.0.clone();
-        self.repair_at = Some(now + jitter(REPAIR_INTERVAL, rng.f64()));
+        self.repair_at = Some(now + jitter(self.repair_interval, rng.f64()));
         Some(DueComparison { peer, is_repair: true })
     }
 

@@ -41,3 +41,26 @@ fn join_costs_each_node_the_same_in_a_larger_mesh_and_idling_grows_linearly() {
     assert!(large_join < 2 * small_join.max(1_000), "{small_join} and {large_join} bytes");
     assert!(large_idle < 4 * small_idle, "{small_idle} and {large_idle} bytes");
 }
+
+#[test]
+fn hub_does_not_repeat_its_list_to_nodes_that_dial_only_the_hub() {
+    let idle_bytes = |listens: bool| {
+        let mut world = World::default();
+        join(&mut world, true);
+        for _ in 0..30 {
+            let leaf = world.add(|settings| {
+                if !listens {
+                    dial_only(settings);
+                }
+            });
+            world.connect(leaf, 0);
+        }
+        world.run_for(3.0);
+        let before = world.bytes;
+        world.run_for(65.0);
+        world.bytes - before
+    };
+    // The hub dials back to those that listen, which doubles the pings.
+    let (listed, unlisted) = (idle_bytes(true), idle_bytes(false));
+    assert!(listed <= 2 * unlisted, "{listed} and {unlisted} bytes");
+}
