@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::try_join_all;
 use tokio::time::{Instant, sleep};
 use zmesh::Node;
@@ -93,4 +94,33 @@ async fn pop_waits_for_a_leader_that_is_slow_and_briefly_gone() {
         member(&network, &disk)
     };
     assert_eq!(tokio::join!(run("LPOP queue"), restore).0.unwrap(), b"$3\r\njob\r\n");
+}
+
+/// The first attempts time out, and the jobs together exceed the responses that the sessions keep.
+#[tokio::test(start_paused = true)]
+async fn repeated_pops_return_their_large_jobs() {
+    const JOBS: u8 = 12;
+    let network = Network::new(0);
+    let _member = member(&network, &MemoryDisk::new());
+    let mut stores = Vec::new();
+    for number in 0..JOBS {
+        let client = node(&network, &format!("port{number}"));
+        let client = client.connect(Address::tcp("memory", 7_000)).start().unwrap();
+        stores.push(RedisStore::with_seed(Kv::new(&client), number.into()));
+    }
+    sleep(Duration::from_secs(5)).await;
+    let run = async |store: &RedisStore, words: Vec<Bytes>| {
+        let mut batch = RedisBatch { commands: vec![words], ..RedisBatch::default() };
+        store.run(&mut batch, true, None).await.map(|outcome| outcome.replies.concat())
+    };
+    for job in 0..JOBS {
+        let push = vec!["RPUSH".into(), "queue".into(), vec![job; 4_000_000].into()];
+        run(&stores[0], push).await.unwrap();
+    }
+    set_round_trip(&network, Duration::from_millis(1_500));
+    let pops = stores.iter().map(|store| run(store, vec!["LPOP".into(), "queue".into()]));
+    let jobs = try_join_all(pops).await.unwrap();
+    let mut jobs = Vec::from_iter(jobs.iter().map(|reply| reply[3_999_999]));
+    jobs.sort_unstable();
+    assert!(jobs.into_iter().eq(0..JOBS));
 }

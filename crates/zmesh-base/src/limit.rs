@@ -191,7 +191,11 @@ limits! {
             "a quarter of the store's limit, and at least a value"
             => "memory; `--memory-max`",
             "As for work. At its port, it must also fit into the [budget](protocol-limits.md#memory).";
-        "time for which members keep such a command or reply, if it is larger than a value": "{}",
+        "replies to writes that members keep until their ports have them":
+            "those over {}; together an eighth of the store's limit or a value, and one more",
+            SPOOLED_REPLY_BYTES_MIN: usize = Bytes(64 * KIB)
+            => "memory; `--memory-max`", "A command with such a reply waits, and changes nothing meanwhile.";
+        "time for which members keep such a reply, or a command that is larger than a value": "{}",
             SPOOL_TTL: Duration = Time(MINUTE)
             => "memory", "The command fails with `TRYAGAIN`, or the reply with `UNCERTAIN`.";
         "collection that is packed into one row": "{} elements and {}",

@@ -20,6 +20,11 @@ pub fn has_leader(client: &crate::replica::Client) -> bool {
     client.has_leader()
 }
 
+/// Whether the operation that is being polled must not be retried, because its caller has left.
+pub fn has_caller_left() -> bool {
+    crate::replica::has_caller_left()
+}
+
 /// The heartbeat settings and the request timeout that a builder has so far.
 pub fn timing(builder: &Builder) -> (crate::link::greeting::Heartbeat, std::time::Duration) {
     builder.timing()

@@ -42,7 +42,7 @@ pub use zmesh_protocol::replica::error::{ReplicaError, StopCause, Stopped};
 pub use zmesh_protocol::replica::stamp::{CLOCK_SKEW_MAX, Logged, Stamp};
 
 pub use crate::member::{FollowerState, Role};
-pub(crate) use caller::{Departure, delegate};
+pub(crate) use caller::{Departure, delegate, has_caller_left};
 pub(crate) use client::Mergeable;
 pub(crate) use client::local::LocalReplica;
 pub(crate) use labels::{agreed, understood};

@@ -66,6 +66,6 @@ pub(super) fn may_caller_leave() -> bool {
 }
 
 /// Whether the caller of the operation that is being polled has left.
-pub(super) fn has_caller_left() -> bool {
+pub(crate) fn has_caller_left() -> bool {
     HAS_LEFT.try_with(|has_left| *has_left).unwrap_or(false)
 }

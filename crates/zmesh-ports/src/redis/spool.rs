@@ -1,4 +1,4 @@
-//! Shell: Moves a batch or an outcome that is larger than a message through the store's spool.
+//! Shell: Moves a large batch or outcome through the store's spool.
 
 use bytes::{Bytes, BytesMut};
 use tokio::time::timeout;
@@ -61,20 +61,23 @@ pub(super) async fn fetch(
     spooled: SpooledOutcome,
     mut applied: Applied,
 ) -> Result<Applied, Problem> {
-    let outcome = read(client, spooled).await;
-    let _expires_anyway = command(client, &DropSpooled { id: spooled.id }).await;
+    let SpooledOutcome { id, bytes, whole } = spooled;
+    let outcome = if whole.is_empty() { read(client, id, bytes).await } else { Ok(whole) };
+    // The reply does not wait for this, and its client may leave.
+    let owned = client.clone().with_timeout(SPOOL_TTL);
+    client.node().spawn(async move {
+        let _expires_anyway = command(&owned, &DropSpooled { id }).await;
+    });
     applied.response = outcome.map_err(Problem::in_part)?;
     Ok(applied)
 }
 
-async fn read(
-    client: &Client,
-    SpooledOutcome { id, bytes }: SpooledOutcome,
-) -> Result<Bytes, Problem> {
+async fn read(client: &Client, id: u64, bytes: u64) -> Result<Bytes, Problem> {
     let expired = || Problem::busy(format!("the reply was not read within {SPOOL_TTL:?}"));
     let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
     let reserving = client.node().budget().reserve(bytes, Priority::Request);
-    let _reserved = timeout(SPOOL_TTL, reserving).await.map_err(|_| expired())??;
+    // The outcome would expire, so it is read without a reservation in the end.
+    let _reserved = timeout(SPOOL_TTL / 2, reserving).await.ok().transpose()?;
     let mut whole = BytesMut::with_capacity(bytes);
     while whole.len() < bytes {
         let query = ReadSpooled { id, offset: whole.len() as u64 }.request();

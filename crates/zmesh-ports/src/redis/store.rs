@@ -9,8 +9,10 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::sleep;
 use uuid::Uuid;
+use zmesh_base::backoff::ExponentialBackoff;
 use zmesh_base::feature::Feature;
-use zmesh_node::__private::has_leader;
+use zmesh_base::limit::SPOOL_TTL;
+use zmesh_node::__private::{has_caller_left, has_leader};
 
 use super::cursors::Cursors;
 use super::reply_memory::{PopQueue, has_pop};
@@ -36,7 +38,9 @@ const AGREEMENT_PAUSES: [Duration; 20] = [Duration::from_millis(100); 20];
 const SLOW_TIMEOUT: Duration = Duration::from_secs(60);
 const USUAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a command waits for other replies to free their memory, before it runs again.
-static MEMORY_PAUSES: [Duration; 120] = [Duration::from_millis(500); 120];
+const MEMORY_BACKOFF: ExponentialBackoff = ExponentialBackoff::from_millis(10, 500);
+/// How long it does so in all. The replies of a port that has died are freed when they expire.
+const MEMORY_TIMEOUT: Duration = SPOOL_TTL.saturating_mul(2);
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The port's handle to the store. It is public for the cluster simulation, which has no sockets.
@@ -128,7 +132,7 @@ impl Store {
         let (only_reads, mut has_started) = (!is_write, false);
         // A pop that timed out behind other commands would lose what it takes.
         let mut is_slow = may_be_slow(batch) || (is_write && has_pop(batch));
-        let mut memory_pauses = MEMORY_PAUSES.iter();
+        let mut memory_pauses = self.memory_pauses();
         // `SCRIPT KILL` knows a script by the seed of its batch.
         let kept_seed = (is_slow && has_script(batch)).then(|| self.seed());
         loop {
@@ -187,10 +191,17 @@ impl Store {
             let is_again = outcome.end == BatchEnd::Again;
             (is_write, has_started) = (true, is_again && !batch.allows_spooling);
             if is_again && batch.allows_spooling {
-                let busy = || Problem::busy("other replies have taken the memory for 60 s");
-                sleep(*memory_pauses.next().ok_or_else(busy)?).await;
+                Box::pin(await_memory(memory_pauses.next())).await?;
             }
         }
+    }
+
+    fn memory_pauses(&self) -> impl Iterator<Item = Duration> {
+        let pauses = (0..).map(|retries| MEMORY_BACKOFF.delay(retries, self.rng.lock().f64()));
+        pauses.scan(MEMORY_TIMEOUT, |left, pause| {
+            *left = left.checked_sub(pause)?;
+            Some(pause)
+        })
     }
 
     fn time_and_seed(&self, batch: &RedisBatch, is_write: bool, now: u64) -> (u64, u64) {
@@ -263,6 +274,13 @@ async fn exchange_slowly(
         }
     });
     until_caller_leaves(leaderless, work).await
+}
+
+/// Waits before a batch runs again. A pop for a client that has left would lose what it takes.
+async fn await_memory(pause: Option<Duration>) -> Result<(), Problem> {
+    let busy = || Problem::busy("other replies have taken the memory");
+    sleep(pause.ok_or_else(busy)?).await;
+    if has_caller_left() { Err(busy()) } else { Ok(()) }
 }
 
 fn is_session_full(problem: &Problem) -> bool {

@@ -526,6 +526,9 @@ impl Machine for KvMachine {
         let (policy_observer, switch) = (self.policy_observer.clone(), Arc::clone(&self.switch));
         let (gauge, limited) = (self.gauge, Arc::clone(&self.limited));
         *self = Self { pins, policy_observer, gauge, limited, switch, ..restored };
+        for script in self.spool.killed() {
+            self.switch.kill(script);
+        }
         self.report_policy();
         self.update_gauge();
         Ok(())

@@ -11,17 +11,17 @@
 
 use bytes::Bytes;
 use zmesh_base::feature::Feature;
+use zmesh_base::limit::SPOOLED_REPLY_BYTES_MIN;
 
 use super::draft::{Draft, DraftAccess, Drafted};
 use super::features::StoreFeatures;
 use super::keyspace::Keyspace;
 use super::moment::Moment;
-use super::redis::batch::{BatchEnd, Outcome, RedisBatch, SpooledOutcome};
+use super::redis::batch::{BatchEnd, Outcome, RedisBatch};
 use super::redis::restricted::exceed_quota;
 use super::redis::scripts::{ScriptMode, Scripting};
 use super::redis::switch::script_id;
 use super::redis::{REPLIES_BYTES, commands};
-use super::restricted::owner;
 use super::spool::REPLIES_BYTES_MAX;
 use super::{KvMachine, redis};
 use crate::codec::{Malformed, Wire};
@@ -60,10 +60,8 @@ impl KvMachine {
         self.is_redis_commit = self.features().has(Feature::LargeRedis);
         self.commit_draft(revision, drafted);
         self.is_redis_commit = false;
-        if response.len() > REPLIES_BYTES_MAX && batch.allows_spooling {
-            let (id, bytes) = (mixed(batch.seed ^ revision), response.len() as u64);
-            self.spool.append(id, owner(self.restriction.as_ref()), 0, response, self.time.now);
-            return Ok(SpooledOutcome { id, bytes }.encode());
+        if response.len() > SPOOLED_REPLY_BYTES_MIN && batch.allows_spooling {
+            return Ok(self.spool_outcome(mixed(batch.seed ^ revision), response, effects));
         }
         let is_complete = outcome.end == BatchEnd::Done && outcome.replies.len() == count;
         let is_wanted = effects.is_awaited() && !reads.is_empty();

@@ -167,7 +167,8 @@ impl KvMachine {
         Ok(self.done())
     }
 
-    fn doom(&self, script: u64) -> KvDone {
+    fn doom(&mut self, script: u64) -> KvDone {
+        self.spool.keep_killed(script, self.time.now);
         self.switch.kill(script);
         self.done()
     }

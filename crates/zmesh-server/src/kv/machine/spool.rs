@@ -1,19 +1,23 @@
-//! Redis batches and outcomes that are larger than a message, while they travel in parts.
+//! What must survive a failover while a Redis command is under way.
 //!
-//! A port, or the leader for a prepared script, sends a batch in several entries and then runs it with
-//! a short one. An outcome is kept here until its port has read it, so that it survives a failover.
+//! A port, or the leader for a prepared script, sends a batch that is larger than a message in several
+//! entries, and then runs it with a short one. A large outcome is kept until its port has it: it may
+//! be the only copy of what a pop took, and the sessions would evict it. The name of a killed script
+//! is kept for as long as its port may repeat it.
 //!
 //! ```text
-//! in a snapshot   count u64 | for each: id u64 | owner u64 | expiry u64 | bytes u64 | content
+//! in a snapshot   count u64 | for each: id u64 | kind u64 | owner u64 | expiry u64 | bytes u64 | content
+//! kind            0 in parts | 1 an outcome that fits a message | 2 a killed script
 //! ```
 //!
 //! Pure and part of the replicated state. Invariant: no response depends on how a content is divided.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
+use std::time::Duration;
 
 use bytes::Bytes;
-use zmesh_base::limit::SPOOL_TTL;
+use zmesh_base::limit::{SPOOL_TTL, SPOOLED_REPLY_BYTES_MIN};
 
 use super::store::KeyStore;
 use crate::kv::command::{Limits, VALUE_BYTES_MAX};
@@ -21,8 +25,10 @@ use crate::replica::InvalidSnapshot;
 
 /// The size of the parts in which a batch or an outcome travels if it is larger than a message.
 pub const PART_BYTES: usize = 1 << 20;
-/// The largest outcome that needs no spool: one maximum-size value plus overhead.
+/// The largest outcome that fits a message: one maximum-size value plus overhead.
 pub(super) const REPLIES_BYTES_MAX: usize = VALUE_BYTES_MAX + (32 << 10);
+/// How long a killed script is remembered. Its port repeats it for 60 s, and waits twice as long for memory.
+pub(super) const FATE_TTL: Duration = Duration::from_secs(300);
 /// How many contents of the largest size fit.
 const CONTENTS_MAX: usize = 2;
 /// The memory of a content without its bytes.
@@ -33,11 +39,21 @@ pub(super) struct Spool(BTreeMap<u64, SpooledContent>);
 
 #[derive(Clone, Debug, Default)]
 struct SpooledContent {
+    kind: SpooledKind,
     owner: u64,
     /// In log time.
     expiry: u64,
     parts: Vec<Bytes>,
     bytes: usize,
+}
+
+/// Each kind has its own memory, so that a pop does not wait for a large transfer, nor refuse one.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+enum SpooledKind {
+    #[default]
+    InParts,
+    WholeOutcome,
+    KilledScript,
 }
 
 /// The largest batch or outcome.
@@ -66,10 +82,31 @@ impl Spool {
         let content =
             self.0.get_mut(&id).filter(|it| (it.owner, it.bytes as u64) == (owner, offset));
         let Some(content) = content else { return false };
-        content.expiry = now + SPOOL_TTL.as_secs() * 1_000;
+        content.expiry = after(now, SPOOL_TTL);
         content.bytes += part.len();
         content.parts.push(part);
         true
+    }
+
+    /// Keeps an outcome for which there is [room](Self::outcome_bytes_max).
+    pub(super) fn keep_outcome(&mut self, id: u64, owner: u64, outcome: Bytes, now: u64) {
+        let is_whole = outcome.len() <= REPLIES_BYTES_MAX;
+        if self.append(id, owner, 0, outcome, now) && is_whole {
+            self.0.entry(id).and_modify(|it| it.kind = SpooledKind::WholeOutcome);
+        }
+    }
+
+    pub(super) fn keep_killed(&mut self, script: u64, now: u64) {
+        let (kind, expiry) = (SpooledKind::KilledScript, after(now, FATE_TTL));
+        self.0.entry(script).or_insert(SpooledContent {
+            kind,
+            expiry,
+            ..SpooledContent::default()
+        });
+    }
+
+    pub(super) fn killed(&self) -> impl Iterator<Item = u64> {
+        self.0.iter().filter(|(_, it)| it.kind == SpooledKind::KilledScript).map(|(id, _)| *id)
     }
 
     pub(super) fn remove(&mut self, id: u64, owner: u64) {
@@ -105,11 +142,27 @@ impl Spool {
     pub(super) fn free_bytes(&self, store: &KeyStore, used: u64) -> usize {
         let largest = content_bytes_max(store);
         let own = largest.saturating_sub(usize::try_from(used).unwrap_or(usize::MAX));
-        own.min((CONTENTS_MAX * (largest + CONTENT_BYTES)).saturating_sub(self.bytes()))
+        let all = CONTENTS_MAX * (largest + CONTENT_BYTES);
+        own.min(all.saturating_sub(self.bytes_of(SpooledKind::InParts)))
+    }
+
+    /// The largest outcome that a write may have now. The last one that fits may have any size, so
+    /// that small ones cannot keep a large one waiting.
+    pub(super) fn outcome_bytes_max(&self, store: &KeyStore) -> usize {
+        let whole_max = (content_bytes_max(store) / 2).max(REPLIES_BYTES_MAX);
+        if self.bytes_of(SpooledKind::WholeOutcome) < whole_max {
+            self.free_bytes(store, 0).max(REPLIES_BYTES_MAX)
+        } else {
+            SPOOLED_REPLY_BYTES_MIN
+        }
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.0.values().map(|content| CONTENT_BYTES + content.bytes).sum()
+        self.bytes_of(SpooledKind::InParts) + self.bytes_of(SpooledKind::WholeOutcome)
+    }
+
+    fn bytes_of(&self, kind: SpooledKind) -> usize {
+        self.0.values().filter(|it| it.kind == kind).map(|it| CONTENT_BYTES + it.bytes).sum()
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -118,8 +171,8 @@ impl Spool {
 
     pub(super) fn write(&self, out: &mut dyn Write) -> io::Result<()> {
         write_numbers(out, &[self.0.len() as u64])?;
-        self.0.iter().try_for_each(|(id, SpooledContent { owner, expiry, parts, bytes })| {
-            write_numbers(out, &[*id, *owner, *expiry, *bytes as u64])?;
+        self.0.iter().try_for_each(|(id, SpooledContent { kind, owner, expiry, parts, bytes })| {
+            write_numbers(out, &[*id, *kind as u64, *owner, *expiry, *bytes as u64])?;
             parts.iter().try_for_each(|part| out.write_all(part))
         })
     }
@@ -127,14 +180,22 @@ impl Spool {
     pub(super) fn restore(input: &mut dyn Read) -> Result<Self, InvalidSnapshot> {
         let mut spool = Self::default();
         for _ in 0..number(input)? {
-            let (id, owner, expiry) = (number(input)?, number(input)?, number(input)?);
+            let id = number(input)?;
+            let kind = match number(input)? {
+                0 => SpooledKind::InParts,
+                1 => SpooledKind::WholeOutcome,
+                2 => SpooledKind::KilledScript,
+                _ => return Err(InvalidSnapshot::new("unknown content in the spool")),
+            };
+            let (owner, expiry) = (number(input)?, number(input)?);
             let (length, mut whole) = (number(input)?, Vec::new());
             let bytes = (&mut *input).take(length).read_to_end(&mut whole)?;
             let is_next = spool.0.last_key_value().is_none_or(|(last, _)| *last < id);
             if bytes as u64 != length || !is_next || expiry >= 1 << 48 {
                 return Err(InvalidSnapshot::new("invalid spool"));
             }
-            spool.0.insert(id, SpooledContent { owner, expiry, parts: vec![whole.into()], bytes });
+            let parts = vec![whole.into()];
+            spool.0.insert(id, SpooledContent { kind, owner, expiry, parts, bytes });
         }
         if spool.is_empty() { Err(InvalidSnapshot::new("empty spool")) } else { Ok(spool) }
     }
@@ -142,6 +203,10 @@ impl Spool {
     fn owned(&self, id: u64, owner: u64) -> Option<&SpooledContent> {
         self.0.get(&id).filter(|content| content.owner == owner)
     }
+}
+
+const fn after(now: u64, time: Duration) -> u64 {
+    now + time.as_secs() * 1_000
 }
 
 fn write_numbers(out: &mut dyn Write, numbers: &[u64]) -> io::Result<()> {
@@ -157,7 +222,7 @@ impl Eq for SpooledContent {}
 
 impl PartialEq for SpooledContent {
     fn eq(&self, other: &Self) -> bool {
-        (self.owner, self.expiry) == (other.owner, other.expiry)
+        (self.kind, self.owner, self.expiry) == (other.kind, other.owner, other.expiry)
             && self.parts.iter().flatten().eq(other.parts.iter().flatten())
     }
 }

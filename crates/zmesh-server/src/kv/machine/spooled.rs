@@ -7,12 +7,12 @@
 
 use bytes::Bytes;
 
-use super::redis::batch::{BatchEnd, Outcome, PART_BYTES, RedisBatch};
+use super::redis::batch::{BatchEnd, Outcome, PART_BYTES, RedisBatch, SpooledOutcome};
 use super::redis::reply::{Answer, Error};
 use super::redis::restricted::check_batch;
 use super::redis::scripts::{ScriptMode, Scripting};
 use super::restricted::owner;
-use super::spool::content_bytes_max;
+use super::spool::{REPLIES_BYTES_MAX, content_bytes_max};
 use super::{KvMachine, failed};
 use crate::codec::Row;
 use crate::kv::command::replies::KvDone;
@@ -38,6 +38,26 @@ impl KvMachine {
         // A gap leaves a content that cannot be decoded. The copy does not keep a frame alive.
         self.spool.append(id, owner, offset, Bytes::copy_from_slice(&bytes), self.time.now);
         Ok(self.done())
+    }
+
+    /// Keeps an outcome, and returns the response. The sessions keep only the reference to it.
+    pub(super) fn spool_outcome(
+        &mut self,
+        id: u64,
+        mut outcome: Bytes,
+        effects: &mut Effects,
+    ) -> Bytes {
+        let reference = SpooledOutcome { id, bytes: outcome.len() as u64, whole: Bytes::new() };
+        let mut response = reference.encode();
+        if effects.is_awaited() && outcome.len() <= REPLIES_BYTES_MAX {
+            let start = response.len();
+            effects.cache_response(response);
+            response = SpooledOutcome { whole: outcome, ..reference }.encode();
+            // They share their memory.
+            outcome = response.slice(start..);
+        }
+        self.spool.keep_outcome(id, owner(self.restriction.as_ref()), outcome, self.time.now);
+        response
     }
 
     pub(super) fn drop_spooled(&mut self, id: u64) -> KvDone {

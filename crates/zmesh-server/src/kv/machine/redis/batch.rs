@@ -4,7 +4,7 @@
 //! batch     10 | now u64 | seed u64 | mode u8 | transaction u8 | if so: numbered | list of words
 //! mode      RESP3 + 2 * (0, or 1 + database) + 128 if it allows spooling
 //! outcome   11 | replies: words | numbered | end | published: list of words | lookups
-//!           or, if that is in the spool: 29 | id u64 | bytes u64
+//!           or, if that is in the spool: 29 | id u64 | bytes u64 | nothing, or the outcome
 //! lookups   hits u32 | misses u32
 //! end       0 done | 1 writes | 2 again | 3 conflict | 4 error: value | 5 ms u64 | keys: words | words
 //! words     list of values
@@ -19,7 +19,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 pub use super::super::spool::PART_BYTES;
 use super::reply::Error;
 use crate::codec::{
-    Contents, Encoding, List, Malformed, Optional, Plain, Reader, Row, Tagged, Value, Wire, Writer,
+    Contents, Encoding, List, Malformed, Optional, Plain, Reader, Rest, Row, Tagged, Value, Wire,
+    Writer,
 };
 use crate::kv::layout::DATABASE_COUNT;
 use crate::kv::table::{RunBatch, RunScripted};
@@ -50,11 +51,14 @@ pub struct RedisBatch {
     pub allows_spooling: bool,
 }
 
-/// The response instead of an [`Outcome`] that is larger than a message.
-#[derive(Clone, Copy, Debug, Eq, PartialEq, Wire)]
+/// The response for a large [`Outcome`], which stays in the spool until the port removes it.
+#[derive(Clone, Debug, Eq, PartialEq, Wire)]
 pub struct SpooledOutcome {
     pub id: u64,
     pub bytes: u64,
+    /// The outcome, unless it is larger than a message or this answers a retry.
+    #[wire(with = Rest)]
+    pub whole: Bytes,
 }
 
 impl SpooledOutcome {

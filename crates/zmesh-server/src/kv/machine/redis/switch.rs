@@ -2,22 +2,21 @@
 //!
 //! A script is repeated until the record of one run is applied, possibly by another leader. So
 //! `SCRIPT KILL` names a script by an id that all its runs share, and tells every replica.
-//! Telling one twice does no more than telling it once. None of this is replicated state.
+//! Telling one twice does no more than telling it once. None of this is replicated state,
+//! so the spool carries the kills to a replica that starts from a snapshot.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::super::spool::FATE_TTL;
 use super::reply::Error;
 use crate::kv::layout::mixed;
 
 pub(in crate::kv::machine) const KILLED: Error =
     Error::new("ERR Script killed by user with SCRIPT KILL... (nothing was changed)");
-/// How long a script is remembered. Its port repeats it for 60 s, and waits as long for memory.
-const FATE_TTL: Duration = Duration::from_secs(300);
 
 #[derive(Debug, Default)]
 pub(in crate::kv::machine) struct Switch {

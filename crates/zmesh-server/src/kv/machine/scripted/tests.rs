@@ -98,7 +98,9 @@ fn killed_script_fails_at_every_later_leader() {
     assert_eq!((first.ask(&FindScript {}), first.ask(&kill)), (None, Some(true)));
     let command = DoomScript { script: kill.script }.request().unwrap();
     second.apply(&Submission::Once { command }.encode());
+    third.machine.restore(&mut &image_bytes(second.machine.snapshot())[..]).unwrap();
     let prepared = second.prepare(&endless(1));
+    assert_eq!(third.prepare(&endless(1)), prepared, "it has only the snapshot");
     for world in [&mut first, &mut second, &mut third] {
         assert!(world.reply(&prepared).contains("killed by user"));
         assert_eq!([world.ask(&kill), world.ask(&kill)], [Some(true); 2]);

@@ -148,6 +148,21 @@ fn large_read_runs_as_a_command_and_waits_for_space_in_the_spool() {
     assert_eq!(world.redis("llen l"), ":0");
 }
 
+#[test]
+fn large_pop_waits_until_earlier_replies_are_delivered() {
+    let mut world = with_list(20);
+    let pop = RedisBatch { allows_spooling: true, ..world.batch("lpop l") };
+    let kept = std::iter::from_fn(|| SpooledOutcome::decode(&world.apply(&pop.encode())));
+    let kept = Vec::from_iter(kept);
+    assert!(kept.len() == 10 && kept.iter().all(|it| it.whole.len() as u64 == it.bytes));
+    world.restore();
+    assert_eq!(world.outcome(&pop).end, BatchEnd::Again);
+    let small = RedisBatch { allows_spooling: true, ..world.batch("rpush l x; rpop l; llen l") };
+    assert_eq!(world.outcome(&small).replies.concat(), b":11\r\n$1\r\nx\r\n:10\r\n");
+    world.apply(&DropSpooled { id: kept[0].id }.request().unwrap());
+    assert!(SpooledOutcome::decode(&world.apply(&pop.encode())).is_some());
+}
+
 fn spool(world: &mut Timed, id: u64, batch: &Bytes) {
     for (offset, part) in (0..).step_by(PART_BYTES).zip(batch.chunks(PART_BYTES)) {
         world.apply(&SpoolPart { id, offset, bytes: batch.slice_ref(part) }.request().unwrap());
@@ -162,7 +177,7 @@ fn batch_and_outcome_larger_than_a_message_survive_a_restart_and_expire() {
     spool(&mut world, 7, &batch);
     world.restore();
     let response = world.apply(&RunSpooled { id: 7, seed: 1 }.request().unwrap());
-    let (SpooledOutcome { id, bytes }, mut whole) =
+    let (SpooledOutcome { id, bytes, .. }, mut whole) =
         (SpooledOutcome::decode(&response).unwrap(), Vec::new());
     world.restore();
     while (whole.len() as u64) < bytes {
