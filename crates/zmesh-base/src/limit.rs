@@ -192,9 +192,9 @@ limits! {
             => "memory; `--memory-max`",
             "As for work. At its port, it must also fit into the [budget](protocol-limits.md#memory).";
         "replies to writes that members keep until their ports have them":
-            "those over {}; together an eighth of the store's limit or a value, and one more",
+            "those over {}; together a quarter of the store's limit or two values, and one more",
             SPOOLED_REPLY_BYTES_MIN: usize = Bytes(64 * KIB)
-            => "memory; `--memory-max`", "A command with such a reply waits, and changes nothing meanwhile.";
+            => "memory; `--memory-max`", "A command with such a reply waits, and changes nothing meanwhile. Those that a dead port leaves behind expire.";
         "time for which members keep such a reply, or a command that is larger than a value": "{}",
             SPOOL_TTL: Duration = Time(MINUTE)
             => "memory", "The command fails with `TRYAGAIN`, or the reply with `UNCERTAIN`.";

@@ -110,3 +110,13 @@ fn waiting_clients_end_with_their_right_or_their_token() {
     world.revoke_token("app");
     assert!(idle.rest().starts_with("-NOAUTH"));
 }
+
+/// Such a reply passes through the spool, which keeps the contents of each identity apart.
+#[test]
+fn restricted_user_gets_a_reply_that_is_larger_than_a_message() {
+    let world = World::start(&["app write app:", "app read app:"]);
+    let mut wire = world.redis("app");
+    assert_eq!(wire.command("SETRANGE app:a 4999999 x"), ":5000000");
+    let reply = wire.command("MGET app:a app:a");
+    assert!(reply.len() > 10_000_000, "{reply:.200}");
+}

@@ -85,7 +85,7 @@ def test_concurrent_large_pops_wait_for_memory(tmp_path: Path) -> None:
 
 
 def test_many_scripts_with_large_replies_finish(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
-    """Their port's session keeps one such reply at a time. The others wait without running."""
+    """The members keep few such replies at a time. The others wait, mostly without running."""
     jobs = [b"%06d" % it * 100_000 for it in range(200)]
     with Cluster(tmp_path, ["n1"], f"--memory-max={MEBIBYTES}MiB") as cluster:
         port, never = cluster.ports["n1"], Retry(NoBackoff(), 0)

@@ -68,7 +68,7 @@ pub(super) fn run(
         (true, false) => db.draft.limit_to_query(),
         (true, true) => {
             db.draft.limit_beside_spool(spooled);
-            bytes_max = spool.outcome_bytes_max(db.draft.store);
+            bytes_max = spool.outcome_bytes_max(db.draft.store, db.keyspace.now);
         }
     }
     db.draft.database = batch.database.unwrap_or(0);

@@ -29,6 +29,8 @@ pub const PART_BYTES: usize = 1 << 20;
 pub(super) const REPLIES_BYTES_MAX: usize = VALUE_BYTES_MAX + (32 << 10);
 /// How long a killed script is remembered. Its port repeats it for 60 s, and waits twice as long for memory.
 pub(super) const FATE_TTL: Duration = Duration::from_secs(300);
+/// The time in which a port usually removes an outcome.
+const RECENT: Duration = Duration::from_secs(2);
 /// How many contents of the largest size fit.
 const CONTENTS_MAX: usize = 2;
 /// The memory of a content without its bytes.
@@ -143,14 +145,20 @@ impl Spool {
         let largest = content_bytes_max(store);
         let own = largest.saturating_sub(usize::try_from(used).unwrap_or(usize::MAX));
         let all = CONTENTS_MAX * (largest + CONTENT_BYTES);
-        own.min(all.saturating_sub(self.bytes_of(SpooledKind::InParts)))
+        own.min(all.saturating_sub(self.bytes_where(|it| it.kind == SpooledKind::InParts)))
     }
 
     /// The largest outcome that a write may have now. The last one that fits may have any size, so
     /// that small ones cannot keep a large one waiting.
-    pub(super) fn outcome_bytes_max(&self, store: &KeyStore) -> usize {
-        let whole_max = (content_bytes_max(store) / 2).max(REPLIES_BYTES_MAX);
-        if self.bytes_of(SpooledKind::WholeOutcome) < whole_max {
+    ///
+    /// A port that dies leaves its outcomes until they expire. It has removed all but the recent
+    /// ones, so those get only half of the memory, and the other ports can go on.
+    pub(super) fn outcome_bytes_max(&self, store: &KeyStore, now: u64) -> usize {
+        let half = (content_bytes_max(store) / 2).max(REPLIES_BYTES_MAX);
+        let is_whole = |it: &SpooledContent| it.kind == SpooledKind::WholeOutcome;
+        let is_recent = |it: &SpooledContent| after(it.expiry, RECENT) > after(now, SPOOL_TTL);
+        let recent = self.bytes_where(|it| is_whole(it) && is_recent(it));
+        if recent < half && self.bytes_where(is_whole) < 2 * half {
             self.free_bytes(store, 0).max(REPLIES_BYTES_MAX)
         } else {
             SPOOLED_REPLY_BYTES_MIN
@@ -158,11 +166,11 @@ impl Spool {
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.bytes_of(SpooledKind::InParts) + self.bytes_of(SpooledKind::WholeOutcome)
+        self.bytes_where(|it| it.kind != SpooledKind::KilledScript)
     }
 
-    fn bytes_of(&self, kind: SpooledKind) -> usize {
-        self.0.values().filter(|it| it.kind == kind).map(|it| CONTENT_BYTES + it.bytes).sum()
+    fn bytes_where(&self, counts: impl Fn(&SpooledContent) -> bool) -> usize {
+        self.0.values().filter(|it| counts(it)).map(|it| CONTENT_BYTES + it.bytes).sum()
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -10,7 +10,7 @@ use zmesh_protocol::access::Verb::{Read, Write};
 use zmesh_protocol::access::{Cause, Denied, Rights};
 
 use super::super::meter::name;
-use super::super::redis::batch::{BatchEnd, Outcome, RedisBatch};
+use super::super::redis::batch::{BatchEnd, Outcome, RedisBatch, SpooledOutcome};
 use super::super::redis::commands::needs::{Need, needs};
 use super::super::redis::restricted::{QUOTA, denial_of_script};
 use super::{RightsCheck, denial};
@@ -37,6 +37,10 @@ impl RightsCheck<'_, '_> {
                 let allowed = self.pipeline(&batch.commands, may_write)?;
                 batch.commands.truncate(allowed);
             }
+        }
+        // A large outcome stays in the spool, where only its owner can read and remove it.
+        if may_write && batch.allows_spooling {
+            self.restrict();
         }
         // The seed gives an id to each collection that is new or missing. With the id of another
         // collection, even a read would find its elements.
@@ -110,7 +114,8 @@ impl RightsCheck<'_, '_> {
 
 /// The denials among the replies to a batch.
 pub(super) fn denials(rights: &Rights, response: &Bytes) -> Vec<Denied> {
-    let Ok(Outcome { replies, end, .. }) = Outcome::decode(response.clone()) else {
+    let outcome = SpooledOutcome::decode(response).map_or_else(|| response.clone(), |it| it.whole);
+    let Ok(Outcome { replies, end, .. }) = Outcome::decode(outcome) else {
         return Vec::new();
     };
     let mut errors = Vec::from_iter(replies.iter().filter_map(|reply| reply.strip_prefix(b"-")));

@@ -150,7 +150,7 @@ fn large_read_runs_as_a_command_and_waits_for_space_in_the_spool() {
 
 #[test]
 fn large_pop_waits_until_earlier_replies_are_delivered() {
-    let mut world = with_list(20);
+    let mut world = with_list(22);
     let pop = RedisBatch { allows_spooling: true, ..world.batch("lpop l") };
     let kept = std::iter::from_fn(|| SpooledOutcome::decode(&world.apply(&pop.encode())));
     let kept = Vec::from_iter(kept);
@@ -158,9 +158,17 @@ fn large_pop_waits_until_earlier_replies_are_delivered() {
     world.restore();
     assert_eq!(world.outcome(&pop).end, BatchEnd::Again);
     let small = RedisBatch { allows_spooling: true, ..world.batch("rpush l x; rpop l; llen l") };
-    assert_eq!(world.outcome(&small).replies.concat(), b":11\r\n$1\r\nx\r\n:10\r\n");
+    assert_eq!(world.outcome(&small).replies.concat(), b":13\r\n$1\r\nx\r\n:12\r\n");
     world.apply(&DropSpooled { id: kept[0].id }.request().unwrap());
     assert!(SpooledOutcome::decode(&world.apply(&pop.encode())).is_some());
+
+    // Their port has died. That holds up the others only briefly, but the sum stays limited.
+    for expected in [10, 0] {
+        world.pass(2_000);
+        let more = std::iter::from_fn(|| SpooledOutcome::decode(&world.apply(&pop.encode())));
+        assert_eq!(more.count(), expected);
+    }
+    assert_eq!(world.redis("llen l"), ":1");
 }
 
 fn spool(world: &mut Timed, id: u64, batch: &Bytes) {
