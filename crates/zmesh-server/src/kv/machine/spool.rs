@@ -27,7 +27,8 @@ use crate::replica::InvalidSnapshot;
 pub const PART_BYTES: usize = 1 << 20;
 /// The largest outcome that fits a message: one maximum-size value plus overhead.
 pub(super) const REPLIES_BYTES_MAX: usize = VALUE_BYTES_MAX + (32 << 10);
-/// How long a killed script is remembered. Its port repeats it for 60 s, and waits twice as long for memory.
+/// How long a killed script is remembered. Its port repeats it for 60 s, and waits twice as long for
+/// memory.
 pub(super) const FATE_TTL: Duration = Duration::from_secs(300);
 /// The time in which a port usually removes an outcome.
 const RECENT: Duration = Duration::from_secs(2);
