@@ -14,6 +14,8 @@ use zmesh::tcp::RedisStore;
 use zmesh::transport::memory::{Faults, Network};
 use zmesh::transport::{Address, Options};
 use zmesh::wal::{self, MemoryDisk};
+use zmesh_base::account::StatePlan;
+use zmesh_node::__private::state_account;
 use zmesh_server::kv::redis::batch::RedisBatch;
 
 const ROUND_TRIP: Duration = Duration::from_millis(30);
@@ -96,31 +98,47 @@ async fn pop_waits_for_a_leader_that_is_slow_and_briefly_gone() {
     assert_eq!(tokio::join!(run("LPOP queue"), restore).0.unwrap(), b"$3\r\njob\r\n");
 }
 
-/// The first attempts time out, and the jobs together exceed the responses that the sessions keep.
-#[tokio::test(start_paused = true)]
-async fn repeated_pops_return_their_large_jobs() {
-    const JOBS: u8 = 12;
+/// Pops jobs concurrently from a small member. The first attempts time out, and the jobs together
+/// exceed the responses that the sessions keep.
+async fn assert_repeated_pops_return_their_jobs(ports: usize, jobs: usize, bytes: usize) {
     let network = Network::new(0);
-    let _member = member(&network, &MemoryDisk::new());
+    let (member, _host) = member(&network, &MemoryDisk::new());
+    state_account(&member).set_plan(StatePlan { store: 0, other: 16 << 20 });
     let mut stores = Vec::new();
-    for number in 0..JOBS {
+    for number in 0..ports {
         let client = node(&network, &format!("port{number}"));
         let client = client.connect(Address::tcp("memory", 7_000)).start().unwrap();
-        stores.push(RedisStore::with_seed(Kv::new(&client), number.into()));
+        stores.push(RedisStore::with_seed(Kv::new(&client), number as u64));
     }
     sleep(Duration::from_secs(5)).await;
     let run = async |store: &RedisStore, words: Vec<Bytes>| {
         let mut batch = RedisBatch { commands: vec![words], ..RedisBatch::default() };
         store.run(&mut batch, true, None).await.map(|outcome| outcome.replies.concat())
     };
-    for job in 0..JOBS {
-        let push = vec!["RPUSH".into(), "queue".into(), vec![job; 4_000_000].into()];
-        run(&stores[0], push).await.unwrap();
+    let job = |number: usize| format!("{number:08}").repeat(bytes / 8);
+    // In the first round, the pops are the first writes of their ports.
+    for _ in 0..2 {
+        set_round_trip(&network, Duration::ZERO);
+        for number in 0..jobs {
+            let push = vec!["RPUSH".into(), "queue".into(), job(number).into()];
+            run(&stores[0], push).await.unwrap();
+        }
+        set_round_trip(&network, Duration::from_millis(1_500));
+        let pop = |store| run(store, vec!["LPOP".into(), "queue".into()]);
+        let mut replies = try_join_all(stores.iter().cycle().take(jobs).map(pop)).await.unwrap();
+        replies.sort_unstable();
+        let reply = |number| format!("${bytes}\r\n{}\r\n", job(number)).into_bytes();
+        assert!(replies.into_iter().eq((0..jobs).map(reply)));
     }
-    set_round_trip(&network, Duration::from_millis(1_500));
-    let pops = stores.iter().map(|store| run(store, vec!["LPOP".into(), "queue".into()]));
-    let jobs = try_join_all(pops).await.unwrap();
-    let mut jobs = Vec::from_iter(jobs.iter().map(|reply| reply[3_999_999]));
-    jobs.sort_unstable();
-    assert!(jobs.into_iter().eq(0..JOBS));
+}
+
+#[tokio::test(start_paused = true)]
+async fn repeated_pops_return_their_large_jobs() {
+    assert_repeated_pops_return_their_jobs(6, 6, 2_000_000).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn repeated_pops_of_many_ports_return_their_jobs() {
+    assert_repeated_pops_return_their_jobs(24, 192, 60_000).await;
+    assert_repeated_pops_return_their_jobs(24, 1_200, 5_000).await;
 }

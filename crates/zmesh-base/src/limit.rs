@@ -103,8 +103,14 @@ limits! {
             RESPONSE_BYTES_MIN: u64 = Bytes(4 << 20),
             RESPONSE_BYTES_MAX: u64 = Bytes(64 << 20)
             => "memory",
-            "The largest are evicted. A retry then gets `ALREADY_APPLIED`, and is not applied again.";
-        "unacknowledged responses per session": "{} and {}",
+            "The largest are evicted, unless they are pinned. A retry then gets `ALREADY_APPLIED`, and is \
+             not applied again.";
+        "response that a session pins until its client has it, or for at least a minute":
+            "{}; less as the pinned ones approach half of the memory for responses",
+            PINNED_RESPONSE_BYTES: usize = Bytes(64 * KIB)
+            => "memory",
+            "A larger one may be evicted, but a Redis reply is [kept](#redis).";
+        "unacknowledged responses per session": "{} and {}; fewer while all sessions hold many",
             SESSION_RESPONSES: usize = Count(1_024),
             SESSION_RESPONSE_BYTES: usize = Bytes(256 * KIB)
             => "memory; `SessionLimits`",
@@ -192,8 +198,8 @@ limits! {
             => "memory; `--memory-max`",
             "As for work. At its port, it must also fit into the [budget](protocol-limits.md#memory).";
         "replies to writes that members keep until their ports have them":
-            "those over {}; together a quarter of the store's limit or two values, and one more",
-            SPOOLED_REPLY_BYTES_MIN: usize = Bytes(64 * KIB)
+            "those that no session [pins](#memory); together a quarter of the store's limit or two \
+             values, and one more"
             => "memory; `--memory-max`", "A command with such a reply waits, and changes nothing meanwhile. Those that a dead port leaves behind expire.";
         "time for which members keep such a reply, or a command that is larger than a value": "{}",
             SPOOL_TTL: Duration = Time(MINUTE)

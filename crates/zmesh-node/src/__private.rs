@@ -2,6 +2,8 @@
 
 use zmesh_protocol::access::amendment::LedgerStep;
 use zmesh_protocol::access::ledger::StoredPolicy;
+#[cfg(feature = "replica")]
+pub use zmesh_replica::__private::pinned_bytes_max;
 
 use crate::access::{self, Access, Change};
 pub use crate::join::replacements::{follow_replacements, replacement};
@@ -43,6 +45,11 @@ pub fn state_account(node: &crate::node::Node) -> &zmesh_base::account::StateAcc
 /// A handle whose edits may fill the store as far as a running cluster can.
 pub fn restoring(kv: &crate::kv::Kv) -> crate::kv::Kv {
     kv.restoring()
+}
+
+/// A handle whose first writes use a session too, so that other clients cannot evict their responses.
+pub fn always_in_session(kv: crate::kv::Kv) -> crate::kv::Kv {
+    kv.always_in_session()
 }
 
 /// Waits a moment for the members of the store to agree on a feature.

@@ -9,5 +9,5 @@ pub use crate::driver::mesh::{AnnouncedReplica, NodeAccess, Resources};
 pub use crate::driver::run;
 pub use crate::driver::ticket::ReplyTicket;
 pub use crate::inspection::{Enforcer, inspection};
-pub use crate::machine::own_level;
+pub use crate::machine::{own_level, pinned_bytes_max};
 pub use crate::status::{hash_report, roster};

@@ -320,6 +320,7 @@ pub struct Effects {
     pub(super) is_awaited: bool,
     /// What a session caches, if that is not the response.
     pub(super) cached_response: Option<Bytes>,
+    pub(super) pinned_bytes_max: usize,
     pub(super) work: u64,
     pub(super) level: u32,
     /// The offset added to a log index to get the command's [number](Self::number).
@@ -343,6 +344,7 @@ impl Effects {
             is_stale: false,
             is_awaited: true,
             cached_response: None,
+            pinned_bytes_max: crate::limit::PINNED_RESPONSE_BYTES,
             work: 0,
             level,
             lift: 0,
@@ -422,6 +424,11 @@ impl Effects {
     pub fn take_alarms(&mut self) -> Vec<(u64, Option<Alarm>)> {
         std::mem::take(&mut self.alarms)
     }
+}
+
+/// The largest response to the current command that its session is certain to keep for a retry.
+pub fn pinned_bytes_max(effects: &Effects) -> usize {
+    effects.pinned_bytes_max
 }
 
 /// The bytes are not a valid snapshot for this state machine.

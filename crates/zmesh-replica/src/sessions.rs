@@ -292,6 +292,7 @@ impl<M: Machine> Sessions<M> {
         effects: &mut Effects,
     ) -> Result<(u64, Bytes), SessionError> {
         let NumberedCommand { owner, id, lowest, command, inline_bytes } = numbered;
+        let share = self.session_share();
         let session = self.sessions.get_mut(&id.session).filter(|it| it.admits(owner));
         let session = Arc::make_mut(session.ok_or(SessionError::Expired)?);
         session.active = index + self.lift;
@@ -314,7 +315,7 @@ impl<M: Machine> Sessions<M> {
         }
         // The client can acknowledge nothing until its oldest command completes.
         let is_oldest = effects.has(Feature::OldestCommandAdmission) && id.serial == session.lowest;
-        if session.is_full(lowest, &self.limits) && !is_oldest {
+        if (session.is_full(lowest, &self.limits) || session.memory() >= share) && !is_oldest {
             return Err(SessionError::Full);
         }
         let response = self.apply_inner(index, command, effects);
@@ -323,14 +324,16 @@ impl<M: Machine> Sessions<M> {
         }
         let kept = match cached(&response, effects) {
             small if small.len() <= inline_bytes => KeptResponse::Inline(small),
-            large => self.keep_response(index, large),
+            large => {
+                let is_pinned = large.len() <= self.pinned_bytes_max();
+                self.keep_response(index, large, is_pinned)
+            }
         };
         let session = self.sessions.get_mut(&id.session).map(Arc::make_mut);
         let session = session.expect("the inner state machine cannot end a session");
         self.session_bytes -= session.memory();
         session.keep(id.serial, CachedResponse { index, body, response: kept });
         self.session_bytes += session.memory();
-        self.shrink_sessions(effects);
         Ok((index, response))
     }
 
@@ -359,7 +362,7 @@ impl<M: Machine> Sessions<M> {
         let kept =
             if kept.len() <= COPIED_BYTES_MAX { Bytes::copy_from_slice(&kept) } else { kept };
         if self.retained_bytes.is_some() && submission::is_keyed(began) {
-            let response = self.keep_response(index, kept);
+            let response = self.keep_response(index, kept, false);
             self.keys.push(NamedResult { id, owner, index, began, response });
         } else {
             let response = KeptResponse::Inline(kept);
@@ -416,6 +419,7 @@ impl<M: Machine> Sessions<M> {
     ) -> T {
         let mut inner = Effects { lift: self.lift, ..Effects::at_level(effects.level()) };
         inner.is_awaited = effects.is_awaited;
+        inner.pinned_bytes_max = self.pinned_bytes_max();
         let response = change(&mut self.inner, &mut inner);
         (effects.is_stale, effects.cached_response) = (inner.is_stale, inner.cached_response);
         effects.count_work(inner.work);

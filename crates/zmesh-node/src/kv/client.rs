@@ -199,6 +199,10 @@ impl Kv {
         Self { sees_rows: true, ..self.clone() }
     }
 
+    pub(crate) fn always_in_session(self) -> Self {
+        Self { client: self.client.always_in_session(), ..self }
+    }
+
     pub(crate) fn restoring(&self) -> Self {
         Self { is_restoring: true, ..self.clone() }
     }

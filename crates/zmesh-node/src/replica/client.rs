@@ -100,6 +100,8 @@ pub struct Client {
     local: Option<Arc<dyn LocalReplica>>,
     timeout: Duration,
     at_most_once: bool,
+    /// How many named commands it writes before it opens a session.
+    names_max: usize,
     /// The level that [`command`](Self::command) waits for.
     acks: Acks,
     /// The caller's idempotency key for the write, if any.
@@ -153,6 +155,7 @@ impl Client {
             local: None,
             timeout: Duration::from_secs(5),
             at_most_once: false,
+            names_max: write::NAMES_MAX,
             acks: Acks::Quorum,
             key: None,
             cluster: None,
@@ -194,6 +197,11 @@ impl Client {
     /// Makes [`command`](Self::command) wait for `acks`, which must be at least a quorum.
     pub(crate) fn with_acks(self, acks: Acks) -> Self {
         Self { acks, ..self }
+    }
+
+    /// Opens the session for the first write.
+    pub(crate) fn always_in_session(self) -> Self {
+        Self { names_max: 0, ..self }
     }
 
     /// Lets concurrent operations of these kinds share a request.

@@ -12,7 +12,7 @@ use uuid::Uuid;
 use zmesh_base::backoff::ExponentialBackoff;
 use zmesh_base::feature::Feature;
 use zmesh_base::limit::SPOOL_TTL;
-use zmesh_node::__private::{has_caller_left, has_leader};
+use zmesh_node::__private::{always_in_session, has_caller_left, has_leader};
 
 use super::cursors::Cursors;
 use super::reply_memory::{PopQueue, has_pop};
@@ -66,7 +66,7 @@ impl Store {
     pub fn with_seed(kv: Kv, seed: u64) -> Self {
         let (rng, (cursors, level, lookups, pops)) =
             (fastrand::Rng::with_seed(seed), Default::default());
-        Self { kv, rng: Mutex::new(rng), cursors, level, lookups, pops }
+        Self { kv: always_in_session(kv), rng: Mutex::new(rng), cursors, level, lookups, pops }
     }
 
     pub(super) fn on_behalf_of(&self, identity: &Identity) -> Self {

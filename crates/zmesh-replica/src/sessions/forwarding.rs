@@ -60,7 +60,7 @@ impl<M: Machine> Machine for Sessions<M> {
         if let Some(retain) =
             Retain::decode(command).filter(|_| effects.has(Feature::RetryRetention))
         {
-            self.retain(retain);
+            self.retain(retain, effects);
             return Outcome::Done { index, response: Bytes::new() }.encode();
         }
         let (owner, _) = owner::split(command);

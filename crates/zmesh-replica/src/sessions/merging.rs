@@ -14,7 +14,7 @@ use crate::submission::{self, CommandId, Outcome};
 
 /// The largest response of a merged command that stays with its id. Larger ones are cached by the
 /// index of their entry, so an entry ends with the first of those.
-const INLINE_BYTES_MAX: usize = 1_024;
+pub(super) const INLINE_BYTES_MAX: usize = 1_024;
 /// About the size of the answer to a write.
 const USUAL_ANSWER_BYTES: usize = 24;
 

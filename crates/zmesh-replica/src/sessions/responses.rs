@@ -1,16 +1,18 @@
 //! The responses that are kept for retries, within one limit for all clients.
 //!
-//! A small response stays with the id of its command. Larger ones are kept here, and are evicted
-//! when they exceed the limit. The id stays, so that a retry learns that it was applied.
+//! A small response stays with the id of its command. Larger ones are kept here. A response may be
+//! the only copy of what its command has removed, so half of the limit is for *pinned* responses,
+//! which stay until their client has them or has given up. The others are evicted when the limit is
+//! exceeded. The id stays, so that a retry learns that it was applied.
 //!
 //! Pure and deterministic.
 
 use bytes::Bytes;
 
-use crate::cow::{Map, SortedSet};
+use crate::cow::Map;
 
 /// The largest response that stays with its id.
-const INLINE_BYTES_MAX: usize = 64;
+pub(super) const INLINE_BYTES_MAX: usize = 64;
 /// The bytes charged for a response in addition to its content.
 const ENTRY_BYTES: u64 = 128;
 
@@ -27,9 +29,10 @@ pub(super) enum KeptResponse {
 pub(super) struct ResponseCache {
     /// By the log index of their commands.
     responses: Map<u64, Bytes>,
-    /// The order of eviction: the [rank] and the index of each response.
-    order: SortedSet<(u64, u64)>,
+    /// The order of eviction: the [rank] and the index of each response that is not pinned.
+    order: Map<(u64, u64), ()>,
     bytes: u64,
+    pinned_bytes: u64,
 }
 
 impl KeptResponse {
@@ -52,20 +55,30 @@ impl KeptResponse {
 
 impl ResponseCache {
     /// Keeps the response of the command at `index`, and evicts others beyond `bytes_max`.
-    pub(super) fn keep(&mut self, index: u64, response: Bytes, bytes_max: u64) -> KeptResponse {
+    pub(super) fn keep(
+        &mut self,
+        index: u64,
+        response: Bytes,
+        is_pinned: bool,
+        bytes_max: u64,
+    ) -> KeptResponse {
         let size = response.len();
         if size <= INLINE_BYTES_MAX {
             return KeptResponse::Inline(response);
         }
         // The newest response is kept regardless of its size.
         self.shrink_to(bytes_max.saturating_sub(cost(&response)).max(bytes_max / 2));
-        self.insert(index, response);
+        self.insert(index, response, is_pinned);
         KeptResponse::Cached(size)
     }
 
-    pub(super) fn insert(&mut self, index: u64, response: Bytes) {
+    pub(super) fn insert(&mut self, index: u64, response: Bytes, is_pinned: bool) {
         self.bytes += cost(&response);
-        self.order.insert((rank(&response), index));
+        if is_pinned {
+            self.pinned_bytes += cost(&response);
+        } else {
+            self.order.insert((rank(&response), index), ());
+        }
         self.responses.insert(index, response);
     }
 
@@ -79,7 +92,7 @@ impl ResponseCache {
     /// Evicts the largest responses, so that one of them does not displace a thousand others.
     pub(super) fn shrink_to(&mut self, bytes_max: u64) {
         while self.bytes > bytes_max {
-            let Some(&(_, index)) = self.order.iter().next() else { break };
+            let Some(&((_, index), ())) = self.order.iter().next() else { break };
             self.evict(index);
         }
     }
@@ -103,8 +116,10 @@ impl ResponseCache {
         self.responses.iter().next().map(|(index, _)| *index)
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &(u64, Bytes)> {
-        self.responses.iter()
+    /// The responses with their indexes, and whether each is pinned.
+    pub(super) fn iter(&self) -> impl Iterator<Item = (u64, &Bytes, bool)> {
+        let is_pinned = |index, response| !self.order.contains_key(&(rank(response), index));
+        self.responses.iter().map(move |(index, it)| (*index, it, is_pinned(*index, it)))
     }
 
     pub(super) fn len(&self) -> usize {
@@ -115,10 +130,16 @@ impl ResponseCache {
         self.bytes
     }
 
+    pub(super) fn pinned_bytes(&self) -> u64 {
+        self.pinned_bytes
+    }
+
     fn evict(&mut self, index: u64) {
         if let Some((_, response)) = self.responses.remove(&index) {
             self.bytes -= cost(&response);
-            self.order.remove(&(rank(&response), index));
+            if self.order.remove(&(rank(&response), index)).is_none() {
+                self.pinned_bytes -= cost(&response);
+            }
         }
     }
 }

@@ -10,15 +10,16 @@
 //! The first such command moves the idempotency keys out of the cache of names, and the large
 //! responses into their shared cache. Until then, [`Sessions`] behave as at the earlier levels.
 //!
-//! Pure and deterministic. Invariant: an idempotency key is dropped only as expired.
+//! Pure and deterministic. Invariants: an idempotency key is dropped only as expired. A pinned
+//! response or a session is dropped for its memory only as settled; until then, new commands get less.
 
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes};
 
-use super::Sessions;
 use super::names::NameCache;
-use super::responses::KeptResponse;
+use super::responses::{INLINE_BYTES_MAX, KeptResponse};
+use super::{Sessions, merging};
 use crate::account::Horizon;
 use crate::feature::Feature;
 use crate::limit;
@@ -35,13 +36,18 @@ const EXPIRED_MAX: usize = 16_384;
 /// The unacknowledged commands of all sessions may always take this much, which is more than a
 /// leader has in flight.
 const SESSION_BYTES_MIN: u64 = 8 << 20;
+/// The commands of one session may always take this much.
+const SESSION_SHARE_MIN: u64 = SESSION_BYTES_MIN / limit::SESSIONS as u64;
+/// One session or response may take one of this many parts of what is free. Large ones are thus
+/// limited first, and leave memory for the small ones.
+const FREE_PARTS: u64 = 16;
 
 /// The leader's decision.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct Retain {
     /// The limit on the large responses.
     pub(super) bytes: u64,
-    /// The large responses up to this index are evicted.
+    /// The commands up to this index are too old to be retried, so their memory may be freed.
     pub(super) settled: u64,
     /// The idempotency keys up to this index are dropped.
     pub(super) expired: u64,
@@ -67,9 +73,9 @@ impl<M: Machine> Sessions<M> {
         let share = horizon.memory / MEMORY_PARTS;
         // Rounding keeps small changes of the memory out of the log.
         let bytes = 1 << share.clamp(limit::RESPONSE_BYTES_MIN, limit::RESPONSE_BYTES_MAX).ilog2();
-        let is_crowded = self.responses.bytes() > bytes / 2;
-        let has_settled = self.responses.oldest().is_some_and(|it| it <= horizon.settled);
-        let settled = if is_crowded && has_settled { horizon.settled } else { 0 };
+        let frees_memory = self.has_responses_to_free(bytes, horizon.settled)
+            || !self.sessions_to_end(bytes, horizon.settled).is_empty();
+        let settled = if frees_memory { horizon.settled } else { 0 };
         let (kept_min, expired_min) = if horizon.is_memory_short {
             (0, 1)
         } else {
@@ -83,11 +89,16 @@ impl<M: Machine> Sessions<M> {
         (is_news && Feature::RetryRetention.is_enabled_at(horizon.level)).then_some(retain)
     }
 
-    pub(super) fn retain(&mut self, retain: Retain) {
+    pub(super) fn retain(&mut self, retain: Retain, effects: &mut Effects) {
         if self.retained_bytes.replace(retain.bytes).is_none() {
             self.separate();
         }
-        self.responses.evict_through(retain.settled);
+        if self.has_responses_to_free(retain.bytes, retain.settled) {
+            self.responses.evict_through(retain.settled);
+        }
+        for id in self.sessions_to_end(retain.bytes, retain.settled) {
+            self.end(id, effects);
+        }
         self.responses.shrink_to(retain.bytes);
         while self.keys.index_at(0).is_some_and(|index| index <= retain.expired) {
             let Some(key) = self.keys.pop() else { break };
@@ -97,20 +108,45 @@ impl<M: Machine> Sessions<M> {
     }
 
     /// Keeps the response of the command at `index` for a session or an idempotency key.
-    pub(super) fn keep_response(&mut self, index: u64, response: Bytes) -> KeptResponse {
+    pub(super) fn keep_response(
+        &mut self,
+        index: u64,
+        response: Bytes,
+        is_pinned: bool,
+    ) -> KeptResponse {
         match self.retained_bytes {
-            Some(bytes_max) => self.responses.keep(index, response, bytes_max),
+            Some(bytes_max) => self.responses.keep(index, response, is_pinned, bytes_max),
             None => KeptResponse::Inline(response),
         }
     }
 
-    /// Ends the longest idle sessions while the commands that their clients have not acknowledged
-    /// take too much memory.
-    pub(super) fn shrink_sessions(&mut self, effects: &mut Effects) {
-        let Some(bytes_max) = self.retained_bytes else { return };
-        while self.session_bytes > bytes_max.max(SESSION_BYTES_MIN) && self.sessions.len() > 1 {
-            self.end_longest_idle(effects);
+    /// The largest response that a session can keep now without a risk of eviction.
+    pub(super) fn pinned_bytes_max(&self) -> usize {
+        let Some(bytes) = self.retained_bytes else { return limit::PINNED_RESPONSE_BYTES };
+        let share = (bytes / 2).saturating_sub(self.responses.pinned_bytes()) / FREE_PARTS;
+        let share = usize::try_from(share).unwrap_or(usize::MAX);
+        share.clamp(INLINE_BYTES_MAX, limit::PINNED_RESPONSE_BYTES)
+    }
+
+    /// The memory at which a session is full, given what all sessions hold.
+    pub(super) fn session_share(&self) -> u64 {
+        let Some(bytes) = self.retained_bytes else { return u64::MAX };
+        let free = bytes.max(SESSION_BYTES_MIN).saturating_sub(self.session_bytes);
+        (free / FREE_PARTS).max(SESSION_SHARE_MIN)
+    }
+
+    fn has_responses_to_free(&self, bytes: u64, settled: u64) -> bool {
+        let is_crowded =
+            self.responses.bytes() > bytes / 2 || self.responses.pinned_bytes() > bytes / 4;
+        is_crowded && self.responses.oldest().is_some_and(|it| it <= settled)
+    }
+
+    /// A client acknowledges responses only with its next command, so an idle one holds memory.
+    fn sessions_to_end(&self, bytes: u64, settled: u64) -> Vec<u64> {
+        if self.session_bytes <= bytes.max(SESSION_BYTES_MIN) / 2 {
+            return Vec::new();
         }
+        self.sessions.iter().filter(|(_, it)| it.is_settled(settled)).map(|(id, _)| *id).collect()
     }
 
     fn separate(&mut self) {
@@ -118,7 +154,7 @@ impl<M: Machine> Sessions<M> {
         self.names = NameCache::forgotten_up_to(all.forgotten());
         while let Some(mut named) = all.pop() {
             if submission::is_keyed(named.began) {
-                named.response = self.moved(named.index, named.response);
+                named.response = self.moved(named.index, named.response, false);
                 self.keys.push(named);
             } else {
                 self.names.push(named);
@@ -128,7 +164,10 @@ impl<M: Machine> Sessions<M> {
         for session in sessions.values_mut().map(Arc::make_mut) {
             self.session_bytes -= session.memory();
             for (serial, mut kept) in session.take_kept() {
-                kept.response = self.moved(kept.index, kept.response);
+                // The smaller responses of a merged entry share their index.
+                if kept.response.size() > merging::INLINE_BYTES_MAX {
+                    kept.response = self.moved(kept.index, kept.response, true);
+                }
                 session.keep(serial, kept);
             }
             self.session_bytes += session.memory();
@@ -136,10 +175,10 @@ impl<M: Machine> Sessions<M> {
         self.sessions = sessions;
     }
 
-    fn moved(&mut self, index: u64, response: KeptResponse) -> KeptResponse {
+    fn moved(&mut self, index: u64, response: KeptResponse, is_pinned: bool) -> KeptResponse {
         match response {
             KeptResponse::Cached(_) => response,
-            KeptResponse::Inline(response) => self.keep_response(index, response),
+            KeptResponse::Inline(response) => self.keep_response(index, response, is_pinned),
         }
     }
 }

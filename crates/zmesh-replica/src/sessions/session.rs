@@ -95,6 +95,11 @@ impl ClientSession {
         }
     }
 
+    /// Whether it holds responses, and all are of commands up to this index.
+    pub(super) fn is_settled(&self, index: u64) -> bool {
+        !self.kept.is_empty() && self.kept.values().rev().all(|it| it.index <= index)
+    }
+
     pub(super) fn keep(&mut self, serial: u64, kept: CachedResponse) {
         self.kept_bytes += kept.response.size();
         self.inline_bytes += kept.response.inline_bytes();

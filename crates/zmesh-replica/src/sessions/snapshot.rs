@@ -13,8 +13,8 @@
 //! following comes before the names, and a response whose size has bit 63 set has no content:
 //!
 //! ```text
-//! retention  limit u64 | count u64 | (index u64 | response bytes u64 | response)...
-//!            | the idempotency keys, as names
+//! retention  limit u64 | count u64 | cached... | the idempotency keys, as names
+//! cached     index u64, with bit 63 set if it is pinned | response bytes u64 | response
 //! ```
 //!
 //! The writer uses the lowest version that can represent the state, so that equal states produce
@@ -43,6 +43,8 @@ const RETAINED: u8 = 5;
 
 /// Set in the size of a response that is in the cache, or was evicted.
 const CACHED: u64 = 1 << 63;
+/// Set in the index of a pinned response.
+const PINNED: u64 = 1 << 63;
 
 pub(super) fn write(state: &Sessions<()>, out: &mut dyn Write) -> io::Result<()> {
     let Sessions { lift, names, sessions, .. } = state;
@@ -66,8 +68,8 @@ pub(super) fn write(state: &Sessions<()>, out: &mut dyn Write) -> io::Result<()>
     if let Some(limit) = state.retained_bytes {
         out.put_u64(limit)?;
         out.put_u64(state.responses.len() as u64)?;
-        for (index, response) in state.responses.iter() {
-            out.put_u64(*index)?;
+        for (index, response, is_pinned) in state.responses.iter() {
+            out.put_u64(if is_pinned { index | PINNED } else { index })?;
             out.put_response(&KeptResponse::Inline(response.clone()))?;
         }
         write_names(&state.keys, has_owners, &mut out)?;
@@ -165,10 +167,11 @@ fn read_responses(input: &mut Summing<&mut dyn Read>) -> Result<ResponseCache, I
     let (mut responses, mut last) = (ResponseCache::default(), 0);
     for _ in 0..input.take_u64()? {
         let (index, bytes) = (input.take_u64()?, input.take_u64()?);
+        let (index, is_pinned) = (index & !PINNED, index & PINNED != 0);
         if index <= std::mem::replace(&mut last, index) {
             return Err(InvalidSnapshot::new("responses are not in order"));
         }
-        responses.insert(index, input.take_bytes(bytes)?.into());
+        responses.insert(index, input.take_bytes(bytes)?.into(), is_pinned);
     }
     Ok(responses)
 }

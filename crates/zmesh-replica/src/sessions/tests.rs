@@ -30,6 +30,7 @@ impl Machine for Counter {
         }
         match &command[..] {
             b"number" => Bytes::from(effects.number(index).to_string()),
+            b"padded" => Bytes::from(format!("{:100}", self.total)),
             b"large" => Bytes::from(vec![b'x'; 2_000]),
             b"huge" => Bytes::from(vec![b'x'; crate::merged::BYTES_MAX]),
             _ => Bytes::from(self.total.to_string()),

@@ -24,7 +24,7 @@ const SESSION_IDLE: Duration = Duration::from_secs(3600);
 /// The number of named commands that a client writes before it opens a session. A session costs two
 /// log entries to open and close, but its writes do not evict other clients' named commands from
 /// the replicas' cache.
-const NAMES_MAX: usize = 8;
+pub(super) const NAMES_MAX: usize = 8;
 /// How long a newly formed cluster may take to agree on a feature level.
 const AGREEMENT: Duration = Duration::from_secs(2);
 
@@ -102,8 +102,9 @@ impl Client {
     /// Returns a name for a command that has an idempotency key or is among the client's first
     /// writes. Returns `None` if the command needs a session.
     async fn name(&self, deadline: Time) -> Result<Option<CommandName>, ClientError> {
-        let has_names =
-            || self.shared.names.lock().len() < NAMES_MAX && self.shared.session.lock().is_none();
+        let has_names = || {
+            self.shared.names.lock().len() < self.names_max && self.shared.session.lock().is_none()
+        };
         if self.key.is_none() && !has_names() {
             return Ok(None);
         }
@@ -139,7 +140,7 @@ impl Client {
                         (self.generate_name(), !Feature::NamedCommands.is_enabled_at(level));
                     let name = CommandName { id, cluster, began: applied, is_early };
                     let mut names = self.shared.names.lock();
-                    let has_capacity = names.len() < NAMES_MAX;
+                    let has_capacity = names.len() < self.names_max;
                     names.extend(has_capacity.then_some(name));
                     return Ok(has_capacity.then_some(name));
                 }

@@ -1,5 +1,6 @@
 //! Commands that share an entry.
 
+use super::super::retention::Retain;
 use super::*;
 use crate::merged::{self, MergedWriter};
 
@@ -44,6 +45,16 @@ fn each_command_has_its_own_number_also_after_a_snapshot() {
     world.sessions.restore(&mut &image[..]).unwrap();
     assert_eq!(world.apply(&number(4)), done(4, "6"));
     assert_eq!(world.apply(&number(2)), done(3, "4"));
+}
+
+#[test]
+fn each_command_keeps_its_response_through_the_first_decision_on_retention() {
+    let mut world = World::new(SessionLimits::default());
+    let session = world.open();
+    let commands = [1, 2].map(|serial| numbered(session, serial, 1, b"padded"));
+    let responses = world.merge(&commands);
+    world.apply(&Retain { bytes: 4 << 20, settled: 0, expired: 0 }.encode());
+    assert_eq!(world.merge(&commands), responses);
 }
 
 #[test]

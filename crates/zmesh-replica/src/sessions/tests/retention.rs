@@ -48,6 +48,19 @@ impl Replicated {
         Outcome::decode(&self.sessions.apply(self.index, bytes, effects)).unwrap()
     }
 
+    fn open(&mut self) -> u64 {
+        self.apply(&Submission::Open { idle: IDLE_MIN }.encode());
+        self.index
+    }
+
+    /// Applies what a leader would propose once the commands up to an index are too old for a retry.
+    fn settle(&mut self, settled: u64) {
+        let mut horizon = Horizon::default();
+        (horizon.level, horizon.settled) = (FEATURE_LEVEL, settled);
+        self.apply(&self.sessions.expire(&horizon).unwrap());
+        assert_eq!(self.sessions.expire(&horizon), None);
+    }
+
     fn keyed(&mut self, name: u128, kib: u8) -> Outcome {
         let key = IdempotencyKey::new(name, 0);
         let CommandId { session, serial } = submission::id_of_key(key);
@@ -95,8 +108,7 @@ fn idle_sessions_share_one_limit_and_free_it_when_they_end() {
     world.expire(0, false);
     let mut ids = Vec::new();
     for _ in 0..100 {
-        world.apply(&Submission::Open { idle: IDLE_MIN }.encode());
-        ids.push(world.index);
+        ids.push(world.open());
         world.apply(&numbered(world.index, 1, 1, &[250]));
     }
     assert!(world.sessions.footprint().get(StatePart::Sessions) < 5 * MIB as u64);
@@ -107,6 +119,47 @@ fn idle_sessions_share_one_limit_and_free_it_when_they_end() {
         world.apply(&Submission::End { session }.encode());
     }
     assert_eq!(world.sessions.footprint().get(StatePart::Sessions), 0);
+}
+
+#[test]
+fn pinned_response_outlasts_all_others_until_it_has_settled() {
+    let mut world = Replicated::new();
+    world.expire(0, false);
+    let first = numbered(world.open(), 1, 1, &[60]);
+    let response = world.apply(&first);
+    for name in 0..200 {
+        let session = world.open();
+        world.apply(&numbered(session, 1, 1, &[30]));
+        world.keyed(name, 30);
+    }
+    assert!(world.sessions.footprint().get(StatePart::Sessions) < 5 * MIB as u64);
+    assert!(world.apply(&first) == response);
+    world.assert_survives_a_snapshot();
+    world.settle(world.index);
+    assert_eq!(world.apply(&first), Outcome::Refused(SessionError::AlreadyApplied));
+    assert!(world.sessions.footprint().get(StatePart::Sessions) < MIB as u64);
+}
+
+#[test]
+fn bursts_of_many_clients_are_slowed_and_end_no_session_before_it_has_settled() {
+    let mut world = Replicated::new();
+    world.expire(0, false);
+    let first = numbered(world.open(), 1, 1, &[0]);
+    let response = world.apply(&first);
+    let burst = |world: &mut Replicated| {
+        let session = world.open();
+        let outcomes = (1..=1_000).map(|serial| world.apply(&numbered(session, serial, 1, &[0])));
+        outcomes.take_while(|it| *it != Outcome::Refused(SessionError::Full)).count()
+    };
+    let admitted = Vec::from_iter((0..200).map(|_| burst(&mut world)));
+    assert_eq!(world.apply(&first), response);
+    assert_eq!((admitted[40], admitted[199]), (1_000, 16));
+    assert!(world.sessions.footprint().get(StatePart::Sessions) < 9 * MIB as u64);
+
+    let settled = world.index;
+    burst(&mut world);
+    world.settle(settled);
+    assert_eq!((world.sessions.len(), burst(&mut world)), (1, 1_000));
 }
 
 #[test]

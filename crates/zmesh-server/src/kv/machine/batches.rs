@@ -11,7 +11,7 @@
 
 use bytes::Bytes;
 use zmesh_base::feature::Feature;
-use zmesh_base::limit::SPOOLED_REPLY_BYTES_MIN;
+use zmesh_node::__private::pinned_bytes_max;
 
 use super::draft::{Draft, DraftAccess, Drafted};
 use super::features::StoreFeatures;
@@ -21,7 +21,7 @@ use super::redis::batch::{BatchEnd, Outcome, RedisBatch};
 use super::redis::restricted::exceed_quota;
 use super::redis::scripts::{ScriptMode, Scripting};
 use super::redis::switch::script_id;
-use super::redis::{REPLIES_BYTES, commands};
+use super::redis::{BatchMode, REPLIES_BYTES, commands};
 use super::spool::REPLIES_BYTES_MAX;
 use super::{KvMachine, redis};
 use crate::codec::{Malformed, Wire};
@@ -46,8 +46,10 @@ impl KvMachine {
         let defers_reads = self.features().has(Feature::ExtendedRedis);
         let count = if defers_reads { replicated(&batch) } else { batch.commands.len() };
         let reads = batch.commands.split_off(count);
+        let pinned_bytes_max = pinned_bytes_max(effects);
+        let mode = BatchMode::Command { pinned_bytes_max, spool: &self.spool };
         let (drafted, outcome) =
-            self.run_batch(&mut batch, self.restriction.as_ref(), &moment, true, &mut scripting);
+            self.run_batch(&mut batch, self.restriction.as_ref(), &moment, mode, &mut scripting);
         effects.count_work(drafted.steps);
         if scripting.is_stale {
             effects.reject_as_stale();
@@ -60,7 +62,7 @@ impl KvMachine {
         self.is_redis_commit = self.features().has(Feature::LargeRedis);
         self.commit_draft(revision, drafted);
         self.is_redis_commit = false;
-        if response.len() > SPOOLED_REPLY_BYTES_MIN && batch.allows_spooling {
+        if response.len() > pinned_bytes_max && batch.allows_spooling {
             return Ok(self.spool_outcome(mixed(batch.seed ^ revision), response, effects));
         }
         let is_complete = outcome.end == BatchEnd::Done && outcome.replies.len() == count;
@@ -87,7 +89,7 @@ impl KvMachine {
     ) -> Result<Bytes, Response> {
         let mut batch = admit(RedisBatch::from_bytes(batch), moment.features())?;
         Ok(self
-            .run_batch(&mut batch, restriction, moment, false, &mut Scripting::default())
+            .run_batch(&mut batch, restriction, moment, BatchMode::Query, &mut Scripting::default())
             .1
             .encode())
     }
@@ -98,11 +100,11 @@ impl KvMachine {
         batch: &mut RedisBatch,
         restriction: Option<&Restriction>,
         moment: &Moment,
-        may_write: bool,
+        mode: BatchMode<'_>,
         scripting: &mut Scripting,
     ) -> (Drafted, Outcome) {
         let of_port = Moment::new(LogTime { now: batch.now, ahead: 0 }, None);
-        let features = if may_write { self.features() } else { moment.features() };
+        let features = if mode.may_write() { self.features() } else { moment.features() };
         let moment = if features.has(Feature::LogTime) { moment } else { &of_port };
         loop {
             let mut draft = Draft::new(&self.store, &self.index, features, DraftAccess::Redis);
@@ -112,7 +114,7 @@ impl KvMachine {
                 // TTLs count from the time at which the scripts ran. Keys expire by the store's clock.
                 keyspace.now = keyspace.now.min(batch.now);
             }
-            let (drafted, outcome) = redis::run(keyspace, batch, may_write, &self.spool, scripting);
+            let (drafted, outcome) = redis::run(keyspace, batch, mode, scripting);
             // A later command of a pipeline runs again, with a budget of its own.
             self.count_limited(drafted.was_limited && outcome.replies.len() <= 1);
             if scripting.is_stale || self.check_quotas(&drafted.changes).is_ok() {
@@ -127,8 +129,13 @@ impl KvMachine {
     /// Extends the outcome of a pipeline's writes by that of the reads that follow them.
     fn with_reads(&self, mut outcome: Outcome, mut reads: RedisBatch, moment: &Moment) -> Outcome {
         let restriction = self.restriction.as_ref();
-        let (_, read) =
-            self.run_batch(&mut reads, restriction, moment, false, &mut Scripting::default());
+        let (_, read) = self.run_batch(
+            &mut reads,
+            restriction,
+            moment,
+            BatchMode::Query,
+            &mut Scripting::default(),
+        );
         outcome.replies.extend(read.replies);
         outcome.numbered.extend(read.numbered);
         outcome.lookups = [0, 1].map(|at| outcome.lookups[at].saturating_add(read.lookups[at]));

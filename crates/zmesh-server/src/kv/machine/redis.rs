@@ -45,30 +45,47 @@ const TOO_LARGE_TO_SPOOL: Error = Error::new(
 const FLUSH_TOO_LARGE: Error =
     Error::new("ERR too many keys to flush in a transaction: send the command outside MULTI");
 
-/// Runs a batch. Unless `may_write` is set, stops before the first command that writes.
+/// How a batch runs.
+#[derive(Clone, Copy)]
+pub(super) enum BatchMode<'a> {
+    /// It may write, as long as its session or the spool can keep the replies for a retry.
+    Command { pinned_bytes_max: usize, spool: &'a Spool },
+    /// It stops before the first command that writes.
+    Query,
+}
+
+impl BatchMode<'_> {
+    pub(super) const fn may_write(self) -> bool {
+        matches!(self, Self::Command { .. })
+    }
+}
+
+/// Runs a batch.
 pub(super) fn run(
     keyspace: Keyspace<'_>,
     batch: &RedisBatch,
-    may_write: bool,
-    spool: &Spool,
+    mode: BatchMode<'_>,
     scripting: &mut Scripting,
 ) -> (Drafted, Outcome) {
-    let mut db = Db::new(keyspace, batch.seed);
+    let (mut db, may_write) = (Db::new(keyspace, batch.seed), mode.may_write());
     db.is_query = !may_write;
     scripting.killed.clear();
     let (is_resp3, allows_spooling) = (batch.is_resp3, batch.allows_spooling);
-    // The spool may hold a script's own batch, so a script must not wait for that memory.
-    let spooled = if matches!(scripting.mode, ScriptMode::Refuse) { spool.bytes() } else { 0 };
-    let mut bytes_max = REPLIES_BYTES_MAX;
+    let (mut bytes_max, mut spooled) = (REPLIES_BYTES_MAX, 0);
     if may_write {
         db.draft.expect_commands(batch.commands.len());
     }
-    match (allows_spooling, may_write) {
-        (false, _) => {}
-        (true, false) => db.draft.limit_to_query(),
-        (true, true) => {
+    match mode {
+        _ if !allows_spooling => {}
+        BatchMode::Query => db.draft.limit_to_query(),
+        BatchMode::Command { pinned_bytes_max, spool } => {
+            // The spool may hold a script's own batch, so a script must not wait for that memory.
+            if matches!(scripting.mode, ScriptMode::Refuse) {
+                spooled = spool.bytes();
+            }
             db.draft.limit_beside_spool(spooled);
-            bytes_max = spool.outcome_bytes_max(db.draft.store, db.keyspace.now);
+            bytes_max =
+                spool.outcome_bytes_max(db.draft.store, db.keyspace.now).max(pinned_bytes_max);
         }
     }
     db.draft.database = batch.database.unwrap_or(0);

@@ -1,8 +1,8 @@
 //! What must survive a failover while a Redis command is under way.
 //!
 //! A port, or the leader for a prepared script, sends a batch that is larger than a message in several
-//! entries, and then runs it with a short one. A large outcome is kept until its port has it: it may
-//! be the only copy of what a pop took, and the sessions would evict it. The name of a killed script
+//! entries, and then runs it with a short one. An outcome that its session cannot pin is kept until
+//! its port has it, because it may be the only copy of what a pop took. The name of a killed script
 //! is kept for as long as its port may repeat it.
 //!
 //! ```text
@@ -17,7 +17,7 @@ use std::io::{self, Read, Write};
 use std::time::Duration;
 
 use bytes::Bytes;
-use zmesh_base::limit::{SPOOL_TTL, SPOOLED_REPLY_BYTES_MIN};
+use zmesh_base::limit::SPOOL_TTL;
 
 use super::store::KeyStore;
 use crate::kv::command::{Limits, VALUE_BYTES_MAX};
@@ -149,7 +149,7 @@ impl Spool {
         own.min(all.saturating_sub(self.bytes_where(|it| it.kind == SpooledKind::InParts)))
     }
 
-    /// The largest outcome that a write may have now. The last one that fits may have any size, so
+    /// The largest outcome that can be kept now. The last one that fits may have any size, so
     /// that small ones cannot keep a large one waiting.
     ///
     /// A port that dies leaves its outcomes until they expire. It has removed all but the recent
@@ -162,7 +162,7 @@ impl Spool {
         if recent < half && self.bytes_where(is_whole) < 2 * half {
             self.free_bytes(store, 0).max(REPLIES_BYTES_MAX)
         } else {
-            SPOOLED_REPLY_BYTES_MIN
+            0
         }
     }
 

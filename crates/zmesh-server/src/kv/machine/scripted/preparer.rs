@@ -98,8 +98,8 @@ impl KvMachine {
         let mut keyspace = self.keyspace(&moment, DraftAccess::Redis);
         keyspace.draft.restriction = self.restriction.as_ref();
         // Whether the spool has space is decided when the batch is applied.
-        let (drafted, outcome) =
-            redis::run(keyspace, &batch, true, &Spool::default(), &mut scripting);
+        let mode = redis::BatchMode::Command { pinned_bytes_max: 0, spool: &Spool::default() };
+        let (drafted, outcome) = redis::run(keyspace, &batch, mode, &mut scripting);
         if batch.watched.is_none() {
             batch.commands.truncate(outcome.replies.len());
         }

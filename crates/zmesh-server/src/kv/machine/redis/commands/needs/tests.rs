@@ -7,6 +7,7 @@ use super::*;
 use crate::kv::KvMachine;
 use crate::kv::layout::Row;
 use crate::kv::machine::moment::Moment;
+use crate::kv::machine::redis::BatchMode;
 use crate::kv::machine::redis::batch::RedisBatch;
 use crate::kv::machine::redis::scripts::Scripting;
 use crate::replica::{Effects, Machine, Stamp};
@@ -60,7 +61,8 @@ fn no_command_uses_a_key_that_it_does_not_declare() {
         let [(drafted, one), (_, other)] = stores.each_ref().map(|store| {
             let mut batch = RedisBatch::decode(batch(vec![words.clone()])).unwrap();
             let moment = Moment::new(store.time, None);
-            store.run_batch(&mut batch, None, &moment, true, &mut Scripting::default())
+            let mode = BatchMode::Command { pinned_bytes_max: 0, spool: &store.spool };
+            store.run_batch(&mut batch, None, &moment, mode, &mut Scripting::default())
         });
         let is_written = drafted.changes.rows().any(|it| Row::of(it).key() == Some(&b"secret"[..]));
         assert!(declares(WRITE) || !is_written, "{words:?} writes");
