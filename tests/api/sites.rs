@@ -283,7 +283,8 @@ async fn draining_hub_and_gateway_are_replaced_without_a_failed_request() {
     assert_eq!(gateways[1].sites().uplink_outages + gateways[0].sites().uplink_outages, 0);
 }
 
-/// Each hub accepts its gateway before it learns of the other.
+/// Each hub accepts its gateway before it learns of the other. With equal seeds, chance does not keep
+/// both gateways from leaving.
 #[tokio::test(start_paused = true)]
 async fn surplus_uplink_is_closed_without_a_failed_request() {
     let network = Network::new(1);
@@ -291,7 +292,7 @@ async fn surplus_uplink_is_closed_without_a_failed_request() {
     network.set_faults(Faults { delay_min: delay, delay_max: delay, loss: 0.0 });
     let at = |name: &str| format!("tcp://{name}:7700");
     let node = |name: &str| {
-        Node::builder(name).transport(network.transport(Options::default())).bind(at(name))
+        Node::builder(name).seed(1).transport(network.transport(Options::default())).bind(at(name))
     };
     let nodes = [
         node("hub1"),

@@ -613,8 +613,8 @@ impl UplinkView for NodeView<'_> {
         at.map(|link| link.node.clone())
     }
 
-    fn has_other_route(&self, node: &NodeId) -> bool {
-        self.table.has_other_route(node)
+    fn other_route(&self, node: &NodeId) -> Option<Vec<NodeId>> {
+        self.table.any_other_route(node)
     }
 
     fn is_draining(&self, node: &NodeId) -> bool {

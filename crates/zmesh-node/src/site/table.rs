@@ -368,9 +368,16 @@ impl RouteTable {
         incarnation: Incarnation,
     ) -> Option<Vec<NodeId>> {
         let route = self.other_routes(node).find(|route| route.offer.incarnation == incarnation)?;
-        let mut path = vec![self.own.clone()];
-        path.extend(whole_path(node, &route));
-        Some(path)
+        Some(self.path_from_here(node, &route))
+    }
+
+    /// Like [`other_route`](Self::other_route), to any incarnation.
+    pub(crate) fn any_other_route(&self, node: &NodeId) -> Option<Vec<NodeId>> {
+        self.other_routes(node).next().map(|route| self.path_from_here(node, &route))
+    }
+
+    fn path_from_here(&self, node: &NodeId, route: &SiteRoute) -> Vec<NodeId> {
+        std::iter::once(self.own.clone()).chain(whole_path(node, route)).collect()
     }
 
     /// The lasting routes to a node other than its direct link.
@@ -391,7 +398,7 @@ impl RouteTable {
     }
 
     /// Whether there is a lasting route to a node other than its direct link.
-    pub(crate) fn has_other_route(&self, node: &NodeId) -> bool {
+    fn has_other_route(&self, node: &NodeId) -> bool {
         self.other_routes(node).next().is_some()
     }
 

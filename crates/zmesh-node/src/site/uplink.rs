@@ -14,9 +14,9 @@
 //! A hub that drains is replaced while it still forwards, so that no message is lost in between.
 //!
 //! The sites and their uplinks must form a tree. A hub refuses a node that it already reaches by
-//! another route. If two concurrent uplinks create a cycle, both ends detect it shortly afterwards,
-//! and the first to do so leaves its hub. Such a surplus link carries no new messages, and is closed
-//! once those in flight have ended.
+//! another route. If two concurrent uplinks create a cycle, both of their nodes detect it. The sites
+//! would be split if both left their hubs, so they take turns by name, and the first ends the cycle.
+//! Its surplus link carries no new messages, and is closed once those in flight have ended.
 //!
 //! Pure: time enters as `now`, and the node's links and routes as a [`UplinkView`].
 
@@ -41,6 +41,9 @@ const RENEW_INTERVAL: Duration = Duration::from_secs(30);
 const ROUTE_WAIT: Duration = Duration::from_secs(1);
 /// How long a second route to the hub is tolerated: withdrawals take time to propagate.
 const SECOND_ROUTE_GRACE: Duration = Duration::from_secs(3);
+/// The time between the turns of a cycle's nodes to leave. At least half of it is left for the next
+/// node to learn that the cycle has ended.
+const LEAVE_TURN: Duration = Duration::from_secs(2);
 /// How long a surplus link stays for the requests in flight on it.
 const SURPLUS_LINGER: Duration = Duration::from_secs(60);
 
@@ -48,8 +51,8 @@ const SURPLUS_LINGER: Duration = Duration::from_secs(60);
 pub(super) trait UplinkView {
     /// The node that is linked at a hub address.
     fn linked(&self, address: &Address) -> Option<NodeId>;
-    /// Whether a node is reachable other than through the uplink dialed to it.
-    fn has_other_route(&self, node: &NodeId) -> bool;
+    /// A route to a node other than the uplink dialed to it, including both endpoints.
+    fn other_route(&self, node: &NodeId) -> Option<Vec<NodeId>>;
     /// Whether a node is about to stop.
     fn is_draining(&self, node: &NodeId) -> bool;
     /// Whether another node of this site listens at an address.
@@ -155,7 +158,7 @@ enum State {
     Joined {
         hub: NodeId,
         renew_at: Time,
-        leave_at: Option<Time>,
+        cycle: Option<UplinkCycle>,
     },
     Joining {
         hub: NodeId,
@@ -169,6 +172,21 @@ enum State {
         hub: NodeId,
         until: Option<Time>,
     },
+}
+
+/// A second route to the hub, and when this node leaves the hub if that route lasts.
+#[derive(Debug)]
+struct UplinkCycle {
+    route: Vec<NodeId>,
+    leave_at: Time,
+}
+
+impl UplinkCycle {
+    fn new(now: Time, route: Vec<NodeId>, jitter: f64) -> Self {
+        let turn = route.iter().filter(|node| Some(*node) > route.first()).count();
+        let leave_at = now + SECOND_ROUTE_GRACE + LEAVE_TURN.mul_f64(turn as f64 + jitter / 2.0);
+        Self { route, leave_at }
+    }
 }
 
 impl Uplinks {
@@ -264,16 +282,15 @@ impl Uplinks {
                 self.next(now, self.stays_dialed(&address))
             }
             State::Joining { .. } => Vec::new(),
-            State::Joined { hub, renew_at, leave_at } => {
+            State::Joined { hub, renew_at, cycle } => {
                 let hub = hub.clone();
-                if !view.has_other_route(&hub) {
-                    *leave_at = None;
-                } else {
-                    let grace = SECOND_ROUTE_GRACE.mul_f64(1.0 + self.rng.f64());
-                    if now >= *leave_at.get_or_insert(now + grace) {
-                        self.stand_by(now, hub.clone(), BACKOFF);
-                        return vec![UplinkAction::Leave(hub, address)];
-                    }
+                *cycle = view.other_route(&hub).map(|route| {
+                    let same = cycle.take().filter(|it| it.route == route);
+                    same.unwrap_or_else(|| UplinkCycle::new(now, route, self.rng.f64()))
+                });
+                if cycle.as_ref().is_some_and(|it| now >= it.leave_at) {
+                    self.stand_by(now, hub.clone(), BACKOFF);
+                    return vec![UplinkAction::Leave(hub, address)];
                 }
                 if now < *renew_at {
                     return Vec::new();
@@ -283,7 +300,7 @@ impl Uplinks {
             }
             State::Resting { until } if now >= *until => self.dial(now),
             State::StandingBy { hub, until } if until.is_none_or(|until| now >= until) => {
-                if !view.has_other_route(hub) {
+                if view.other_route(hub).is_none() {
                     let joined = self.hang_up_at.take().and_then(|_| self.join_first(view));
                     return joined.unwrap_or_else(|| self.dial(now));
                 }
@@ -362,7 +379,7 @@ impl Uplinks {
             self.refusals = 0;
             if !was_joined {
                 let renew_at = now + RENEW_INTERVAL;
-                self.state = State::Joined { hub: hub.clone(), renew_at, leave_at: None };
+                self.state = State::Joined { hub: hub.clone(), renew_at, cycle: None };
             }
             let outage = self.outage.take().map(|(_, since)| now.saturating_since(since));
             return outage.map(|outage| UplinkAction::Restored(hub, outage)).into_iter().collect();
@@ -440,7 +457,9 @@ impl Uplinks {
     pub(super) fn poll_timeout(&self) -> Option<Time> {
         match &self.state {
             State::Dialing { until } => self.hubs().nth(1).map(|_| *until),
-            State::Joined { renew_at, leave_at, .. } => earliest(Some(*renew_at), *leave_at),
+            State::Joined { renew_at, cycle, .. } => {
+                earliest(Some(*renew_at), cycle.as_ref().map(|it| it.leave_at))
+            }
             State::Joining { .. } => None,
             State::Resting { until } => Some(*until),
             State::StandingBy { until, .. } => earliest(*until, self.hang_up_at),

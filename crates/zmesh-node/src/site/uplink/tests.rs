@@ -14,8 +14,8 @@ impl UplinkView for World {
         self.linked.as_ref().filter(|(at, _)| at == address).map(|(_, node)| node.clone())
     }
 
-    fn has_other_route(&self, _node: &NodeId) -> bool {
-        self.has_other_route
+    fn other_route(&self, node: &NodeId) -> Option<Vec<NodeId>> {
+        self.has_other_route.then(|| vec![hub("own").1, hub("till").1, node.clone()])
     }
 
     fn is_draining(&self, _node: &NodeId) -> bool {
