@@ -199,7 +199,8 @@ limits! {
             "As for work. At its port, it must also fit into the [budget](protocol-limits.md#memory).";
         "replies to writes that members keep until their ports have them":
             "those that no session [pins](#memory); together a quarter of the store's limit or two \
-             values, and one more"
+             values, and one more; three sizes of small replies have a reserve of {} each",
+            SPOOL_RESERVE_BYTES: usize = Bytes(MIB)
             => "memory; `--memory-max`", "A command with such a reply waits, and changes nothing meanwhile. Those that a dead port leaves behind expire.";
         "time for which members keep such a reply, or a command that is larger than a value": "{}",
             SPOOL_TTL: Duration = Time(MINUTE)

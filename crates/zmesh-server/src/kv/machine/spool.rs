@@ -17,7 +17,7 @@ use std::io::{self, Read, Write};
 use std::time::Duration;
 
 use bytes::Bytes;
-use zmesh_base::limit::SPOOL_TTL;
+use zmesh_base::limit::{SPOOL_RESERVE_BYTES, SPOOL_TTL};
 
 use super::store::KeyStore;
 use crate::kv::command::{Limits, VALUE_BYTES_MAX};
@@ -32,6 +32,8 @@ pub(super) const REPLIES_BYTES_MAX: usize = VALUE_BYTES_MAX + (32 << 10);
 pub(super) const FATE_TTL: Duration = Duration::from_secs(300);
 /// The time in which a port usually removes an outcome.
 const RECENT: Duration = Duration::from_secs(2);
+/// The outcomes up to each of these sizes have a reserve, so that larger ones do not hold them up.
+const RESERVED_SIZES: [usize; 3] = [64 << 10, 8 << 10, 1 << 10];
 /// How many contents of the largest size fit.
 const CONTENTS_MAX: usize = 2;
 /// The memory of a content without its bytes.
@@ -160,10 +162,11 @@ impl Spool {
         let is_recent = |it: &SpooledContent| after(it.expiry, RECENT) > after(now, SPOOL_TTL);
         let recent = self.bytes_where(|it| is_whole(it) && is_recent(it));
         if recent < half && self.bytes_where(is_whole) < 2 * half {
-            self.free_bytes(store, 0).max(REPLIES_BYTES_MAX)
-        } else {
-            0
+            return self.free_bytes(store, 0).max(REPLIES_BYTES_MAX);
         }
+        // An outcome is somewhat larger than its replies.
+        let used = |size: usize| self.bytes_where(|it| is_whole(it) && it.bytes <= 2 * size);
+        RESERVED_SIZES.into_iter().find(|size| used(*size) < SPOOL_RESERVE_BYTES).unwrap_or(0)
     }
 
     pub(super) fn bytes(&self) -> usize {

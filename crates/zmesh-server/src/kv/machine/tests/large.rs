@@ -171,6 +171,21 @@ fn large_pop_waits_until_earlier_replies_are_delivered() {
     assert_eq!(world.redis("llen l"), ":1");
 }
 
+#[test]
+fn abandoned_replies_leave_space_for_smaller_ones() {
+    let Timed { mut machine, .. } = with_list(0);
+    let mut ids = 0..;
+    let counts = [1 << 20, 50_000, 5_000, 200].map(|bytes| {
+        let mut count = 0;
+        while machine.spool.outcome_bytes_max(&machine.store, 0) >= bytes {
+            machine.spool.keep_outcome(ids.next().unwrap(), 0, vec![0; bytes].into(), 0);
+            count += 1;
+        }
+        count
+    });
+    assert_eq!(counts, [10, 21, 175, 857]);
+}
+
 fn spool(world: &mut Timed, id: u64, batch: &Bytes) {
     for (offset, part) in (0..).step_by(PART_BYTES).zip(batch.chunks(PART_BYTES)) {
         world.apply(&SpoolPart { id, offset, bytes: batch.slice_ref(part) }.request().unwrap());
