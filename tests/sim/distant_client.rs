@@ -74,9 +74,9 @@ async fn burst_beyond_the_session_does_not_take_a_round_trip_for_each_write() {
     }
 }
 
-/// A pop that timed out would take its job with it.
+/// A pop that timed out would take its job with it. One that was never sent can fail early.
 #[tokio::test(start_paused = true)]
-async fn pop_waits_for_a_leader_that_is_slow_and_briefly_gone() {
+async fn pop_waits_for_a_leader_that_is_slow_and_then_gone() {
     let (network, disk) = (Network::new(0), MemoryDisk::new());
     let (node, host) = member(&network, &disk);
     let store = RedisStore::with_seed(client(&network).await, 0);
@@ -92,7 +92,10 @@ async fn pop_waits_for_a_leader_that_is_slow_and_briefly_gone() {
         set_round_trip(&network, ROUND_TRIP);
         host.close().await;
         node.stop().await;
-        sleep(Duration::from_secs(4)).await;
+        sleep(Duration::from_secs(20)).await;
+        let began = Instant::now();
+        assert!(run("LPOP queue").await.unwrap_err().text().starts_with("TRYAGAIN"));
+        assert!(began.elapsed() < Duration::from_secs(6));
         member(&network, &disk)
     };
     assert_eq!(tokio::join!(run("LPOP queue"), restore).0.unwrap(), b"$3\r\njob\r\n");

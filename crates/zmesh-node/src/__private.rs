@@ -12,6 +12,7 @@ pub use crate::mirror::MirrorRequest;
 use crate::node::Builder;
 use crate::publish::{PatternId, Subscribe, SubscribeError, Subscription};
 pub use crate::redis_clients::RedisClientsRequest;
+pub use crate::replica::caller::{has_caller_left, until_caller_gives_up};
 #[cfg(feature = "replica")]
 pub use crate::replica::leader_task::{Leader, LeaderTask, TaskError, spawn_leader_task};
 #[cfg(feature = "replica")]
@@ -20,11 +21,6 @@ pub use crate::status::replicas::redis_limited;
 /// Whether a leader is in contact with the client's own replica, or else with the client.
 pub fn has_leader(client: &crate::replica::Client) -> bool {
     client.has_leader()
-}
-
-/// Whether the operation that is being polled must not be retried, because its caller has left.
-pub fn has_caller_left() -> bool {
-    crate::replica::has_caller_left()
 }
 
 /// The heartbeat settings and the request timeout that a builder has so far.

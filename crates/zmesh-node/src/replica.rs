@@ -19,7 +19,7 @@
 //! on another thread, and its result may be passed in with any later turn.
 
 mod admin;
-mod caller;
+pub(crate) mod caller;
 mod client;
 mod error;
 #[cfg(feature = "replica")]
@@ -42,7 +42,7 @@ pub use zmesh_protocol::replica::error::{ReplicaError, StopCause, Stopped};
 pub use zmesh_protocol::replica::stamp::{CLOCK_SKEW_MAX, Logged, Stamp};
 
 pub use crate::member::{FollowerState, Role};
-pub(crate) use caller::{Departure, delegate, has_caller_left};
+pub(crate) use caller::{Departure, delegate};
 pub(crate) use client::Mergeable;
 pub(crate) use client::local::LocalReplica;
 pub(crate) use labels::{agreed, understood};

@@ -12,7 +12,16 @@ use tokio::sync::oneshot;
 
 tokio::task_local! {
     /// Set while an operation is polled whose caller may leave.
-    static HAS_LEFT: bool;
+    static PRESENCE: CallerPresence;
+}
+
+/// What the caller of an operation still waits for.
+#[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
+pub(super) enum CallerPresence {
+    Waits,
+    /// It waits only for a write that may have been applied.
+    WaitsIfUncertain,
+    HasLeft,
 }
 
 /// Closes when the caller of a [delegated](delegate) operation has left.
@@ -24,14 +33,31 @@ pub(crate) type Departure = oneshot::Receiver<()>;
 /// while first attempts succeed.
 pub async fn until_caller_leaves<T>(
     left: impl Future<Output = impl Sized>,
+    operation: Pin<&mut impl Future<Output = T>>,
+) -> T {
+    changing_presence(pin!(left), CallerPresence::HasLeft, operation).await
+}
+
+/// Like [`until_caller_leaves`], but a write that may have been applied is still retried, because
+/// only a retry returns its response.
+pub async fn until_caller_gives_up<T>(
+    given_up: impl Future<Output = impl Sized>,
+    operation: Pin<&mut impl Future<Output = T>>,
+) -> T {
+    changing_presence(pin!(given_up), CallerPresence::WaitsIfUncertain, operation).await
+}
+
+async fn changing_presence<T>(
+    mut change: Pin<&mut impl Future<Output = impl Sized>>,
+    changed: CallerPresence,
     mut operation: Pin<&mut impl Future<Output = T>>,
 ) -> T {
-    let (mut left, mut was_pending) = (pin!(left), false);
+    let mut was_pending = false;
     let first = poll_fn(|cx| {
-        match HAS_LEFT.sync_scope(has_caller_left(), || operation.as_mut().poll(cx)) {
+        match PRESENCE.sync_scope(caller_presence(), || operation.as_mut().poll(cx)) {
             Poll::Ready(output) => Poll::Ready(Some(output)),
             Poll::Pending if mem::replace(&mut was_pending, true) => {
-                left.as_mut().poll(cx).map(|_| None)
+                change.as_mut().poll(cx).map(|_| None)
             }
             Poll::Pending => Poll::Pending,
         }
@@ -39,7 +65,10 @@ pub async fn until_caller_leaves<T>(
     if let Some(output) = first.await {
         return output;
     }
-    HAS_LEFT.scope(true, operation).await
+    poll_fn(|cx| {
+        PRESENCE.sync_scope(caller_presence().max(changed), || operation.as_mut().poll(cx))
+    })
+    .await
 }
 
 /// Waits for an operation that `submit` passes to another task. Within [`until_caller_leaves`],
@@ -62,10 +91,14 @@ pub(crate) async fn delegate<F: Future>(submit: impl FnOnce(Option<Departure>) -
 
 /// Whether the operation that is being polled runs [until its caller leaves](until_caller_leaves).
 pub(super) fn may_caller_leave() -> bool {
-    HAS_LEFT.try_with(|_| ()).is_ok()
+    PRESENCE.try_with(|_| ()).is_ok()
 }
 
-/// Whether the caller of the operation that is being polled has left.
-pub(crate) fn has_caller_left() -> bool {
-    HAS_LEFT.try_with(|has_left| *has_left).unwrap_or(false)
+/// Whether the caller of the operation that is being polled has left or given up.
+pub fn has_caller_left() -> bool {
+    caller_presence() != CallerPresence::Waits
+}
+
+pub(super) fn caller_presence() -> CallerPresence {
+    PRESENCE.try_with(|presence| *presence).unwrap_or(CallerPresence::Waits)
 }

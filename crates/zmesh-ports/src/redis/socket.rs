@@ -110,6 +110,11 @@ impl<'a> RedisSocket<'a> {
         }
     }
 
+    /// Shows the client the end of the connection, while its command is still running.
+    pub(super) async fn half_close(&mut self) {
+        let _gone = self.socket.half_close().await;
+    }
+
     /// Buffers a reply, unless the memory budget is exhausted.
     pub(super) fn try_write(&mut self, reply: &Reply, is_resp3: bool) -> Result<(), Problem> {
         match (&self.lost, reply) {

@@ -42,34 +42,24 @@ pub(super) async fn run(
         }
     }
     drop(whole);
-    let applied = if has_script {
-        let applied = command(client, &RunSpooledScripted { id, seed }).await;
-        let _expires_anyway = command(client, &DropSpooled { id }).await;
-        applied?
-    } else {
-        command(client, &RunSpooled { id, seed }).await?
-    };
-    if let Some(spooled) = SpooledOutcome::decode(&applied.response) {
-        return fetch(client, spooled, applied).await;
+    if !has_script {
+        return command(client, &RunSpooled { id, seed }).await;
     }
-    Ok(applied)
+    let applied = command(client, &RunSpooledScripted { id, seed }).await;
+    let _expires_anyway = command(client, &DropSpooled { id }).await;
+    applied
 }
 
-/// Replaces a response with the outcome that it refers to.
-pub(super) async fn fetch(
-    client: &Client,
-    spooled: SpooledOutcome,
-    mut applied: Applied,
-) -> Result<Applied, Problem> {
+/// Takes an outcome out of the spool. It waits for a leader for as long as the outcome is kept.
+pub(super) async fn fetch(client: &Client, spooled: SpooledOutcome) -> Result<Bytes, Problem> {
     let SpooledOutcome { id, bytes, whole } = spooled;
-    let outcome = if whole.is_empty() { read(client, id, bytes).await } else { Ok(whole) };
+    let waiting = client.clone().with_timeout(SPOOL_TTL);
+    let outcome = if whole.is_empty() { read(&waiting, id, bytes).await } else { Ok(whole) };
     // The reply does not wait for this, and its client may leave.
-    let owned = client.clone().with_timeout(SPOOL_TTL);
     client.node().spawn(async move {
-        let _expires_anyway = command(&owned, &DropSpooled { id }).await;
+        let _expires_anyway = command(&waiting, &DropSpooled { id }).await;
     });
-    applied.response = outcome.map_err(Problem::in_part)?;
-    Ok(applied)
+    outcome
 }
 
 async fn read(client: &Client, id: u64, bytes: u64) -> Result<Bytes, Problem> {

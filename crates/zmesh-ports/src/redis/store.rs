@@ -12,7 +12,9 @@ use uuid::Uuid;
 use zmesh_base::backoff::ExponentialBackoff;
 use zmesh_base::feature::Feature;
 use zmesh_base::limit::SPOOL_TTL;
-use zmesh_node::__private::{always_in_session, has_caller_left, has_leader};
+use zmesh_node::__private::{
+    always_in_session, has_caller_left, has_leader, until_caller_gives_up,
+};
 
 use super::cursors::Cursors;
 use super::reply_memory::{PopQueue, has_pop};
@@ -28,13 +30,14 @@ use crate::kv::redis::scripts::needs_lua;
 use crate::kv::redis::{commands, cost};
 use crate::memory::SMALL_BYTES_MAX;
 use crate::port::problem::Problem;
-use crate::replica::{Applied, Client, until_caller_leaves};
+use crate::replica::{Applied, Client};
 
 /// The interval between sweeps for expired keys, below the feature level of the replicated clock.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 /// Retry delays while the members of a new cluster agree on their feature level.
 const AGREEMENT_PAUSES: [Duration; 20] = [Duration::from_millis(100); 20];
-/// The timeout of a batch that may be slow. It ends earlier after the usual one without a leader.
+/// The timeout of a batch that may be slow. It ends after the usual one without a leader, unless it
+/// may have been applied.
 const SLOW_TIMEOUT: Duration = Duration::from_secs(60);
 const USUAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a command waits for other replies to free their memory, before it runs again.
@@ -42,6 +45,8 @@ const MEMORY_BACKOFF: ExponentialBackoff = ExponentialBackoff::from_millis(10, 5
 /// How long it does so in all. The replies of a port that has died are freed when they expire.
 const MEMORY_TIMEOUT: Duration = SPOOL_TTL.saturating_mul(2);
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(100);
+const OLDER_MEMBER: &str = "ERR a member is of an earlier release, or has never started: see \
+                            `zmesh status` (nothing was done)";
 
 /// The port's handle to the store. It is public for the cluster simulation, which has no sockets.
 #[doc(hidden)]
@@ -143,9 +148,9 @@ impl Store {
             batch.allows_spooling = self.has(Feature::LargeRedis);
             // The future is boxed, because it is large and rarely needed.
             let applied = if is_slow {
-                Box::pin(exchange_slowly(client, batch, is_write)).await
+                Box::pin(request_slowly(client, batch, is_write)).await
             } else {
-                exchange(client, batch, is_write).await
+                request(client, batch, is_write).await
             };
             // Large replies make the session run its writes oldest first. A quick one must then be
             // able to wait as long as the slow ones before it.
@@ -158,16 +163,20 @@ impl Store {
                 problem if has_started => problem.in_part(),
                 problem => problem,
             })?;
+            if let Some(spooled) = SpooledOutcome::decode(&applied.response) {
+                let with_effect = if only_reads { Problem::of_read } else { Problem::in_part };
+                let fetched = Box::pin(spool::fetch(client, spooled)).await;
+                applied.response = fetched.map_err(with_effect)?;
+            }
             if !only_reads && applied.response.len() > SMALL_BYTES_MAX {
                 let secured = self.pops.secure(client.node().budget(), batch, applied.response);
                 applied.response = Box::pin(secured).await;
             }
             let Ok(mut outcome) = Outcome::decode(applied.response) else {
-                let older = "ERR a member is of an earlier release, or has never started: see `zmesh status` (nothing was done)";
                 // The cluster may have been replaced by one of an earlier release.
                 self.level.store(0, Ordering::Relaxed);
                 batch.database = selected.or_else(|| needs_extension(batch).then_some(0));
-                sleep(*pauses.next().ok_or(older)?).await;
+                sleep(*pauses.next().ok_or(OLDER_MEMBER)?).await;
                 continue;
             };
             if let BatchEnd::Failed(error) = &outcome.end
@@ -181,17 +190,21 @@ impl Store {
             }
             let is_unfinished = matches!(outcome.end, BatchEnd::Writes | BatchEnd::Again);
             if !(is_unfinished && outcome.replies.is_empty() && may_write) {
-                for (total, count) in self.lookups.iter().zip(outcome.lookups) {
-                    if count > 0 {
-                        total.fetch_add(count.into(), Ordering::Relaxed);
-                    }
-                }
+                self.count_lookups(&outcome);
                 return Ok(outcome);
             }
             let is_again = outcome.end == BatchEnd::Again;
             (is_write, has_started) = (true, is_again && !batch.allows_spooling);
             if is_again && batch.allows_spooling {
                 Box::pin(await_memory(memory_pauses.next())).await?;
+            }
+        }
+    }
+
+    fn count_lookups(&self, outcome: &Outcome) {
+        for (total, count) in self.lookups.iter().zip(outcome.lookups) {
+            if count > 0 {
+                total.fetch_add(count.into(), Ordering::Relaxed);
             }
         }
     }
@@ -239,21 +252,17 @@ impl Store {
 }
 
 /// Sends a batch as a command or a query. The leader prepares a command that has scripts.
-async fn exchange(client: &Client, batch: &RedisBatch, is_write: bool) -> Result<Applied, Problem> {
+async fn request(client: &Client, batch: &RedisBatch, is_write: bool) -> Result<Applied, Problem> {
     let answer = match is_write {
         true if has_script(batch) => client.command(batch.encode_scripted()).await,
         true => client.command(batch.encode()).await,
         false => client.query(batch.encode()).await,
     };
-    let (_, applied) = answer.map_err(kv::Error::from)?;
-    match SpooledOutcome::decode(&applied.response) {
-        Some(spooled) => Box::pin(spool::fetch(client, spooled, applied)).await,
-        None => Ok(applied),
-    }
+    Ok(answer.map_err(kv::Error::from)?.1)
 }
 
-/// Like [`exchange`], for a batch that may be slow or larger than a message.
-async fn exchange_slowly(
+/// Like [`request`], for a batch that may be slow or larger than a message.
+async fn request_slowly(
     client: &Client,
     batch: &RedisBatch,
     is_write: bool,
@@ -270,10 +279,10 @@ async fn exchange_slowly(
         if batch.allows_spooling && spool::is_needed(batch) {
             Box::pin(spool::run(client, batch, has_script(batch))).await
         } else {
-            exchange(client, batch, is_write).await
+            request(client, batch, is_write).await
         }
     });
-    until_caller_leaves(leaderless, work).await
+    until_caller_gives_up(leaderless, work).await
 }
 
 /// Waits before a batch runs again. A pop for a client that has left would lose what it takes.

@@ -6,6 +6,7 @@ use uuid::Uuid;
 use zmesh_base::backoff::{ExponentialBackoff, jitter};
 
 use crate::error::{Effect, ErrorCode};
+use crate::replica::caller::CallerPresence;
 use crate::replica::error::ClientError;
 
 /// The pause between attempts.
@@ -24,6 +25,8 @@ const CHANGE_MIN: Duration = Duration::from_secs(3);
 pub(in crate::replica) struct RetryState {
     /// Whether the operation is safe to retry, because it is read-only or deduplicated.
     is_repeatable: bool,
+    /// Whether it sends a command of the caller.
+    is_write: bool,
     /// How long the next attempt may take.
     limit: Option<Duration>,
     retries: u32,
@@ -41,6 +44,7 @@ impl RetryState {
     pub(super) fn once() -> Self {
         Self {
             is_repeatable: false,
+            is_write: false,
             limit: None,
             retries: 0,
             pause_factor: 1,
@@ -68,11 +72,11 @@ impl RetryState {
         Self { limit: Some(CHANGE_MIN), ..Self::read_only() }
     }
 
-    /// Lengthens the timeouts and the backoff for a large command.
+    /// Attempts for a command of the caller. A large one has longer timeouts and a longer backoff.
     pub(super) fn sending(self, bytes: usize) -> Self {
         let factor = |step: usize| u32::try_from(1 + bytes / step).unwrap_or(u32::MAX);
         let limit = self.limit.map(|limit| limit.saturating_mul(factor(SUBMISSION_BYTES)));
-        Self { limit, pause_factor: factor(PAUSE_BYTES), ..self }
+        Self { is_write: true, limit, pause_factor: factor(PAUSE_BYTES), ..self }
     }
 
     /// Treats a rejection with this code as the final result.
@@ -87,6 +91,15 @@ impl RetryState {
 
     pub(super) fn is_uncertain(&self) -> bool {
         self.uncertain.is_some()
+    }
+
+    /// Whether the caller still wants another attempt.
+    pub(super) fn is_awaited(&self, caller: CallerPresence) -> bool {
+        match caller {
+            CallerPresence::HasLeft => false,
+            CallerPresence::Waits => true,
+            CallerPresence::WaitsIfUncertain => self.is_write && self.is_uncertain(),
+        }
     }
 
     pub(super) fn limit(&mut self, left: Duration) -> Duration {

@@ -15,7 +15,7 @@ use crate::id::NodeId;
 use crate::node::Node;
 use crate::node::request_mark::Kind;
 use crate::replica::ack::Applied;
-use crate::replica::caller::has_caller_left;
+use crate::replica::caller::caller_presence;
 use crate::replica::error::ClientError;
 use crate::replica::locator::{Locators, kind_of};
 use crate::replica::operation::OperationKind;
@@ -283,7 +283,7 @@ impl TimeBudget<'_> {
                 let effect = if attempts.is_uncertain() { Effect::Unknown } else { Effect::None };
                 return Err(ClientError::Stopped { effect });
             }
-            if !repeats || has_caller_left() {
+            if !repeats || !attempts.is_awaited(caller_presence()) {
                 return Err(attempts.conclude(error));
             }
         }

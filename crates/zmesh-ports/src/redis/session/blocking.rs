@@ -106,8 +106,17 @@ impl Session<'_> {
             return Ok(self.store(batch, true, None).await);
         }
         // This is retried even without a client, because only the reply tells what to put back.
-        let outcome = self.port.store.run(batch, true, None).await;
-        let Err(closed) = self.check_open().await else { return Ok(outcome) };
+        let (outcome, closed) = {
+            let mut pop = pin!(self.port.store.run(batch, true, None));
+            let closed = tokio::select! {
+                biased;
+                closed = self.socket.closed() => closed,
+                outcome = &mut pop => return Ok(outcome),
+            };
+            // A client that was disconnected must not wait for that in order to fail over.
+            self.socket.half_close().await;
+            (pop.await, closed)
+        };
         let reply = outcome.ok().and_then(|mut outcome| outcome.replies.pop());
         if let Some(words) = reply.and_then(|it| requeue::command(name, &batch.commands[0], it)) {
             let outcome = self.port.store.run(&mut self.batch_of(vec![words]), true, None).await;
