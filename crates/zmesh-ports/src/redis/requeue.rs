@@ -1,32 +1,55 @@
-//! The command that puts back what a blocking pop has taken for a client that has gone.
+//! The command that puts back what a pop has taken for a client that has gone.
 //!
 //! Pure.
 
 use bytes::Bytes;
 
 use crate::kv::redis::args::parsed;
+use crate::kv::redis::commands;
 
-/// Whether a blocking command removes elements without recording them elsewhere.
-pub(super) fn is_pop(name: &str) -> bool {
-    matches!(name, "blmpop" | "blpop" | "brpop" | "bzmpop" | "bzpopmax" | "bzpopmin")
+/// Whether a command removes elements without recording them elsewhere.
+pub(super) fn is_pop(words: &[Bytes]) -> bool {
+    let ends_with = |name: &Bytes, end: &str| {
+        name[name.len().saturating_sub(end.len())..].eq_ignore_ascii_case(end.as_bytes())
+    };
+    words
+        .first()
+        .is_some_and(|name| ["pop", "popmax", "popmin"].iter().any(|it| ends_with(name, it)))
 }
 
-/// The command that undoes the pop `name`, or `None` if its reply has no element.
-pub(super) fn command(name: &str, words: &[Bytes], reply: Bytes) -> Option<Vec<Bytes>> {
-    let scalars = scalars(reply);
-    let (key, elements) = scalars.split_first().filter(|(_, elements)| !elements.is_empty())?;
-    if name.starts_with("bz") {
+/// The command that undoes a pop, or `None` if its reply has no element.
+pub(super) fn command(words: &[Bytes], reply: Bytes) -> Option<Vec<Bytes>> {
+    let (name, scalars) = (commands::named(words.first()?)?.name, scalars(reply));
+    let (is_blocking, name) = (name.starts_with('b'), name.trim_start_matches('b'));
+    // A pop of several keys replies with the one that it has chosen.
+    let (key, elements) = if is_blocking || name.ends_with("mpop") {
+        scalars.split_first()?
+    } else {
+        (words.get(1)?, &scalars[..])
+    };
+    if elements.is_empty() {
+        return None;
+    }
+    if name.starts_with('z') {
         let pairs = elements.as_chunks().0.iter().flat_map(|[member, score]| [score, member]);
         // A member that was added again keeps its new score.
         let start = ["zadd".into(), key.clone(), "NX".into()];
         return Some(start.into_iter().chain(pairs.cloned()).collect());
     }
-    let is_left = match name {
-        "blmpop" => words.get(3 + parsed::<usize>(words.get(2)?)?)?.eq_ignore_ascii_case(b"LEFT"),
-        _ => name == "blpop",
+    let push = match name {
+        "lmpop" => {
+            let (count, rest) = words.get(1 + usize::from(is_blocking)..)?.split_first()?;
+            if rest.get(parsed::<usize>(count)?)?.eq_ignore_ascii_case(b"LEFT") {
+                "lpush"
+            } else {
+                "rpush"
+            }
+        }
+        "lpop" => "lpush",
+        "rpop" => "rpush",
+        _ => "sadd",
     };
-    let start = [if is_left { "lpush" } else { "rpush" }.into(), key.clone()];
-    Some(start.into_iter().chain(elements.iter().rev().cloned()).collect())
+    Some([push.into(), key.clone()].into_iter().chain(elements.iter().rev().cloned()).collect())
 }
 
 /// The strings and numbers in an encoded reply, in order.
@@ -53,7 +76,8 @@ mod tests {
 
     fn undo(line: &'static str, reply: &str) -> Option<String> {
         let words: Vec<Bytes> = line.split(' ').map(Bytes::from).collect();
-        let undo = command(line.split(' ').next()?, &words, reply.replace(' ', "\r\n").into())?;
+        assert!(is_pop(&words));
+        let undo = command(&words, reply.replace(' ', "\r\n").into())?;
         String::from_utf8(undo.join(&b' ')).ok()
     }
 
@@ -65,6 +89,11 @@ mod tests {
             "lpush k y x"
         );
         assert_eq!(undo("bzpopmin k 0", "*3 $1 k $1 x ,1.5 ").unwrap(), "zadd k NX 1.5 x");
+        assert_eq!(undo("LPOP k 2", "*2 $1 x $1 y ").unwrap(), "lpush k y x");
+        assert_eq!(undo("lmpop 2 a k right", "*2 $1 k *1 $1 x ").unwrap(), "rpush k x");
+        assert_eq!(undo("zpopmax k", "*2 $1 x $1 2 ").unwrap(), "zadd k NX 2 x");
+        assert_eq!(undo("spop k", "$1 x ").unwrap(), "sadd k x");
+        assert_eq!(undo("rpop k", "$-1 "), None);
         assert_eq!(undo("blpop k 0", "-WRONGTYPE "), None);
     }
 }

@@ -4,6 +4,7 @@
 //! completes.
 
 mod blocking;
+mod pop;
 mod users;
 
 use std::net::SocketAddr;
@@ -321,7 +322,11 @@ impl Session<'_> {
             let started = self.now();
             let mut later = batch.commands.split_off(window.min(requests.len()));
             let is_write = requests.iter().take(window).any(|it| it.is_write);
-            let outcome = self.store(&mut batch, is_write, None).await;
+            let outcome = if batch.commands.iter().all(|words| super::requeue::is_pop(words)) {
+                Box::pin(self.pop(&mut batch, is_write, Some(pop::HALF_CLOSE_GRACE))).await?
+            } else {
+                self.store(&mut batch, is_write, None).await
+            };
             batch.commands.append(&mut later);
             let took = self.now() - started;
             let others = outcome.as_ref().map_or(0, |it| it.replies.len().saturating_sub(1));

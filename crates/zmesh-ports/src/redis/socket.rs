@@ -112,6 +112,7 @@ impl<'a> RedisSocket<'a> {
 
     /// Shows the client the end of the connection, while its command is still running.
     pub(super) async fn half_close(&mut self) {
+        let _gone = self.send().await;
         let _gone = self.socket.half_close().await;
     }
 

@@ -81,7 +81,7 @@ impl Session<'_> {
                     }
                     continue;
                 }
-                outcome = self.take(request.name, &mut batch).await?;
+                outcome = self.take(&mut batch).await?;
             }
             match outcome {
                 Ok(Outcome { end: BatchEnd::Blocked(_), .. }) => waiter.found_nothing(),
@@ -94,37 +94,14 @@ impl Session<'_> {
         }
     }
 
-    /// Runs the blocked command as a write. If the client disconnects before a pop has completed,
-    /// the elements are put back.
-    async fn take(
-        &mut self,
-        name: &str,
-        batch: &mut RedisBatch,
-    ) -> Result<Answer<Outcome>, MustClose> {
+    /// Runs the blocked command as a write.
+    async fn take(&mut self, batch: &mut RedisBatch) -> Result<Answer<Outcome>, MustClose> {
         self.check_open().await?;
-        if !requeue::is_pop(name) {
-            return Ok(self.store(batch, true, None).await);
+        if requeue::is_pop(&batch.commands[0]) {
+            self.pop(batch, true, None).await
+        } else {
+            Ok(self.store(batch, true, None).await)
         }
-        // This is retried even without a client, because only the reply tells what to put back.
-        let (outcome, closed) = {
-            let mut pop = pin!(self.port.store.run(batch, true, None));
-            let closed = tokio::select! {
-                biased;
-                closed = self.socket.closed() => closed,
-                outcome = &mut pop => return Ok(outcome),
-            };
-            // A client that was disconnected must not wait for that in order to fail over.
-            self.socket.half_close().await;
-            (pop.await, closed)
-        };
-        let reply = outcome.ok().and_then(|mut outcome| outcome.replies.pop());
-        if let Some(words) = reply.and_then(|it| requeue::command(name, &batch.commands[0], it)) {
-            let outcome = self.port.store.run(&mut self.batch_of(vec![words]), true, None).await;
-            if !outcome.is_ok_and(|it| it.replies.iter().all(|reply| reply.starts_with(b":"))) {
-                tracing::warn!(command = name, "a client left, and its element was not put back");
-            }
-        }
-        Err(closed)
     }
 
     /// Fails if the client has disconnected.

@@ -1,0 +1,59 @@
+//! Shell: Runs pops, and puts back what they take for a client that has gone.
+//!
+//! During an outage, a client times out or is disconnected while its pop may have been applied. Only
+//! the reply tells what to put back, so such a pop is retried without its client.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+use zmesh_node::__private::until_caller_gives_up;
+
+use super::super::requeue;
+use super::super::socket::MustClose;
+use super::Session;
+use crate::kv::redis::batch::{Outcome, RedisBatch};
+use crate::kv::redis::reply::Answer;
+
+/// A client that shuts down its sending side right after a command still expects the reply.
+pub(super) const HALF_CLOSE_GRACE: Duration = Duration::from_secs(1);
+
+impl Session<'_> {
+    /// Runs a batch of [pops](requeue::is_pop). Within `grace`, it is answered even if the client
+    /// seems to have gone.
+    pub(super) async fn pop(
+        &mut self,
+        batch: &mut RedisBatch,
+        is_write: bool,
+        grace: Option<Duration>,
+    ) -> Result<Answer<Outcome>, MustClose> {
+        let (started, (presence, departure)) = (self.now(), oneshot::channel::<()>());
+        let (outcome, closed) = {
+            let run = pin!(self.port.store.run(batch, is_write, None));
+            let mut run = pin!(until_caller_gives_up(departure, run));
+            let closed = tokio::select! {
+                biased;
+                closed = self.socket.closed() => closed,
+                outcome = &mut run => return Ok(outcome),
+            };
+            if let Some(left) = grace.and_then(|it| it.checked_sub(self.now() - started)) {
+                drop(presence);
+                if let Ok(outcome) = timeout(left, &mut run).await {
+                    return Ok(outcome);
+                }
+            }
+            // A client that was disconnected must not wait for the pop in order to fail over.
+            (tokio::join!(run, self.socket.half_close()).0, closed)
+        };
+        let replies = outcome.map(|outcome| outcome.replies).unwrap_or_default();
+        for (pop, reply) in batch.commands.iter().zip(replies).rev() {
+            let Some(words) = requeue::command(pop, reply) else { continue };
+            let outcome = self.port.store.run(&mut self.batch_of(vec![words]), true, None).await;
+            if !outcome.is_ok_and(|it| it.replies.iter().all(|reply| reply.starts_with(b":"))) {
+                tracing::warn!("a client left, and what its pop took was not put back");
+            }
+        }
+        Err(closed)
+    }
+}
