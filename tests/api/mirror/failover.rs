@@ -214,14 +214,13 @@ async fn record_of_processed_jobs_stays_small_and_whole_beside_a_blocked_key() {
     stop(topic).await;
     let work = async |site: &Site, clerk: &mut Member, count: usize| {
         for _ in 0..count / 50 {
-            let mut txn = site
-                .kv
-                .txn()
-                .then(Operation::add("users/paid", 50))
-                .then_ack(&clerk.next().await.unwrap());
-            for _ in 1..50 {
-                txn = txn.then_ack(&clerk.next().await.unwrap());
+            // A delivery that is dropped before its transaction is retried.
+            let mut held = Vec::new();
+            while held.len() < 50 {
+                held.extend(clerk.fetch(50 - held.len()).await.unwrap());
             }
+            let txn = site.kv.txn().then(Operation::add("users/paid", 50)).then_ack(&held[0]);
+            let txn = held[1..].iter().fold(txn, |txn, job| txn.then_ack(job));
             txn.await.unwrap();
         }
         site.kv.get("users/paid").await.unwrap().unwrap().value
