@@ -283,22 +283,25 @@ async fn draining_hub_and_gateway_are_replaced_without_a_failed_request() {
     assert_eq!(gateways[1].sites().uplink_outages + gateways[0].sites().uplink_outages, 0);
 }
 
-/// Each hub accepts its gateway before it learns of the other. With equal seeds, chance does not keep
-/// both gateways from leaving.
+/// Each hub accepts its gateway before it learns of the other. The gateways have equal seeds, so
+/// chance does not keep both from leaving.
 #[tokio::test(start_paused = true)]
 async fn surplus_uplink_is_closed_without_a_failed_request() {
     let network = Network::new(1);
     let delay = Duration::from_millis(20);
     network.set_faults(Faults { delay_min: delay, delay_max: delay, loss: 0.0 });
     let at = |name: &str| format!("tcp://{name}:7700");
-    let node = |name: &str| {
-        Node::builder(name).seed(1).transport(network.transport(Options::default())).bind(at(name))
+    let node = |name: &str, seed| {
+        Node::builder(name)
+            .seed(seed)
+            .transport(network.transport(Options::default()))
+            .bind(at(name))
     };
     let nodes = [
-        node("hub1"),
-        node("hub2").connect(at("hub1")),
-        node("gateway1").uplink(at("hub1")),
-        node("gateway2").connect(at("gateway1")).uplink(at("hub2")),
+        node("hub1", 2),
+        node("hub2", 3).connect(at("hub1")),
+        node("gateway1", 1).uplink(at("hub1")),
+        node("gateway2", 1).connect(at("gateway1")).uplink(at("hub2")),
     ];
     let nodes = nodes.map(|node| node.start().unwrap());
     nodes.iter().for_each(serve_greet);

@@ -94,7 +94,7 @@ async fn pop_waits_for_a_leader_that_is_slow_and_then_gone() {
         node.stop().await;
         sleep(Duration::from_secs(20)).await;
         let began = Instant::now();
-        assert!(run("LPOP queue").await.unwrap_err().text().starts_with("TRYAGAIN"));
+        assert!(run("LPOP queue").await.unwrap_err().text().ends_with("(nothing was done)"));
         assert!(began.elapsed() < Duration::from_secs(6));
         member(&network, &disk)
     };
