@@ -74,9 +74,8 @@ async fn burst_beyond_the_session_does_not_take_a_round_trip_for_each_write() {
     }
 }
 
-/// A pop that timed out would take its job with it. One that was never sent can fail early.
-#[tokio::test(start_paused = true)]
-async fn pop_waits_for_a_leader_that_is_slow_and_then_gone() {
+/// Pops a job from a leader that is slow, and then gone. A pop that was never sent fails early.
+async fn pop_through_outage(outage: Duration) -> Result<Vec<u8>, String> {
     let (network, disk) = (Network::new(0), MemoryDisk::new());
     let (node, host) = member(&network, &disk);
     let store = RedisStore::with_seed(client(&network).await, 0);
@@ -92,13 +91,24 @@ async fn pop_waits_for_a_leader_that_is_slow_and_then_gone() {
         set_round_trip(&network, ROUND_TRIP);
         host.close().await;
         node.stop().await;
-        sleep(Duration::from_secs(20)).await;
+        sleep(outage).await;
         let began = Instant::now();
         assert!(run("LPOP queue").await.unwrap_err().text().ends_with("(nothing was done)"));
         assert!(began.elapsed() < Duration::from_secs(6));
         member(&network, &disk)
     };
-    assert_eq!(tokio::join!(run("LPOP queue"), restore).0.unwrap(), b"$3\r\njob\r\n");
+    tokio::join!(run("LPOP queue"), restore).0.map_err(|error| error.text().to_string())
+}
+
+/// A pop that timed out would take its job with it.
+#[tokio::test(start_paused = true)]
+async fn pop_that_may_have_been_applied_outlasts_an_outage_of_up_to_an_hour() {
+    for seconds in [20, 48, 70, 108, 600] {
+        let reply = pop_through_outage(Duration::from_secs(seconds)).await;
+        assert_eq!(reply.as_deref(), Ok(&b"$3\r\njob\r\n"[..]), "after {seconds} s");
+    }
+    let error = pop_through_outage(Duration::from_secs(3_700)).await.unwrap_err();
+    assert!(error.starts_with("UNCERTAIN"), "{error}");
 }
 
 /// Pops jobs concurrently from a small member. The first attempts time out, and the jobs together

@@ -202,9 +202,12 @@ limits! {
              values, and one more; three sizes of small replies have a reserve of {} each",
             SPOOL_RESERVE_BYTES: usize = Bytes(MIB)
             => "memory; `--memory-max`", "A command with such a reply waits, and changes nothing meanwhile. Those that a dead port leaves behind expire.";
-        "time for which members keep such a reply, or a command that is larger than a value": "{}",
+        "time for which members keep such a reply, or a command that is larger than a value": "{}, not counting outages",
             SPOOL_TTL: Duration = Time(MINUTE)
             => "memory", "The command fails with `TRYAGAIN`, or the reply with `UNCERTAIN`.";
+        "outage through which a port waits for a pop, script or transaction that may have been applied": "{}",
+            OUTAGE_MAX: Duration = Time(MINUTE.saturating_mul(60))
+            => "a cluster may never return", "The command fails with `UNCERTAIN`, and what it has removed is not put back.";
         "collection that is packed into one row": "{} elements and {}",
             PACK_ELEMENTS: usize = Count(128),
             PACK_BYTES: usize = Bytes(2 * KIB)

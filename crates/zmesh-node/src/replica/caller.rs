@@ -39,7 +39,7 @@ pub async fn until_caller_leaves<T>(
 }
 
 /// Like [`until_caller_leaves`], but a write that may have been applied is still retried, because
-/// only a retry returns its response.
+/// only a retry returns its response. An outage extends its timeout.
 pub async fn until_caller_gives_up<T>(
     given_up: impl Future<Output = impl Sized>,
     operation: Pin<&mut impl Future<Output = T>>,

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use uuid::Uuid;
 use zmesh_base::backoff::{ExponentialBackoff, jitter};
+use zmesh_base::limit::OUTAGE_MAX;
 
 use crate::error::{Effect, ErrorCode};
 use crate::replica::caller::CallerPresence;
@@ -140,9 +141,32 @@ impl RetryState {
     }
 }
 
+/// The further timeouts in which a write waits for the end of an outage.
+#[derive(Default)]
+pub(super) struct Overtime {
+    spent: Duration,
+    is_last: bool,
+}
+
+impl Overtime {
+    /// Whether another timeout follows the one that has ended. A leader may have been elected just
+    /// now, so it gets one more.
+    pub(super) fn extend(&mut self, timeout: Duration, has_leader: bool) -> bool {
+        self.spent += timeout;
+        !std::mem::replace(&mut self.is_last, has_leader) && self.spent < OUTAGE_MAX
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn overtime_ends_one_timeout_after_the_outage() {
+        let mut overtime = Overtime::default();
+        let extend = |has_leader| overtime.extend(Duration::from_secs(60), has_leader);
+        assert_eq!([false, false, true, true].map(extend), [true, true, true, false]);
+    }
 
     fn unknown() -> ClientError {
         ClientError::answered(ErrorCode::QuorumFailed, "lost".into())

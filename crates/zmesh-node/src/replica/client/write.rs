@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::attempts::RetryState;
+use super::attempts::{Overtime, RetryState};
 use super::identity::{CommandIdentity, CommandName};
 use super::request::ReplicaAnswer;
 use super::sequence::{RefusedCommand, Sequencer};
@@ -14,6 +14,7 @@ use crate::error::{Effect, ErrorCode};
 use crate::feature::Feature;
 use crate::id::NodeId;
 use crate::replica::ack::{self, Acks, Applied};
+use crate::replica::caller::{CallerPresence, caller_presence};
 use crate::replica::error::ClientError;
 use crate::replica::operation::OperationKind;
 use crate::replica::submission::{self, CommandId, Outcome, SessionError, Submission};
@@ -163,9 +164,9 @@ impl Client {
         mut identity: CommandIdentity,
         command: &Bytes,
         acks: Acks,
-        deadline: Time,
+        mut deadline: Time,
     ) -> Option<Result<(NodeId, Applied), ClientError>> {
-        let id = identity.id();
+        let (id, mut overtime) = (identity.id(), Overtime::default());
         let mut attempts =
             RetryState::numbered().of(Some(identity.cluster())).sending(command.len());
         loop {
@@ -179,6 +180,13 @@ impl Client {
                 Err(ClientError::OtherCluster { .. }) if self.cluster.is_none() => {
                     identity.settle();
                     return None;
+                }
+                Err(_)
+                    if self.needs_overtime(&attempts, deadline)
+                        && overtime.extend(self.timeout, self.has_leader()) =>
+                {
+                    deadline = self.clock.now() + self.timeout;
+                    continue;
                 }
                 Err(error) => error.of(id),
                 Ok(ReplicaAnswer { node, applied, .. }) => match outcome(&applied, acks) {
@@ -222,6 +230,13 @@ impl Client {
             }
             return Some(Err(error));
         }
+    }
+
+    /// Whether a command has timed out although its caller needs to know the outcome.
+    fn needs_overtime(&self, attempts: &RetryState, deadline: Time) -> bool {
+        caller_presence() == CallerPresence::WaitsIfUncertain
+            && attempts.is_uncertain()
+            && !self.has_time(deadline)
     }
 
     /// Waits to repeat a command that a full session has refused with the mark `lowest`. Returns

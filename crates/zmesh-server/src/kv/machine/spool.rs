@@ -17,7 +17,7 @@ use std::io::{self, Read, Write};
 use std::time::Duration;
 
 use bytes::Bytes;
-use zmesh_base::limit::{SPOOL_RESERVE_BYTES, SPOOL_TTL};
+use zmesh_base::limit::{OUTAGE_MAX, SPOOL_RESERVE_BYTES, SPOOL_TTL};
 
 use super::store::KeyStore;
 use crate::kv::command::{Limits, VALUE_BYTES_MAX};
@@ -27,9 +27,8 @@ use crate::replica::InvalidSnapshot;
 pub const PART_BYTES: usize = 1 << 20;
 /// The largest outcome that fits a message: one maximum-size value plus overhead.
 pub(super) const REPLIES_BYTES_MAX: usize = VALUE_BYTES_MAX + (32 << 10);
-/// How long a killed script is remembered. Its port repeats it for 60 s, and waits twice as long for
-/// memory.
-pub(super) const FATE_TTL: Duration = Duration::from_secs(300);
+/// How long a killed script is remembered. Its port may repeat it throughout an outage.
+pub(super) const FATE_TTL: Duration = OUTAGE_MAX.saturating_mul(2);
 /// The time in which a port usually removes an outcome.
 const RECENT: Duration = Duration::from_secs(2);
 /// The outcomes up to each of these sizes have a reserve, so that larger ones do not hold them up.
@@ -118,6 +117,11 @@ impl Spool {
         if self.owned(id, owner).is_some() {
             self.0.remove(&id);
         }
+    }
+
+    /// Leaves out a step of the clock, such as an outage, in which no port could fetch a content.
+    pub(super) fn postpone(&mut self, millis: u64) {
+        self.0.values_mut().for_each(|content| content.expiry += millis);
     }
 
     pub(super) fn expire(&mut self, now: u64) {

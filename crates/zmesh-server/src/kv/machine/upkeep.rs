@@ -32,6 +32,9 @@ impl KvMachine {
     pub(super) fn advance_clock(&mut self, stamp: Stamp, effects: &mut Effects) {
         self.is_first_stamp = !self.features().has(Feature::LogTime);
         let is_step = stamp.step.is_some() || self.is_first_stamp;
+        if is_step {
+            self.spool.postpone(stamp.time.saturating_sub(self.time.now));
+        }
         self.time.now = self.time.now.max(stamp.time);
         self.pins.expire(self.time.now, &self.store);
         self.spool.expire(self.time.now);

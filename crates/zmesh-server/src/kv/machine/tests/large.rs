@@ -202,6 +202,9 @@ fn batch_and_outcome_larger_than_a_message_survive_a_restart_and_expire() {
     let response = world.apply(&RunSpooled { id: 7, seed: 1 }.request().unwrap());
     let (SpooledOutcome { id, bytes, .. }, mut whole) =
         (SpooledOutcome::decode(&response).unwrap(), Vec::new());
+    // The next leader is elected an hour later.
+    world.stamp(world.machine.time.now + 3_600_000, Some(0));
+    assert!(!world.machine.spool.is_empty());
     world.restore();
     while (whole.len() as u64) < bytes {
         let query = ReadSpooled { id, offset: whole.len() as u64 }.request().unwrap();
