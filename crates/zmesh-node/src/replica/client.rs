@@ -613,7 +613,7 @@ impl Client {
         query: Bytes,
     ) -> Result<(NodeId, Applied), ClientError> {
         let deadline = self.clock.now() + self.timeout;
-        let mut attempts = RetryState::read_only().of(self.cluster);
+        let mut attempts = RetryState::of_query().of(self.cluster);
         let answer = self.repeat(operation, query, deadline, &mut attempts).await;
         let ReplicaAnswer { node, applied, .. } = answer.map_err(ClientError::without_effect)?;
         Ok((node, applied))

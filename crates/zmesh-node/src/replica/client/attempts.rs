@@ -61,6 +61,11 @@ impl RetryState {
         Self { is_repeatable: true, ..Self::once() }
     }
 
+    /// Attempts for a query. A lost attempt had no effect, so it does not hide a later denial.
+    pub(super) fn of_query() -> Self {
+        Self::read_only().answered_by(ErrorCode::Refused)
+    }
+
     /// Attempts for a deduplicated command. The first attempts have short timeouts, so that a
     /// paused or isolated replica does not consume the whole budget.
     pub(super) fn numbered() -> Self {
@@ -174,6 +179,14 @@ mod tests {
 
     fn refused() -> ClientError {
         ClientError::answered(ErrorCode::NoQuorum, "no leader".into())
+    }
+
+    #[test]
+    fn query_that_is_denied_after_a_failover_reports_the_denial() {
+        let denied = ClientError::answered(ErrorCode::Refused, "no rule".into());
+        let mut attempts = RetryState::of_query();
+        assert!(attempts.may_repeat(&unknown()) && !attempts.may_repeat(&denied));
+        assert_eq!(attempts.conclude(denied).code(), ErrorCode::Refused);
     }
 
     /// A later rejection proves nothing about an earlier submission whose outcome is unknown.
