@@ -49,6 +49,7 @@ pub async fn final_state(node: Node, trace: Trace) -> FinalState {
     };
     trace.line("waiting for the consumer group");
     drain(&topic, end).await;
+    trace.line("the consumer group has caught up");
     FinalState { sum, last, end }
 }
 
@@ -76,8 +77,9 @@ pub async fn agree(node: Node, service: &'static str) -> Result<(), String> {
 }
 
 /// Commits a mark (a no-op entry) and returns each member's state hash at that entry. Retries until
-/// all members report one.
+/// all members report one. A large state takes long to hash, so each retry waits longer.
 async fn states(admin: &Admin) -> Vec<(NodeId, String)> {
+    let mut polls = 20;
     loop {
         tokio::time::sleep(ms(100)).await;
         let Ok(mark) = admin.mark(ms(500)).await else { continue };
@@ -85,7 +87,7 @@ async fn states(admin: &Admin) -> Vec<(NodeId, String)> {
         let mut states = Vec::new();
         for member in &roster.members {
             // The member may not have applied the mark yet.
-            for _ in 0..20 {
+            for _ in 0..polls {
                 let Ok(report) = admin.hashes(&member.node, ms(500)).await else { continue };
                 if let Some(hash) = report.hashes.iter().find(|it| it.index == mark) {
                     states.push((member.node.clone(), hash.hash.clone()));
@@ -97,6 +99,7 @@ async fn states(admin: &Admin) -> Vec<(NodeId, String)> {
         if states.len() == roster.members.len() {
             return states;
         }
+        polls += 20;
     }
 }
 
