@@ -74,16 +74,19 @@ async fn burst_beyond_the_session_does_not_take_a_round_trip_for_each_write() {
     }
 }
 
+async fn write(store: &RedisStore, line: &str) -> Result<Vec<u8>, String> {
+    let commands = vec![line.split(' ').map(|word| word.to_owned().into()).collect()];
+    let mut batch = RedisBatch { commands, ..RedisBatch::default() };
+    let outcome = store.run(&mut batch, true, None).await;
+    outcome.map(|it| it.replies.concat()).map_err(|error| error.text().to_string())
+}
+
 /// Pops a job from a leader that is slow, and then gone. A pop that was never sent fails early.
 async fn pop_through_outage(outage: Duration) -> Result<Vec<u8>, String> {
     let (network, disk) = (Network::new(0), MemoryDisk::new());
     let (node, host) = member(&network, &disk);
     let store = RedisStore::with_seed(client(&network).await, 0);
-    let run = async |line: &'static str| {
-        let commands = vec![line.split(' ').map(Into::into).collect()];
-        let mut batch = RedisBatch { commands, ..RedisBatch::default() };
-        store.run(&mut batch, true, None).await.map(|outcome| outcome.replies.concat())
-    };
+    let run = |line| write(&store, line);
     run("RPUSH queue job").await.unwrap();
     set_round_trip(&network, Duration::from_secs(6));
     let restore = async {
@@ -93,11 +96,11 @@ async fn pop_through_outage(outage: Duration) -> Result<Vec<u8>, String> {
         node.stop().await;
         sleep(outage).await;
         let began = Instant::now();
-        assert!(run("LPOP queue").await.unwrap_err().text().ends_with("(nothing was done)"));
+        assert!(run("LPOP queue").await.unwrap_err().ends_with("(nothing was done)"));
         assert!(began.elapsed() < Duration::from_secs(6));
         member(&network, &disk)
     };
-    tokio::join!(run("LPOP queue"), restore).0.map_err(|error| error.text().to_string())
+    tokio::join!(run("LPOP queue"), restore).0
 }
 
 /// A pop that timed out would take its job with it.
@@ -109,6 +112,56 @@ async fn pop_that_may_have_been_applied_outlasts_an_outage_of_up_to_an_hour() {
     }
     let error = pop_through_outage(Duration::from_secs(3_700)).await.unwrap_err();
     assert!(error.starts_with("UNCERTAIN"), "{error}");
+}
+
+/// The jobs are already removed while the port reads the parts of their reply.
+#[tokio::test(start_paused = true)]
+async fn reply_of_several_parts_outlasts_an_outage() {
+    let (network, disk) = (Network::new(0), MemoryDisk::new());
+    let (node, host) = member(&network, &disk);
+    let store = RedisStore::with_seed(client(&network).await, 0);
+    let job = "x".repeat(2_000_000);
+    for _ in 0..5 {
+        write(&store, &format!("RPUSH queue {job}")).await.unwrap();
+    }
+    set_round_trip(&network, Duration::from_millis(800));
+    let interrupt = async {
+        sleep(Duration::from_secs(1)).await;
+        host.close().await;
+        node.stop().await;
+        sleep(Duration::from_secs(200)).await;
+        member(&network, &disk)
+    };
+    let pop = async {
+        let began = Instant::now();
+        (write(&store, "LPOP queue 5").await.unwrap(), began.elapsed())
+    };
+    let (reply, time) = tokio::join!(pop, interrupt).0;
+    assert!(time > Duration::from_secs(200), "the reply was complete before the outage");
+    assert!(reply == format!("*5\r\n{}", format!("$2000000\r\n{job}\r\n").repeat(5)).as_bytes());
+}
+
+/// The larger write goes through the spool.
+#[tokio::test(start_paused = true)]
+async fn jobs_are_put_back_once_despite_an_outage() {
+    for (jobs, bytes) in [(1, 10), (5, 2_000_000)] {
+        let (network, disk) = (Network::new(0), MemoryDisk::new());
+        let (node, host) = member(&network, &disk);
+        let store = RedisStore::with_seed(client(&network).await, 0);
+        write(&store, "DEL queue").await.unwrap();
+        host.close().await;
+        node.stop().await;
+        sleep(Duration::from_secs(1)).await;
+        let push = format!("LPUSH queue{}", format!(" {}", "x".repeat(bytes)).repeat(jobs));
+        assert!(write(&store, &push).await.unwrap_err().ends_with("(nothing was done)"));
+        let restore = async {
+            sleep(Duration::from_secs(200)).await;
+            member(&network, &disk)
+        };
+        let store = store.outlasting_outages();
+        let reply = tokio::join!(write(&store, &push), restore).0;
+        assert_eq!(reply.unwrap(), format!(":{jobs}\r\n").as_bytes());
+    }
 }
 
 /// Pops jobs concurrently from a small member. The first attempts time out, and the jobs together

@@ -205,7 +205,7 @@ limits! {
         "time for which members keep such a reply, or a command that is larger than a value": "{}, not counting outages",
             SPOOL_TTL: Duration = Time(MINUTE)
             => "memory", "The command fails with `TRYAGAIN`, or the reply with `UNCERTAIN`.";
-        "outage through which a port waits for a pop, script or transaction that may have been applied": "{}",
+        "outage through which a port waits for a pop, script, transaction or write to a whole collection that may have been applied, or to put a job back": "{}",
             OUTAGE_MAX: Duration = Time(MINUTE.saturating_mul(60))
             => "a cluster may never return", "The command fails with `UNCERTAIN`, and what it has removed is not put back.";
         "collection that is packed into one row": "{} elements and {}",

@@ -2,7 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 use tokio::time::timeout;
-use zmesh_base::limit::SPOOL_TTL;
+use zmesh_base::limit::{OUTAGE_MAX, SPOOL_TTL};
 
 use super::reply_memory;
 use crate::codec::{Row, Wire};
@@ -50,16 +50,20 @@ pub(super) async fn run(
     applied
 }
 
-/// Takes an outcome out of the spool. It waits for a leader for as long as the outcome is kept.
-pub(super) async fn fetch(client: &Client, spooled: SpooledOutcome) -> Result<Bytes, Problem> {
+/// Takes an outcome out of the spool. Only a read can be repeated, so a write waits through an outage.
+pub(super) async fn fetch(
+    client: &Client,
+    spooled: SpooledOutcome,
+    only_reads: bool,
+) -> Result<Bytes, Problem> {
     let SpooledOutcome { id, bytes, whole } = spooled;
-    let waiting = client.clone().with_timeout(SPOOL_TTL);
-    let outcome = if whole.is_empty() { read(&waiting, id, bytes).await } else { Ok(whole) };
+    let reader = client.clone().with_timeout(if only_reads { SPOOL_TTL } else { OUTAGE_MAX });
+    let outcome = if whole.is_empty() { read(&reader, id, bytes).await } else { Ok(whole) };
     // The reply does not wait for this, and its client may leave.
     client.node().spawn(async move {
-        let _expires_anyway = command(&waiting, &DropSpooled { id }).await;
+        let _expires_anyway = command(&reader.with_timeout(SPOOL_TTL), &DropSpooled { id }).await;
     });
-    outcome
+    outcome.map_err(if only_reads { Problem::of_read } else { Problem::in_part })
 }
 
 async fn read(client: &Client, id: u64, bytes: u64) -> Result<Bytes, Problem> {

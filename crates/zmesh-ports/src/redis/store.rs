@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use uuid::Uuid;
 use zmesh_base::backoff::ExponentialBackoff;
 use zmesh_base::feature::Feature;
-use zmesh_base::limit::SPOOL_TTL;
+use zmesh_base::limit::{OUTAGE_MAX, SPOOL_TTL};
 use zmesh_node::__private::{
     always_in_session, has_caller_left, has_leader, until_caller_gives_up,
 };
@@ -59,6 +59,8 @@ pub struct Store {
     /// How many keys the reads of this port have found, and missed.
     pub(super) lookups: Arc<[AtomicU64; 2]>,
     pops: Arc<PopQueue>,
+    /// How long a slow batch that has had no effect waits for a leader.
+    leader_timeout: Duration,
 }
 
 impl Store {
@@ -71,17 +73,37 @@ impl Store {
     pub fn with_seed(kv: Kv, seed: u64) -> Self {
         let (rng, (cursors, level, lookups, pops)) =
             (fastrand::Rng::with_seed(seed), Default::default());
-        Self { kv: always_in_session(kv), rng: Mutex::new(rng), cursors, level, lookups, pops }
+        Self {
+            kv: always_in_session(kv),
+            rng: Mutex::new(rng),
+            cursors,
+            level,
+            lookups,
+            pops,
+            leader_timeout: USUAL_TIMEOUT,
+        }
     }
 
     pub(super) fn on_behalf_of(&self, identity: &Identity) -> Self {
+        self.with_kv(self.kv.on_behalf_of(identity.clone()))
+    }
+
+    /// A handle for writes that must wait through an outage, because no client would repeat them.
+    #[must_use]
+    pub fn outlasting_outages(&self) -> Self {
+        let kv = self.kv.clone().with_timeout(OUTAGE_MAX);
+        Self { leader_timeout: OUTAGE_MAX, ..self.with_kv(kv) }
+    }
+
+    fn with_kv(&self, kv: Kv) -> Self {
         Self {
-            kv: self.kv.on_behalf_of(identity.clone()),
+            kv,
             rng: Mutex::new(self.rng.lock().fork()),
             cursors: Arc::clone(&self.cursors),
             level: Arc::clone(&self.level),
             lookups: Arc::clone(&self.lookups),
             pops: Arc::clone(&self.pops),
+            leader_timeout: self.leader_timeout,
         }
     }
 
@@ -148,7 +170,7 @@ impl Store {
             batch.allows_spooling = self.has(Feature::LargeRedis);
             // The future is boxed, because it is large and rarely needed.
             let applied = if is_slow {
-                Box::pin(request_slowly(client, batch, is_write)).await
+                Box::pin(request_slowly(client, batch, is_write, self.leader_timeout)).await
             } else {
                 request(client, batch, is_write).await
             };
@@ -164,9 +186,7 @@ impl Store {
                 problem => problem,
             })?;
             if let Some(spooled) = SpooledOutcome::decode(&applied.response) {
-                let with_effect = if only_reads { Problem::of_read } else { Problem::in_part };
-                let fetched = Box::pin(spool::fetch(client, spooled)).await;
-                applied.response = fetched.map_err(with_effect)?;
+                applied.response = Box::pin(spool::fetch(client, spooled, only_reads)).await?;
             }
             if !only_reads && applied.response.len() > SMALL_BYTES_MAX {
                 let secured = self.pops.secure(client.node().budget(), batch, applied.response);
@@ -266,11 +286,12 @@ async fn request_slowly(
     client: &Client,
     batch: &RedisBatch,
     is_write: bool,
+    leader_timeout: Duration,
 ) -> Result<Applied, Problem> {
-    let client = &client.clone().with_timeout(SLOW_TIMEOUT);
+    let client = &client.clone().with_timeout(SLOW_TIMEOUT.max(leader_timeout));
     let leaderless = async {
         let mut time = Duration::ZERO;
-        while time < USUAL_TIMEOUT {
+        while time < leader_timeout {
             sleep(LEADER_POLL_INTERVAL).await;
             time = if has_leader(client) { Duration::ZERO } else { time + LEADER_POLL_INTERVAL };
         }

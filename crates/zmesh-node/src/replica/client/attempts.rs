@@ -150,7 +150,7 @@ impl RetryState {
 #[derive(Default)]
 pub(super) struct Overtime {
     spent: Duration,
-    is_last: bool,
+    had_leader: bool,
 }
 
 impl Overtime {
@@ -158,7 +158,8 @@ impl Overtime {
     /// now, so it gets one more.
     pub(super) fn extend(&mut self, timeout: Duration, has_leader: bool) -> bool {
         self.spent += timeout;
-        !std::mem::replace(&mut self.is_last, has_leader) && self.spent < OUTAGE_MAX
+        let had_leader = std::mem::replace(&mut self.had_leader, has_leader);
+        !(had_leader && has_leader) && self.spent < OUTAGE_MAX
     }
 }
 
@@ -167,10 +168,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn overtime_ends_one_timeout_after_the_outage() {
+    fn overtime_ends_one_timeout_after_the_last_outage() {
         let mut overtime = Overtime::default();
         let extend = |has_leader| overtime.extend(Duration::from_secs(60), has_leader);
-        assert_eq!([false, false, true, true].map(extend), [true, true, true, false]);
+        assert_eq!([false, true, false, true, true].map(extend), [true, true, true, true, false]);
     }
 
     fn unknown() -> ClientError {

@@ -47,9 +47,10 @@ impl Session<'_> {
             (tokio::join!(run, self.socket.half_close()).0, closed)
         };
         let replies = outcome.map(|outcome| outcome.replies).unwrap_or_default();
+        let store = self.port.store.outlasting_outages();
         for (pop, reply) in batch.commands.iter().zip(replies).rev() {
             let Some(words) = requeue::command(pop, reply) else { continue };
-            let outcome = self.port.store.run(&mut self.batch_of(vec![words]), true, None).await;
+            let outcome = store.run(&mut self.batch_of(vec![words]), true, None).await;
             if !outcome.is_ok_and(|it| it.replies.iter().all(|reply| reply.starts_with(b":"))) {
                 tracing::warn!("a client left, and what its pop took was not put back");
             }
