@@ -21,6 +21,8 @@ const RESOLUTION: i64 = 2;
 /// The least difference in milliseconds for which log time steps forward. Steps restart all leases,
 /// so measurement noise must not cause them.
 const STEP_MIN: i64 = 100;
+/// A leader that has not run for this long was frozen. It keeps its term if a majority was too.
+const STALL_MIN: Duration = Duration::from_secs(15);
 /// A probe that takes longer says too little about a clock.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(2);
 /// How long a member waits for more measurements while those it has disagree.
@@ -39,6 +41,8 @@ pub(super) struct ClusterClock {
     undecided_since: Option<Time>,
     /// Log time, while this replica is the leader.
     running: Option<LeaderTime>,
+    /// When it last ran as the leader, which it does at least once a second.
+    led_at: Time,
 }
 
 /// The cluster's time.
@@ -125,7 +129,9 @@ impl ClusterClock {
         let is_same = |it: LeaderTime| {
             it.offset == offset && (!cluster.is_agreed || is_near(signed(it.ahead), signed(ahead)))
         };
-        if !self.running.is_some_and(is_same) {
+        // To clients, a stall is an outage like the time between two terms.
+        let has_stalled = std::mem::replace(&mut self.led_at, now) + STALL_MIN <= now;
+        if has_stalled || !self.running.is_some_and(is_same) {
             self.running = Some(LeaderTime { offset, ahead, has_stepped: true });
         }
     }

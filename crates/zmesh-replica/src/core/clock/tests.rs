@@ -68,6 +68,17 @@ fn log_time_steps_forward_with_a_majority_and_never_back() {
 }
 
 #[test]
+fn first_stamp_after_a_stall_is_a_step() {
+    let mut clock = ClusterClock::default();
+    for (now, step) in
+        [(0, Some(0)), (9_000, None), (18_000, None), (88_000, Some(0)), (89_000, None)]
+    {
+        let time = NOON + now;
+        assert_eq!(observe(&mut clock, now, &[time; 3], NOON), Some(Stamp { time, step }));
+    }
+}
+
+#[test]
 fn new_leader_continues_from_the_log() {
     let stamp = observe(&mut ClusterClock::default(), 0, &[NOON; 3], NOON + HOUR);
     assert_eq!(stamp, Some(Stamp { time: NOON + HOUR, step: Some(HOUR) }));
