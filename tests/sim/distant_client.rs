@@ -74,10 +74,17 @@ async fn burst_beyond_the_session_does_not_take_a_round_trip_for_each_write() {
     }
 }
 
-async fn write(store: &RedisStore, line: &str) -> Result<Vec<u8>, String> {
+fn batch(line: &str) -> RedisBatch {
     let commands = vec![line.split(' ').map(|word| word.to_owned().into()).collect()];
-    let mut batch = RedisBatch { commands, ..RedisBatch::default() };
-    let outcome = store.run(&mut batch, true, None).await;
+    RedisBatch { commands, ..RedisBatch::default() }
+}
+
+async fn put_back(store: &RedisStore, line: &str) -> Vec<u8> {
+    store.run_through_outage(&mut batch(line)).await.unwrap().replies.concat()
+}
+
+async fn write(store: &RedisStore, line: &str) -> Result<Vec<u8>, String> {
+    let outcome = store.run(&mut batch(line), true, None).await;
     outcome.map(|it| it.replies.concat()).map_err(|error| error.text().to_string())
 }
 
@@ -158,10 +165,27 @@ async fn jobs_are_put_back_once_despite_an_outage() {
             sleep(Duration::from_secs(200)).await;
             member(&network, &disk)
         };
-        let store = store.outlasting_outages();
-        let reply = tokio::join!(write(&store, &push), restore).0;
-        assert_eq!(reply.unwrap(), format!(":{jobs}\r\n").as_bytes());
+        let reply = tokio::join!(put_back(&store, &push), restore).0;
+        assert_eq!(reply, format!(":{jobs}\r\n").as_bytes());
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn jobs_are_put_back_although_their_first_parts_have_expired() {
+    let network = Network::new(0);
+    let _member = member(&network, &MemoryDisk::new());
+    let store = RedisStore::with_seed(client(&network).await, 0);
+    write(&store, "DEL queue").await.unwrap();
+    let push = format!("LPUSH queue{}", format!(" {}", "x".repeat(2_000_000)).repeat(5));
+    let cut_off = async || {
+        sleep(3 * ROUND_TRIP).await;
+        network.set_faults(Faults { loss: 1.0, ..Faults::default() });
+        sleep(Duration::from_secs(200)).await;
+        set_round_trip(&network, ROUND_TRIP);
+    };
+    let error = tokio::join!(write(&store, &push), cut_off()).0.unwrap_err();
+    assert!(error.starts_with("TRYAGAIN the command took too long"), "{error}");
+    assert_eq!(tokio::join!(put_back(&store, &push), cut_off()).0, b":5\r\n");
 }
 
 /// Pops jobs concurrently from a small member. The first attempts time out, and the jobs together

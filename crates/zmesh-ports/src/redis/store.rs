@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 use zmesh_base::backoff::ExponentialBackoff;
 use zmesh_base::feature::Feature;
@@ -88,13 +88,6 @@ impl Store {
         self.with_kv(self.kv.on_behalf_of(identity.clone()))
     }
 
-    /// A handle for writes that must wait through an outage, because no client would repeat them.
-    #[must_use]
-    pub fn outlasting_outages(&self) -> Self {
-        let kv = self.kv.clone().with_timeout(OUTAGE_MAX);
-        Self { leader_timeout: OUTAGE_MAX, ..self.with_kv(kv) }
-    }
-
     fn with_kv(&self, kv: Kv) -> Self {
         Self {
             kv,
@@ -136,6 +129,26 @@ impl Store {
         cluster: Option<Uuid>,
     ) -> Answer<Outcome> {
         self.send(batch, is_write, cluster, true).await
+    }
+
+    /// Runs a write that must wait through an outage, because no client would repeat it.
+    ///
+    /// # Errors
+    ///
+    /// As for [`run`](Self::run).
+    pub async fn run_through_outage(&self, batch: &mut RedisBatch) -> Answer<Outcome> {
+        let kv = self.kv.clone().with_timeout(OUTAGE_MAX);
+        let store = Self { leader_timeout: OUTAGE_MAX, ..self.with_kv(kv) };
+        let began = Instant::now();
+        loop {
+            let outcome = store.run(batch, true, None).await;
+            // The parts of a large write expire while this port alone is cut off.
+            let may_repeat = outcome.as_ref().is_err_and(|it| it.text().starts_with("TRYAGAIN"));
+            if !may_repeat || began.elapsed() >= OUTAGE_MAX {
+                return outcome;
+            }
+            sleep(USUAL_TIMEOUT).await;
+        }
     }
 
     /// Runs a batch as a query. It ends with [`BatchEnd::Writes`] instead of writing.

@@ -47,14 +47,32 @@ impl Session<'_> {
             (tokio::join!(run, self.socket.half_close()).0, closed)
         };
         let replies = outcome.map(|outcome| outcome.replies).unwrap_or_default();
-        let store = self.port.store.outlasting_outages();
-        for (pop, reply) in batch.commands.iter().zip(replies).rev() {
-            let Some(words) = requeue::command(pop, reply) else { continue };
-            let outcome = store.run(&mut self.batch_of(vec![words]), true, None).await;
-            if !outcome.is_ok_and(|it| it.replies.iter().all(|reply| reply.starts_with(b":"))) {
-                tracing::warn!("a client left, and what its pop took was not put back");
+        let pops = batch.commands.iter().zip(replies).rev();
+        let undos = Vec::from_iter(pops.filter_map(|(pop, reply)| requeue::command(pop, reply)));
+        let mut abandoned = AbandonedPops(undos.len());
+        for words in undos {
+            let outcome = self.port.store.run_through_outage(&mut self.batch_of(vec![words])).await;
+            if outcome.is_ok_and(|it| it.replies.iter().all(|reply| reply.starts_with(b":"))) {
+                abandoned.remove_one();
             }
         }
         Err(closed)
+    }
+}
+
+/// Counts the pops that are yet to be undone. It warns when dropped, so also if the port stops.
+struct AbandonedPops(usize);
+
+impl AbandonedPops {
+    fn remove_one(&mut self) {
+        self.0 -= 1;
+    }
+}
+
+impl Drop for AbandonedPops {
+    fn drop(&mut self) {
+        if self.0 > 0 {
+            tracing::warn!(pops = self.0, "a client left, and what its pop took was not put back");
+        }
     }
 }
