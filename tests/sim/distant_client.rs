@@ -6,7 +6,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use tokio::time::{Instant, sleep};
-use zmesh::Node;
 use zmesh::host::Host;
 use zmesh::kv::Kv;
 use zmesh::replica::ReplicaSettings;
@@ -14,6 +13,7 @@ use zmesh::tcp::RedisStore;
 use zmesh::transport::memory::{Faults, Network};
 use zmesh::transport::{Address, Options};
 use zmesh::wal::{self, MemoryDisk};
+use zmesh::{Node, Wall};
 use zmesh_base::account::StatePlan;
 use zmesh_node::__private::state_account;
 use zmesh_server::kv::redis::batch::RedisBatch;
@@ -26,7 +26,11 @@ fn set_round_trip(network: &Network, round_trip: Duration) {
 }
 
 fn node(network: &Network, name: &str) -> zmesh::node::Builder {
-    Node::builder(name).transport(network.transport(Options::default()))
+    // The system's clock would fall behind virtual time, and the resulting steps postpone expiry.
+    thread_local!(static WALL: Wall = Wall::set_by_hand(Duration::from_secs(1_800_000_000)));
+    Node::builder(name)
+        .wall(WALL.with(Wall::clone))
+        .transport(network.transport(Options::default()))
 }
 
 /// Starts the only member of a cluster.
