@@ -29,6 +29,7 @@ impl Session<'_> {
         grace: Option<Duration>,
     ) -> Result<Answer<Outcome>, MustClose> {
         let (started, (presence, departure)) = (self.now(), oneshot::channel::<()>());
+        let (count, mut abandoned) = (batch.commands.len(), AbandonedPops(0));
         let (outcome, closed) = {
             let run = pin!(self.port.store.run(batch, is_write, None));
             let mut run = pin!(until_caller_gives_up(departure, run));
@@ -43,17 +44,21 @@ impl Session<'_> {
                     return Ok(outcome);
                 }
             }
+            abandoned.set(count);
             // A client that was disconnected must not wait for the pop in order to fail over.
             (tokio::join!(run, self.socket.half_close()).0, closed)
         };
+        if outcome.as_ref().is_err_and(|it| it.text().starts_with("UNCERTAIN")) {
+            return Err(closed);
+        }
         let replies = outcome.map(|outcome| outcome.replies).unwrap_or_default();
         let pops = batch.commands.iter().zip(replies).rev();
         let undos = Vec::from_iter(pops.filter_map(|(pop, reply)| requeue::command(pop, reply)));
-        let mut abandoned = AbandonedPops(undos.len());
+        abandoned.set(undos.len());
         for words in undos {
             let outcome = self.port.store.run_through_outage(&mut self.batch_of(vec![words])).await;
             if outcome.is_ok_and(|it| it.replies.iter().all(|reply| reply.starts_with(b":"))) {
-                abandoned.remove_one();
+                abandoned.set(abandoned.0 - 1);
             }
         }
         Err(closed)
@@ -64,15 +69,18 @@ impl Session<'_> {
 struct AbandonedPops(usize);
 
 impl AbandonedPops {
-    fn remove_one(&mut self) {
-        self.0 -= 1;
+    fn set(&mut self, count: usize) {
+        self.0 = count;
     }
 }
 
 impl Drop for AbandonedPops {
     fn drop(&mut self) {
         if self.0 > 0 {
-            tracing::warn!(pops = self.0, "a client left, and what its pop took was not put back");
+            tracing::warn!(
+                pops = self.0,
+                "a client left, and what its pop took may not be put back"
+            );
         }
     }
 }
