@@ -1,9 +1,9 @@
 //! The flags with which a client command finds the mesh and authenticates.
 //!
 //! A join token supplies whatever the flags leave out. On a member's machine, a command without
-//! credentials uses the administrator's token in the data directory.
+//! credentials uses the administrator's token in the data directory. Without a token, the
+//! [development] cluster of the working directory supplies the defaults.
 
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use clap::parser::ValueSource;
@@ -16,9 +16,12 @@ use zmesh::keys::{KeyPair, read_key_pair};
 
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::period_above_zero;
+use development::{Development, is_own};
 use secrets::TokenArgs;
 
 pub(crate) mod client;
+pub(crate) mod cluster_file;
+pub(crate) mod development;
 pub(crate) mod secrets;
 
 /// How a client command connects to the mesh.
@@ -28,6 +31,7 @@ pub(crate) struct Connect {
     pub(crate) cluster: String,
     pub(crate) timeout: Period,
     pub(crate) access: ClientAccess,
+    pub(crate) development: Development,
 }
 
 /// How a client command authenticates to a mesh on other machines.
@@ -43,6 +47,9 @@ pub(crate) struct ClientAccess {
 #[command(next_help_heading = "Connection")]
 struct ConnectArgs {
     /// Address of a node; may be repeated, and the first to respond is used.
+    ///
+    /// A development cluster in this directory, above it or in ZMESH_CLUSTER_DIR replaces the
+    /// default.
     #[arg(
         long,
         env = "ZMESH_CONNECT",
@@ -86,6 +93,7 @@ impl ConnectArgs {
         let Self { mut connect, mut cluster, timeout, token, key_file, insecure } = self;
         let is_default = |id| matches.value_source(id) == Some(ValueSource::DefaultValue);
         let mut token = token.read(matches)?;
+        let has_given_token = token.is_some();
         if token.is_none() && key_file.is_none() && !insecure {
             let is_meant = |token: &Token| {
                 is_default("connect") || connect.iter().any(|it| member_at(token, it).is_some())
@@ -108,11 +116,29 @@ impl ConnectArgs {
                 token.cluster().clone_into(&mut cluster);
             }
         }
+        let mut development = match (matches.value_source("connect"), &token) {
+            (Some(ValueSource::DefaultValue), None) => Development::find(&connect),
+            (Some(ValueSource::DefaultValue), Some(_)) if !has_given_token => {
+                Development::overridden("the token in the data directory", &connect)
+            }
+            (Some(ValueSource::EnvVariable), None) => {
+                Development::overridden("ZMESH_CONNECT", &connect)
+            }
+            _ => Development::Unrelated,
+        };
+        match development.target() {
+            Some(target) if is_default("cluster") || target.0 == cluster => {
+                (cluster, connect) = target;
+            }
+            Some(_) => development = Development::overridden("the mesh name", &connect),
+            None => {}
+        }
         Ok(Connect {
             connect,
             cluster,
             timeout,
             access: ClientAccess { key_file, insecure, token },
+            development,
         })
     }
 }
@@ -128,9 +154,7 @@ fn administrator_token() -> Result<Option<Token>, String> {
     let named = std::env::var_os("ZMESH_DATA_DIR").filter(|dir| !dir.is_empty());
     let dir = named.as_deref().map_or_else(|| Path::new(DEFAULT_DATA_DIR), Path::new);
     let file = dir.join(ADMIN_TOKEN_FILE);
-    // Another user's file in the working directory could lead commands to that user's cluster.
-    let is_own = |owner| owner == rustix::process::geteuid().as_raw();
-    let is_usable = file.metadata().is_ok_and(|found| named.is_some() || is_own(found.uid()));
+    let is_usable = if named.is_some() { file.exists() } else { is_own(&file) };
     is_usable.then(|| zmesh::env::read_join_token(&file)).transpose()
 }
 

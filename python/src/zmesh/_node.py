@@ -55,7 +55,8 @@ class Node:
 
     :param name: the node id, unique in the mesh; random by default
     :param connect: addresses such as ``tcp://10.0.0.1:7700``, followed by ``#KEY`` if that node uses keys.
-        Without it, ``bind`` and ``uplinks``, defaults to ports 7700 to 7702 on localhost
+        Without it, ``bind`` and ``uplinks``, defaults to the development cluster of the working directory,
+        or else to ports 7700 to 7702 on localhost
     :param bind: address to listen on, such as ``tcp://127.0.0.1:0``
     :param advertise: address that other nodes should dial, if it differs from ``bind``
     :param uplinks: addresses of hubs in another site, through which the two sites reach each other

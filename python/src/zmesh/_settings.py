@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Union
 
 from . import _native
+from ._development import DevelopmentCluster, warn_if_bypassed
 from ._runtime import start_thread
 
 Allow = Union[Mapping[str, str], str, "os.PathLike[str]"]
@@ -86,11 +87,15 @@ class Settings:
         settings = replace(self, variables=_without(found, replaced))
         if settings._has("JOIN_TOKEN JOIN_TOKEN_FILE"):
             settings = replace(settings, cluster=None)  # A token is valid only for the cluster that it names.
-        return (
-            settings
-            if settings.dials or settings.listens_on
-            else replace(settings, connect=[*DEFAULT_ADDRESSES])
-        )
+        else:
+            warn_if_bypassed(settings.variables.get("ZMESH_CONNECT", ""))
+        return settings if settings.dials or settings.listens_on else settings._with_default_addresses()
+
+    def _with_default_addresses(self) -> Settings:
+        local = DevelopmentCluster.find()
+        if local and (self.cluster or self.variables.get("ZMESH_CLUSTER")) in (None, local.name):
+            return replace(self, connect=local.addresses(), cluster=local.name)
+        return replace(self, connect=[*DEFAULT_ADDRESSES])
 
     def for_child(self, parent: str, address: str | None) -> Settings:
         """Returns the settings for a forked child of the node ``parent``, which listens on ``address``."""

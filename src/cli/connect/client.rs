@@ -51,6 +51,7 @@ impl Client {
     /// Starts a node and waits until one of the addresses responds. A command with a key file and a
     /// join token presents the token, unless its key is accepted without it.
     pub(crate) async fn connect(connect: &Connect) -> Result<Self, Failure> {
+        connect.development.check()?;
         let Some((key_file, _)) = connect.access.application() else {
             return Self::dial(connect).await;
         };
@@ -87,7 +88,7 @@ impl Client {
                     refused(&refusals, connect)
                 };
                 node.stop().await;
-                Err(failure)
+                Err(connect.development.explain(failure))
             }
         }
     }
@@ -260,6 +261,9 @@ async fn first_peer(
     let mut events = node.events();
     while let Some(event) = next(&mut events).await {
         if let Event::PeerJoined { peer, direction: Direction::Upstream } = event {
+            if let Some(address) = peer.address.as_ref().or_else(|| connect.connect.first()) {
+                connect.development.check_peer(address, &peer.labels)?;
+            }
             return Ok(peer.node);
         }
         let Event::Client { address, event } = event else { continue };
@@ -279,7 +283,7 @@ async fn first_peer(
         if !is_replaced {
             refusals.insert(address.with_key(None), reason);
             if silent(refusals, connect).is_empty() {
-                return Err(refused(refusals, connect));
+                return Err(connect.development.explain(refused(refusals, connect)));
             }
         }
     }

@@ -127,7 +127,12 @@ fn start_source(args: &Args) -> Result<Node, Failure> {
 }
 
 async fn copy(args: &Args) -> Result<(), Failure> {
-    let Connect { connect, cluster, access, .. } = &args.connect;
+    let Connect { connect, cluster, access, development, .. } = &args.connect;
+    development.check()?;
+    if development.stopped().is_some() {
+        // Only a connection shows who has its addresses.
+        Client::connect(&args.connect).await?.close().await;
+    }
     let source = start_source(args)?;
     let target = client::start(cluster, connect, access)?;
     let copying = async {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io::Write;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -11,9 +12,11 @@ use zmesh::status::Status;
 use zmesh::transport::Kind;
 use zmesh::{Address, Node, NodeId};
 
-use super::local::{ClusterPlan, LocalCluster, LocalError, LocalNode};
+use super::local::{ClusterPlan, LocalCluster, LocalError};
+use crate::cli::commands::node::serve;
 use crate::cli::commands::operations::status::{ReplicaCells, print_groups};
-use crate::cli::connect::client;
+use crate::cli::connect::cluster_file::{LocalNode, running_addresses};
+use crate::cli::connect::{client, development};
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::output::{TableRow, terminal};
 use crate::cli::{ClientAccess, Context, period_above_zero};
@@ -32,17 +35,20 @@ pub(crate) enum Command {
     Start(StartArgs),
     /// Stop all nodes; their data is kept for the next `start`.
     Stop(StopArgs),
-    /// Show each node's process, role, term, commit index and lag.
+    /// Show each node's process, role, term, commit index, lag and ports.
     Status(DirArgs),
     /// Kill one node with SIGKILL to simulate a crash; `start` restarts it.
     Kill(KillArgs),
+    /// Print the addresses of the running nodes, as a value for ZMESH_CONNECT.
+    Addresses(DirArgs),
 }
 
 /// Selects the cluster.
 #[derive(Debug, clap::Args)]
 pub(crate) struct DirArgs {
     /// Directory of the cluster.
-    #[arg(long, env = "ZMESH_CLUSTER_DIR", value_name = "DIR", default_value = "zmesh-cluster")]
+    #[arg(long, env = "ZMESH_CLUSTER_DIR", value_name = "DIR")]
+    #[arg(default_value = development::DEFAULT_DIR)]
     dir: PathBuf,
 }
 
@@ -54,6 +60,12 @@ pub(crate) struct StartArgs {
     /// Number of nodes in a new cluster; 2f+1 nodes tolerate f failures [default: 3].
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=99))]
     nodes: Option<u16>,
+    /// Open the console and the HTTP, Redis, NATS and ZeroMQ ports of every node, on loopback.
+    ///
+    /// The cluster remembers this until --ports=false. A change restarts the running nodes.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "true")]
+    ports: Option<bool>,
     /// Mesh name of a new cluster.
     #[arg(long, env = "ZMESH_CLUSTER", value_name = "NAME", default_value = "zmesh")]
     cluster: String,
@@ -91,13 +103,15 @@ pub(crate) struct KillArgs {
 /// Runs `zmesh cluster`.
 pub(crate) async fn run(command: &Command, context: &Context) -> Result<(), Failure> {
     match command {
+        Command::Addresses(args) => addresses(args, context),
         Command::Kill(args) => kill(args, context).await,
         Command::Start(args) => start(args, context).await,
         Command::Status(args) => {
             let cluster = LocalCluster::open_read_only(&args.dir)?;
             let statuses = fetch_statuses(&cluster).await?;
             print_nodes(&cluster, &statuses, context)?;
-            print_groups(statuses.values(), context.out)
+            print_groups(statuses.values(), context.out)?;
+            print_ports(&cluster, context)
         }
         Command::Stop(args) => stop(args, context).await,
     }
@@ -129,21 +143,65 @@ async fn start(args: &StartArgs, context: &Context) -> Result<(), Failure> {
             format!("the cluster in {} has {node_count} nodes, not {nodes}", dir.display());
         return Err(Failure::new(Exit::Refused, message).next("omit --nodes, or use another --dir"));
     }
+    warn_of_ignored_variables();
+    cluster.assign_ports(args.ports, args.timeout.0).await?;
     progress(&format!("starting {node_count} nodes"));
     cluster.start(args.timeout.0).await?;
     tracing::info!(name = cluster.name(), dir = %cluster.dir().display(), "cluster is running");
     progress("waiting for a leader");
     let statuses = elected(&cluster, args.timeout.0).await?;
-    let first = &cluster.nodes()[0].address;
-    if *first != Address::tcp("127.0.0.1", FIRST_PORT) {
-        let addresses: Vec<_> =
-            cluster.nodes().iter().map(|node| node.address.to_string()).collect();
-        tracing::warn!("client commands need: export ZMESH_CONNECT={}", addresses.join(","));
-    }
+    warn_of_addresses(&cluster);
     // A closed stdout is no reason to stop the running cluster.
-    let printed = print_nodes(&cluster, &statuses, context);
+    let printed =
+        print_nodes(&cluster, &statuses, context).and_then(|()| print_ports(&cluster, context));
     cluster.detach();
     printed
+}
+
+/// The nodes do not inherit the variables of `zmesh serve`, because one value cannot suit them all.
+fn warn_of_ignored_variables() {
+    let serve = <serve::Args as clap::Args>::augment_args(clap::Command::new("serve"));
+    let names = serve.get_arguments().filter_map(|arg| arg.get_env()?.to_str());
+    let ignored = names.filter(|name| *name != "ZMESH_CLUSTER" && !name.starts_with("ZMESH_LOG"));
+    for name in ignored.filter(|name| std::env::var_os(name).is_some_and(|it| !it.is_empty())) {
+        let remedy = match name {
+            "ZMESH_HTTP" | "ZMESH_NATS" | "ZMESH_REDIS" | "ZMESH_ZMQ" => "--ports opens that port",
+            _ => "each node has its settings in its zmesh.toml",
+        };
+        tracing::warn!("a development cluster ignores {name}: {remedy}");
+    }
+}
+
+/// Says what clients need if they do not find this cluster by themselves.
+fn warn_of_addresses(cluster: &LocalCluster) {
+    let found = development::directory().map(|dir| dir.canonicalize().unwrap_or(dir));
+    let is_default = cluster.nodes()[0].address == Address::tcp("127.0.0.1", FIRST_PORT);
+    if !found.map_or(is_default, |dir| dir == cluster.dir()) {
+        let dir = cluster.dir().display();
+        tracing::warn!("client commands need: export ZMESH_CLUSTER_DIR={dir}");
+    }
+    if !is_default {
+        tracing::warn!(
+            "the default ports were in use; programs, and commands in other directories, need: \
+             export ZMESH_CONNECT={}",
+            joined(&running_addresses(cluster.nodes()))
+        );
+    }
+}
+
+fn addresses(args: &DirArgs, context: &Context) -> Result<(), Failure> {
+    let addresses = running_addresses(LocalCluster::open_read_only(&args.dir)?.nodes());
+    if addresses.is_empty() {
+        Err(Failure::new(Exit::Refused, "no node is running").next("run: zmesh cluster start"))
+    } else if context.out.is_json() {
+        context.out.json(&serde_json::json!({ "addresses": addresses }))
+    } else {
+        context.out.text(&joined(&addresses))
+    }
+}
+
+fn joined(addresses: &[Address]) -> String {
+    addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
 }
 
 /// Prints a progress message if standard error is a terminal.
@@ -188,7 +246,7 @@ async fn fetch_statuses(cluster: &LocalCluster) -> Result<BTreeMap<NodeId, Statu
 }
 
 fn observer(cluster: &LocalCluster) -> Result<Node, Failure> {
-    let addresses: Vec<_> = cluster.nodes().iter().map(|node| node.address.clone()).collect();
+    let addresses = running_addresses(cluster.nodes());
     client::start(cluster.name(), &addresses, &ClientAccess::default())
 }
 
@@ -249,6 +307,8 @@ struct NodeRecord {
     state: &'static str,
     /// The node's status, if it responds.
     status: Option<Status>,
+    /// The addresses of its client ports, named as in the ready line.
+    ports: BTreeMap<String, SocketAddr>,
 }
 
 impl NodeRecord {
@@ -260,7 +320,7 @@ impl NodeRecord {
             (None, _) => "stopped",
         };
         let (id, address) = (node.id.clone(), node.address.clone());
-        Self { node: id, address, pid, state, status: status.cloned() }
+        Self { node: id, address, pid, state, status: status.cloned(), ports: node.ports.clone() }
     }
 }
 
@@ -286,6 +346,33 @@ fn print_nodes(
     let nodes = cluster.nodes().iter();
     let records: Vec<_> = nodes.map(|node| NodeRecord::of(node, statuses.get(&node.id))).collect();
     context.out.table_or_json(&records)
+}
+
+/// The client ports of one node, as the URLs that clients accept.
+#[derive(Debug, Serialize)]
+struct PortsRow<'a>(&'a LocalNode);
+
+impl TableRow for PortsRow<'_> {
+    const COLUMNS: &'static [&'static str] = &["node", "console, http", "redis", "nats", "zeromq"];
+
+    fn cells(&self) -> Vec<String> {
+        let schemes = [("http", "http"), ("redis", "redis"), ("nats", "nats"), ("zmq", "tcp")];
+        let urls = schemes.map(|(name, scheme)| {
+            self.0.ports.get(name).map_or_else(|| "-".to_owned(), |at| format!("{scheme}://{at}"))
+        });
+        std::iter::once(self.0.id.to_string()).chain(urls).collect()
+    }
+}
+
+/// Prints the ports of the running nodes. JSON has them in each node's record instead.
+fn print_ports(cluster: &LocalCluster, context: &Context) -> Result<(), Failure> {
+    let open = cluster.nodes().iter().filter(|node| !node.ports.is_empty() && node.pid().is_some());
+    let rows: Vec<_> = open.map(PortsRow).collect();
+    if rows.is_empty() || context.out.is_json() {
+        return Ok(());
+    }
+    context.out.text("")?;
+    context.out.table_or_json(&rows)
 }
 
 impl From<LocalError> for Failure {

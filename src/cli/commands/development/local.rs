@@ -14,34 +14,30 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom, Write};
-use std::net::TcpListener;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use rustix::process::Signal;
-use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use zmesh::config::{ConfigError, KEY_FILES, PeerAddress, Preset, Settings, Sync, Written};
 use zmesh::keys::{KeyFileError, PublicKey};
 use zmesh::transport::Kind;
 use zmesh::{Address, InvalidNodeId, NodeId};
 
+use crate::cli::connect::cluster_file::{ClusterFile, LocalNode, STATE_FILE};
 use crate::cli::process::Process;
+use ports::PORTS;
 
 pub(crate) use flush::flush_disk;
 
 mod flush;
 mod keys;
+mod ports;
 #[cfg(test)]
 mod tests;
 
-/// The range of random ports. It is below the ephemeral range, so that a node's port is still free
-/// when it restarts.
-const PORTS: std::ops::Range<u16> = 20_000..32_000;
-const PORT_TRIES_MAX: usize = 1_000;
-const STATE_FILE: &str = "cluster.json";
 const LOG_TAIL_BYTES: u64 = 2_048;
 /// Time to wait for a process to exit after it was killed or closed its output.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -91,32 +87,6 @@ pub(crate) struct LocalCluster {
     attached: bool,
     /// The lock file; `None` if the cluster was opened read-only.
     _lock: Option<File>,
-}
-
-/// The content of `cluster.json`.
-#[derive(Debug, Deserialize, Serialize)]
-#[serde(expecting = "struct State")]
-struct ClusterFile {
-    cluster: String,
-    nodes: Vec<LocalNode>,
-}
-
-/// One node of the cluster.
-#[derive(Clone, Debug, Deserialize, Serialize)]
-pub(crate) struct LocalNode {
-    /// The node name.
-    pub(crate) id: NodeId,
-    /// The listen address.
-    pub(crate) address: Address,
-    /// The node's most recent process.
-    process: Option<Process>,
-}
-
-impl LocalNode {
-    /// Returns the PID if the process is running.
-    pub(crate) fn pid(&self) -> Option<u32> {
-        self.process.as_ref().filter(|process| process.is_running()).map(|process| process.pid)
-    }
 }
 
 impl LocalCluster {
@@ -294,6 +264,7 @@ impl LocalCluster {
         let log = log.map_err(|source| LocalError::io("open", &log_path, source))?;
         let mut command = Command::new(&self.program);
         command.arg("serve").arg("--config").arg(dir.join("zmesh.toml")).current_dir(&dir);
+        command.args(self.node(id)?.ports.iter().map(|(name, at)| format!("--{name}={at}")));
         // The nodes must not inherit this process's `ZMESH_` settings, except those for log output.
         for (name, _) in std::env::vars_os() {
             let text = name.to_string_lossy();
@@ -304,7 +275,7 @@ impl LocalCluster {
         if self.attached {
             command.arg("--exit-with-parent").stdin(Stdio::piped());
         } else {
-            command.stdin(Stdio::null());
+            command.arg("--development").stdin(Stdio::null());
         }
         // Use a separate process group, so that Ctrl-C reaches only the parent, which stops the
         // nodes.
@@ -435,11 +406,7 @@ fn lay_out(
     plan: &ClusterPlan,
     site: &SitePlan<'_>,
 ) -> Result<Vec<LocalNode>, LocalError> {
-    let mut rng = fastrand::Rng::with_seed(uuid::Uuid::new_v4().as_u64_pair().0);
-    let held = match plan.first_port.and_then(|first| ports_from(first, plan.nodes)) {
-        Some(held) => held,
-        None => free_ports(&mut rng, plan.nodes).ok_or(LocalError::NoPort)?,
-    };
+    let held = ports::mesh_ports(plan.first_port, plan.nodes)?;
     let mut nodes = Vec::new();
     for (number, (_listener, port)) in (1..=plan.nodes).zip(&held) {
         let port = *port;
@@ -448,7 +415,7 @@ fn lay_out(
         if fs::read_dir(dir.join(id.as_str())).is_ok_and(|mut files| files.next().is_some()) {
             return Err(LocalError::Occupied { dir: dir.join(id.as_str()) });
         }
-        nodes.push(LocalNode { id, address, process: None });
+        nodes.push(LocalNode { id, address, process: None, ports: BTreeMap::new() });
     }
     for node_dir in nodes.iter().map(|node| dir.join(node.id.as_str())) {
         fs::create_dir_all(&node_dir)
@@ -498,26 +465,6 @@ fn configuration(
     settings.replica.data_dir = Some(PathBuf::from("data"));
     settings.replica.members = Some(all.iter().map(|node| node.id.clone()).collect());
     Ok(Written::from(settings).resolve()?.to_toml())
-}
-
-fn ports_from(first: u16, count: u16) -> Option<Vec<(TcpListener, u16)>> {
-    let port = |offset| {
-        let port = first.checked_add(offset)?;
-        Some((TcpListener::bind(("127.0.0.1", port)).ok()?, port))
-    };
-    (0..count).map(port).collect()
-}
-
-fn free_ports(rng: &mut fastrand::Rng, count: u16) -> Option<Vec<(TcpListener, u16)>> {
-    // Each port stays bound during selection, so that none is chosen twice.
-    (0..count).map(|_| free_port(rng)).collect()
-}
-
-fn free_port(rng: &mut fastrand::Rng) -> Option<(TcpListener, u16)> {
-    (0..PORT_TRIES_MAX).find_map(|_| {
-        let port = rng.u16(PORTS);
-        Some((TcpListener::bind(("127.0.0.1", port)).ok()?, port))
-    })
 }
 
 /// Replaces a file atomically.

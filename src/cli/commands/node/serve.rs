@@ -35,6 +35,7 @@ use zmesh::{Address, NodeId};
 
 use super::config::{self, ConfigArgs};
 use crate::cli::commands::security::access;
+use crate::cli::connect::development::MEMBER_LABEL;
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::output::otlp::Exporter;
 use crate::cli::output::{Output, logging};
@@ -50,6 +51,9 @@ pub(crate) struct Args {
     /// Stop when standard input is closed, so that the node does not outlive its parent process.
     #[arg(long)]
     exit_with_parent: bool,
+    /// Announce that `zmesh cluster start` runs this node (internal).
+    #[arg(long, hide = true)]
+    development: bool,
     /// Print ticks whose subject matches, such as metrics.> (* matches one word, > all remaining
     /// words).
     #[arg(long, value_name = "PATTERN", value_parser = pattern)]
@@ -147,6 +151,9 @@ async fn serve(
     out: Output,
     mut stop: StopRequests,
 ) -> Result<(), Failure> {
+    if args.development {
+        server.node().set_system_label(MEMBER_LABEL, Some("1".to_owned()));
+    }
     let keeps_running = init.is_none_or(|init| init.serve);
     let mut printed = init.map_or(Ok(()), |init| init.print(&server, out));
     if keeps_running {
