@@ -38,7 +38,7 @@ impl GroupState {
         moved.order = self.policy.ordered_by_key.then(placed);
         (moved.deliveries, moved.counts) = (self.deliveries, self.counts);
         let [before, after] = [self, &moved].map(|it| it.status("", bounds).lag);
-        moved.counts.skipped += before.saturating_sub(after);
+        moved.add_skipped(before.saturating_sub(after));
         moved
     }
 }

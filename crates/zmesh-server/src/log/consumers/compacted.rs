@@ -34,9 +34,10 @@ impl GroupState {
             self.count_skipped(offset);
         }
         if let Some(order) = &mut self.order {
-            self.counts.skipped += order.skip_ready(gap);
+            let skipped = order.skip_ready(gap);
+            self.add_skipped(skipped);
         } else if gap.contains(&self.next) {
-            self.counts.skipped += gap.end - self.next;
+            self.add_skipped(gap.end - self.next);
             self.next = gap.end;
         }
         outcomes
@@ -50,7 +51,8 @@ impl GroupState {
             }
         }
         if let Some(order) = &mut self.order {
-            self.counts.skipped += order.learn(keys, &mut self.next);
+            let skipped = order.learn(keys, &mut self.next);
+            self.add_skipped(skipped);
         }
     }
 
@@ -70,8 +72,13 @@ impl GroupState {
         Outcome::Done
     }
 
+    /// A mirror's gap may have any size, and a move skips it again. All releases let the sum wrap.
+    pub(super) fn add_skipped(&mut self, offsets: u64) {
+        self.counts.skipped = self.counts.skipped.wrapping_add(offsets);
+    }
+
     fn count_skipped(&mut self, offset: u64) {
-        self.counts.skipped += 1;
+        self.add_skipped(1);
         if let Some(order) = &mut self.order {
             order.skip(offset);
             self.revocations.contested.remove(&offset);

@@ -248,7 +248,7 @@ impl GroupState {
         }
         skipped += cut(&mut self.available, first) + cut(&mut self.dead, first);
         skipped += self.order.as_mut().map_or(0, |order| order.trim(first));
-        self.counts.skipped += skipped;
+        self.add_skipped(skipped);
         while self.revocations.contested.first().is_some_and(|offset| *offset < first) {
             self.revocations.contested.pop_first();
         }

@@ -11,8 +11,10 @@ use super::{Groups, Refusal};
 
 impl GroupState {
     pub(super) fn count_revocations(&self) -> Option<u64> {
-        let count =
-            self.revocations.acked.saturating_add(self.counts.dropped + self.counts.skipped);
+        let count = self
+            .revocations
+            .acked
+            .saturating_add(self.counts.dropped.wrapping_add(self.counts.skipped));
         self.order.as_ref().map(|_| count)
     }
 }

@@ -247,8 +247,10 @@ fn is_consistent(group: &GroupState) -> bool {
     let are_tried = with_members.clone().all(|tried| tried.tries > 0);
     let may_be_tried = waiting.into_iter().all(|tried| tried.tries < options.tries_max);
     let wheels = [group.delivery_wheel.round, group.member_wheel.round];
-    let counters = [group.id, group.next, group.deliveries].into_iter().chain(wheels);
-    let mut counters = counters.chain(group.counts.numbers());
+    // A mirror may have any offsets, so neither the position nor the skipped offsets have a bound.
+    let [counts @ .., _skipped] = group.counts.numbers();
+    let counters = [group.id, group.deliveries].into_iter().chain(wheels);
+    let mut counters = counters.chain(counts);
     let far_from_overflow = counters.all(|counter| counter < u64::MAX / 2);
     // The limits may have been lowered below what the consumer group holds.
     let pending_max = 2 * u64::from(PENDING_MAX);
