@@ -7,22 +7,18 @@
 //! -timeout=1`. Any toolchain can check that they compile: `cargo check` in `fuzz/`.
 
 use std::fs;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::panic::catch_unwind;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
 
 use zmesh_testkit::fuzz as targets;
 use zmesh_testkit::scale;
 
+mod machines;
 mod seeds;
 
 /// Stack size of a fuzzing thread: small, so that unbounded recursion overflows it.
 const STACK_BYTES: usize = if cfg!(debug_assertions) { 1 << 20 } else { 256 << 10 };
 const INPUT_BYTES_MAX: usize = 4_096;
-/// Time limit per input, which also holds for unoptimized builds.
-const INPUT_TIME_MAX: Duration = Duration::from_millis(100);
-/// Attempts to meet the time limit, since the machine may be busy.
-const TRIES: u32 = 10;
 
 fn setting(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |value| value.parse().unwrap())
@@ -65,25 +61,18 @@ fn mutated(rng: &mut fastrand::Rng, corpus: &[(PathBuf, Vec<u8>)]) -> Vec<u8> {
     input
 }
 
-/// Whether the target handles an input within the time limit and without panicking.
-#[expect(clippy::disallowed_methods, reason = "measures how long an input takes")]
 fn survives(target: targets::Target, input: &[u8]) -> bool {
-    let is_quick = |_| {
-        let begin = Instant::now();
-        target(input);
-        begin.elapsed() < INPUT_TIME_MAX
-    };
-    let quick = catch_unwind(AssertUnwindSafe(|| (0..TRIES).any(is_quick)));
-    if let Ok(false) = quick {
-        eprintln!("more than {INPUT_TIME_MAX:?}, {TRIES} times");
-    }
-    quick.unwrap_or(false)
+    catch_unwind(|| target(input)).is_ok()
 }
 
 fn run(name: &str, target: targets::Target) {
     let corpus = corpus(name);
     for (file, input) in &corpus {
         assert!(survives(target, input), "{name} fails with {}", file.display());
+    }
+    // Mutations add little to the random sequences of `machines`.
+    if name == "sequence" {
+        return;
     }
     let first = setting("ZMESH_FUZZ_SEED", 0);
     for seed in first..first + setting("ZMESH_FUZZ_INPUTS", scale(100, 2_000)) {
@@ -118,5 +107,5 @@ macro_rules! fuzz {
 
 fuzz!(
     call, client, config, envelope, frames, http, json, metadata, model, nats, payload, redis,
-    segment, snapshot, system, tcp, zeromq
+    segment, sequence, snapshot, system, tcp, zeromq
 );

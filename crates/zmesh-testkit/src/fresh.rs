@@ -26,14 +26,23 @@ pub fn replica<M: Machine, T>(
     options: wal::Options,
     now: Time,
 ) -> (Core<M, T>, Store) {
+    let store = store(raft_id, bootstrap, options);
+    (core(&store, machine, now), store)
+}
+
+pub(crate) fn store(raft_id: u64, bootstrap: &Bootstrap, options: wal::Options) -> Store {
     let disk = Arc::new(MemoryDisk::new());
     let node = format!("n{raft_id}").parse().expect("a name");
     let store = Store::create(disk, Path::new("/data"), options, node, raft_id, bootstrap);
-    let store = store.expect("an in-memory disk");
+    store.expect("an in-memory disk")
+}
+
+pub(crate) fn core<M: Machine, T>(store: &Store, machine: M, now: Time) -> Core<M, T> {
+    let raft_id = store.identity().raft_id;
     let core = Core::new(Setup {
         raft_id,
         incarnation: Incarnation(raft_id),
-        bootstrap: bootstrap.clone(),
+        bootstrap: store.bootstrap().clone(),
         snapshot: None,
         older_snapshots: Vec::new(),
         hard_state: store.hard_state(),
@@ -43,7 +52,7 @@ pub fn replica<M: Machine, T>(
         rng: fastrand::Rng::with_seed(raft_id),
         now,
     });
-    (core.expect("a new log"), store)
+    core.expect("a new log")
 }
 
 /// Small WAL segments, because tests create many.

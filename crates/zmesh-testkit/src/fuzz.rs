@@ -11,6 +11,8 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use zmesh::config::{PeerAddress, Period, Size, Written};
+use zmesh::consensus::Persist;
+use zmesh::consensus::membership::{Bootstrap, encode_level};
 use zmesh::keys::{AllowList, PublicKey};
 use zmesh::kv::{self, KvMachine};
 use zmesh::log::groups::{GroupCommand, GroupQuery, GroupResponse, Groups};
@@ -20,12 +22,20 @@ use zmesh::protocol::frame::Envelopes;
 use zmesh::protocol::handlers::Pattern;
 use zmesh::protocol::system::System;
 use zmesh::protocol::{json, payload};
-use zmesh::replica::{Core, Effects, Machine, NoAppliedLog, Sessions, Store, image_bytes, settle};
+use zmesh::replica::{
+    Core, Effects, Machine, NoAppliedLog, Sessions, Stamp, Store, image_bytes, settle,
+};
 use zmesh::tcp::{self, Decode, Decoded, RedisDecoder, Scanned};
 use zmesh::wal::{self, Disk, Entry, EntryKind, HardState, Identity, MemoryDisk, Wal};
 use zmesh::{Address, NodeId, Time};
+use zmesh_base::feature::LEVEL_MAX;
 
 use crate::fresh;
+
+mod grammar;
+mod machines;
+
+pub use machines::{Fuzzed, Rules, STEP_BYTES, Twins};
 
 /// A function that processes one input.
 pub type Target = fn(&[u8]);
@@ -45,11 +55,33 @@ pub const TARGETS: &[(&str, Target)] = &[
     ("payload", payloads),
     ("redis", redis),
     ("segment", segment),
+    ("sequence", sequence),
     ("snapshot", snapshot),
     ("system", system),
     ("tcp", tcp),
     ("zeromq", zeromq),
 ];
+
+/// The first stamp of a state machine, on 15 January 2027.
+const START: Stamp = Stamp { time: 1_800_000_000_000, step: Some(0) };
+
+/// The context of a command at the current feature level.
+pub fn effects() -> Effects {
+    Effects::at_level(LEVEL_MAX)
+}
+
+/// A new state machine with all features, many of which wait for the first stamp.
+pub fn started<M: Default + Machine>() -> M {
+    let mut machine = M::default();
+    machine.advance(START, &mut effects());
+    machine
+}
+
+/// Fuzzes the store and the log with a sequence of commands and queries; see [`Twins`].
+pub fn sequence(data: &[u8]) {
+    Twins::<KvMachine>::default().run(data);
+    Twins::<LogMachine>::default().run(data);
+}
 
 /// Fuzzes the decoding of announcements, addressed calls and streams of replies.
 pub fn call(data: &[u8]) {
@@ -133,10 +165,21 @@ pub fn http(data: &[u8]) {
     }
 }
 
-/// Creates one replica of a new three-member cluster.
+/// Creates one replica of a new three-member cluster at the current feature level.
 pub fn replica(raft_id: u64, now: Time) -> (Core<Sessions<KvMachine>, ()>, Store) {
     let machine = Sessions::new(KvMachine::new());
-    fresh::replica(raft_id, &fresh::members(3), machine, fresh::SMALL, now)
+    let mut store = fresh::store(raft_id, &fresh::members(3), fresh::SMALL);
+    let (index, term) = (Bootstrap::INDEX + 1, Bootstrap::TERM);
+    let level = Entry { term, index, kind: EntryKind::Membership, data: encode_level(LEVEL_MAX) };
+    let hard_state = Some(HardState { term, vote: 0, commit: index });
+    for (hard_state, entries) in [(None, vec![level]), (hard_state, Vec::new())] {
+        store.persist(&Persist { number: 0, hard_state, entries }).expect("an in-memory disk");
+    }
+    let mut core = fresh::core(&store, machine, now);
+    core.turn(now);
+    drop(settle(&mut core, &mut store, &mut None, |_, _| {}));
+    assert_eq!(core.level(), LEVEL_MAX);
+    (core, store)
 }
 
 /// Fuzzes a running replica with consensus and snapshot frames that have a valid envelope from
@@ -175,23 +218,23 @@ pub fn frames(data: &[u8]) {
 pub fn client(data: &[u8]) {
     let Some((kind, body)) = data.split_first() else { return };
     let bytes = Bytes::copy_from_slice(body);
-    let mut effects = Effects::default();
+    let mut effects = effects();
     match kind % 9 {
         0 => {
-            let mut machine = Sessions::new(KvMachine::new());
+            let mut machine = Sessions::new(started::<KvMachine>());
             drop(machine.apply(3, &bytes, &mut effects));
         }
         1 => {
-            let mut machine = KvMachine::new();
+            let mut machine = started::<KvMachine>();
             drop(machine.apply(3, &bytes, &mut effects));
             drop(machine.query(&bytes, &NoAppliedLog));
         }
         2 => {
-            let mut machine = Sessions::new(LogMachine::new());
+            let mut machine = Sessions::new(started::<LogMachine>());
             drop(machine.apply(3, &bytes, &mut effects));
         }
         3 => {
-            let mut machine = LogMachine::new();
+            let mut machine = started::<LogMachine>();
             drop(machine.apply(3, &bytes, &mut effects));
             drop(machine.query(&bytes, &NoAppliedLog));
         }
@@ -226,21 +269,6 @@ pub fn client(data: &[u8]) {
 
 /// Fuzzes the restoring of state machine snapshots. An accepted snapshot must survive a round trip.
 pub fn snapshot(data: &[u8]) {
-    fn restore<M: Machine>(mut machine: M, again: M, mut bytes: &[u8]) {
-        let before = image_bytes(machine.snapshot());
-        if machine.restore(&mut bytes).is_err() {
-            assert_eq!(
-                image_bytes(machine.snapshot()),
-                before,
-                "an invalid snapshot changed the state"
-            );
-            return;
-        }
-        let written = image_bytes(machine.snapshot());
-        let mut again = again;
-        again.restore(&mut &written[..]).expect("its own image");
-        assert_eq!(image_bytes(again.snapshot()), written);
-    }
     let Some((kind, body)) = data.split_first() else { return };
     match kind % 4 {
         0 => restore(KvMachine::new(), KvMachine::new(), body),
@@ -248,6 +276,22 @@ pub fn snapshot(data: &[u8]) {
         2 => restore(LogMachine::new(), LogMachine::new(), body),
         _ => restore(Sessions::new(LogMachine::new()), Sessions::new(LogMachine::new()), body),
     }
+}
+
+fn restore<M: Machine>(mut machine: M, again: M, mut bytes: &[u8]) {
+    let before = image_bytes(machine.snapshot());
+    if machine.restore(&mut bytes).is_err() {
+        assert_eq!(
+            image_bytes(machine.snapshot()),
+            before,
+            "an invalid snapshot changed the state"
+        );
+        return;
+    }
+    let written = image_bytes(machine.snapshot());
+    let mut again = again;
+    again.restore(&mut &written[..]).expect("its own image");
+    assert_eq!(image_bytes(again.snapshot()), written);
 }
 
 const OPTIONS: wal::Options =
@@ -439,7 +483,7 @@ pub fn zeromq(data: &[u8]) {
 
 /// Runs a sequence of writes, reads and snapshots on the store, and compares it with a plain map.
 pub fn model(data: &[u8]) {
-    let mut machine = KvMachine::new();
+    let mut machine = started::<KvMachine>();
     let mut plain: BTreeMap<Vec<u8>, Vec<u8>> = BTreeMap::new();
     for (index, step) in (1..).zip(data.chunks(3)) {
         let [what, key, value] = step else { return };
@@ -462,7 +506,7 @@ pub fn model(data: &[u8]) {
             }
         };
         let command = command.encode().expect("within the limits");
-        drop(machine.apply(index, &command, &mut Effects::default()));
+        drop(machine.apply(index, &command, &mut effects()));
         let query = kv::Query::Entry { key: key.clone().into(), revision: 0 };
         let query = query.encode().expect("within the limits");
         let found = match kv::Response::decode(&machine.query(&query, &NoAppliedLog)) {

@@ -15,9 +15,9 @@ use zmesh::protocol::envelope::{Format, Kind, Outgoing};
 use zmesh::protocol::system::{
     KnownPeer, KnownPeers, LabelsUpdate, Ping, Refusal, RefuseReason, System,
 };
-use zmesh::replica::{Effects, Machine, Sessions, image_bytes, settle};
+use zmesh::replica::{Machine, Sessions, image_bytes, settle};
 use zmesh::{Incarnation, RequestId, Time, log};
-use zmesh_testkit::fuzz::replica;
+use zmesh_testkit::fuzz::{effects, replica, started};
 
 #[test]
 fn seeds_match_the_current_code() {
@@ -64,6 +64,7 @@ fn seeds() -> Vec<(&'static str, Vec<Vec<u8>>)> {
                 [&[64, 0, 2][..], b"x"].concat(),
             ],
         ),
+        ("sequence", vec![(1..=16).collect()]),
         ("snapshot", snapshots()),
         ("system", systems()),
         ("tcp", TCP.iter().map(|bytes| bytes.to_vec()).collect()),
@@ -318,12 +319,12 @@ fn clients() -> Vec<Vec<u8>> {
 
 fn snapshots() -> Vec<Vec<u8>> {
     let mut inputs = Vec::new();
-    let (mut kv, mut log) = (KvMachine::new(), LogMachine::new());
+    let (mut kv, mut log) = (started::<KvMachine>(), started::<LogMachine>());
     for (index, command) in (3..).zip(kv_commands()) {
-        drop(kv.apply(index, &command, &mut Effects::default()));
+        drop(kv.apply(index, &command, &mut effects()));
     }
     for (index, command) in (3..).zip(log_commands()) {
-        drop(log.apply(index, &command, &mut Effects::default()));
+        drop(log.apply(index, &command, &mut effects()));
     }
     inputs.push([vec![0], image_bytes(kv.snapshot())].concat());
     inputs.push([vec![1], image_bytes(Sessions::new(kv).snapshot())].concat());
