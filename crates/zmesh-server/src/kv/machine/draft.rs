@@ -43,6 +43,8 @@ mod positions;
 mod trims;
 
 use budget::WorkBudget;
+#[cfg(test)]
+pub(super) use budget::probe::Counted;
 pub(super) use budget::{LOOKUP, STEP};
 use changes::PastChange;
 pub(super) use changes::RowChanges;
@@ -459,6 +461,8 @@ impl<'a> Draft<'a> {
 
     pub(super) fn finish(mut self) -> Drafted {
         self.write_notices();
+        #[cfg(test)]
+        self.budget.probe_totals();
         let was_rejected = self.limit() == Some(DraftLimit::Full);
         let evicted = self.evicted.len() as u64;
         let is_ended =

@@ -37,6 +37,8 @@ mod scan;
 mod scores;
 mod steps;
 mod timed;
+#[cfg(feature = "lua")]
+mod transcript;
 mod watched;
 
 /// The store keeps its own history and never reads the Raft log.

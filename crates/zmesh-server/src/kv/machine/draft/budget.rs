@@ -4,6 +4,12 @@
 //! counts as one unit of work.
 //!
 //! Pure. Below feature level 5, one fixed amount of work stands for both.
+//!
+//! Invariant: what a released feature level counts never changes, because each replica ends a
+//! pipeline by it. The transcripts in `tests/transcript/` pin it for every command.
+
+#[cfg(test)]
+pub(super) mod probe;
 
 use std::cell::Cell;
 
@@ -99,6 +105,8 @@ impl Draft<'_> {
     pub(in crate::kv::machine) fn hold(&self, bytes: usize) -> bool {
         let WorkBudget { command_bytes, changed_bytes, memory_max, .. } = &self.budget;
         command_bytes.set(command_bytes.get().saturating_add(bytes));
+        #[cfg(test)]
+        self.budget.probe_peak();
         if command_bytes.get().saturating_add(*changed_bytes) > *memory_max {
             self.fail(DraftLimit::Memory);
         }

@@ -15,6 +15,7 @@ use crate::replica::{Effects, Machine, NoAppliedLog, Stamp, image_bytes};
 
 pub(super) const NOON: u64 = 1_800_000_000_000;
 
+#[derive(Clone)]
 pub(super) struct Timed {
     pub(super) machine: KvMachine,
     pub(super) index: u64,
