@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use futures_util::future::{join_all, try_join_all};
 use zmesh::ErrorCode;
 use zmesh::kv::{KeyRange, Kv, Written};
+use zmesh::replica::FEATURE_LEVEL;
 use zmesh::testing::{TestCluster, TestClusterBuilder};
 use zmesh_testkit::waiting::{DEADLINE, until};
 
@@ -37,7 +38,7 @@ fn entries(written: &[Written]) -> usize {
 
 #[tokio::test]
 async fn writes_share_entries_and_keep_their_own_revisions() {
-    let (_cluster, kv) = start(TestCluster::builder(3), 5).await;
+    let (_cluster, kv) = start(TestCluster::builder(3), FEATURE_LEVEL).await;
     let before = kv.state().await.unwrap().revision;
     let written = set_all(&kv, |it| it).await;
     assert!(entries(&written) < COUNT / 4, "{} entries", entries(&written));
@@ -60,7 +61,7 @@ async fn writes_share_entries_and_keep_their_own_revisions() {
 
 #[tokio::test]
 async fn reads_share_requests_and_keep_their_own_results() {
-    let (cluster, kv) = start(TestCluster::builder(1), 5).await;
+    let (cluster, kv) = start(TestCluster::builder(1), FEATURE_LEVEL).await;
     let written = set_all(&kv, |it| it).await;
     let sent = || cluster.client().status().counters.sent;
     let before = sent();
@@ -76,7 +77,7 @@ async fn reads_share_requests_and_keep_their_own_results() {
 
 #[tokio::test]
 async fn failed_condition_affects_only_its_own_write() {
-    let (_cluster, kv) = start(TestCluster::builder(1), 5).await;
+    let (_cluster, kv) = start(TestCluster::builder(1), FEATURE_LEVEL).await;
     let create = |it: usize| kv.set(key(it / 2), it.to_string()).if_absent().into_future();
     let results = join_all((0..COUNT).map(create)).await;
     for (number, pair) in results.chunks(2).enumerate() {
@@ -89,7 +90,7 @@ async fn failed_condition_affects_only_its_own_write() {
 
 #[tokio::test]
 async fn large_values_among_small_ones_arrive_whole() {
-    let (cluster, kv) = start(TestCluster::builder(1), 5).await;
+    let (cluster, kv) = start(TestCluster::builder(1), FEATURE_LEVEL).await;
     let bytes = |it: usize| [1, 2, 3_000, 4, 5, 6, 200_000][it % 7];
     set_all(&kv, bytes).await;
     // This client does not know yet that answers can be large.
@@ -104,7 +105,7 @@ async fn large_values_among_small_ones_arrive_whole() {
 
 #[tokio::test]
 async fn increments_count_once_when_the_leader_dies() {
-    let (mut cluster, kv) = start(TestCluster::builder(3), 5).await;
+    let (mut cluster, kv) = start(TestCluster::builder(3), FEATURE_LEVEL).await;
     let leader = cluster.leader().await.unwrap();
     let count = async || {
         let mut sums = Vec::new();

@@ -12,8 +12,8 @@ use zmesh::keys::{AllowList, KeyPair, Role};
 use zmesh::kv::{Command, Condition, KeyRange, Kv, Limits, Operation, Selection};
 use zmesh::replica::session::{IdempotencyKey, Inquiry, Outcome, SessionError, Submission};
 use zmesh::replica::{
-    Acks, AppliedLog, Client, CommandId, Effects, Image, InvalidSnapshot, Machine, ReplicaSettings,
-    Sessions, image_bytes,
+    Acks, AppliedLog, Client, CommandId, Effects, FEATURE_LEVEL, Image, InvalidSnapshot, Machine,
+    ReplicaSettings, Sessions, image_bytes,
 };
 use zmesh::route::Filter;
 use zmesh::testing::TestCluster;
@@ -291,7 +291,8 @@ fn owners_of_sessions_and_names_are_in_the_snapshot() {
     };
     let apply = |machine: &mut Sessions<Echo>, index, owner: u64, submission: Submission| {
         let owned = [&[9][..], &owner.to_le_bytes(), &submission.encode()].concat().into();
-        Outcome::decode(&machine.apply(index, &owned, &mut Effects::at_level(4))).unwrap()
+        Outcome::decode(&machine.apply(index, &owned, &mut Effects::at_level(FEATURE_LEVEL)))
+            .unwrap()
     };
     let (mut first, mut second) = (Sessions::new(Echo), Sessions::new(Echo));
     apply(&mut first, 1, 5, Submission::Open { idle: TTL });
@@ -352,7 +353,7 @@ async fn an_own_state_machine_needs_the_right_to_call_its_service() {
     let site = Site::of(TestCluster::builder(1).service("echo", || Echo), "app call echo").await;
     let echo = Client::new(site.cluster.client(), "echo").with_timeout(DEADLINE);
     echo.query("x".into()).await.unwrap();
-    until("feature level 4", async || (echo.agreed_level() >= 4).then_some(())).await;
+    until("the level", async || (echo.agreed_level() == FEATURE_LEVEL).then_some(())).await;
     let (app, other) = (echo.on_behalf_of(client("app")), echo.on_behalf_of(client("other")));
     assert_eq!(app.command("x".into()).await.unwrap().1.response, "x");
     app.query("x".into()).await.unwrap();

@@ -1,6 +1,7 @@
 //! Scripts on a cluster: contention, failover, limits and a rolling upgrade.
 
 use futures_util::future::join_all;
+use zmesh::replica::FEATURE_LEVEL;
 
 use super::*;
 
@@ -32,7 +33,7 @@ impl Client {
 
 #[tokio::test]
 async fn script_counts_once_while_scripts_commands_and_native_writes_contend() {
-    let mesh = Mesh::at_level(4).await;
+    let mesh = Mesh::at_level(FEATURE_LEVEL).await;
     let kv = mesh.cluster.kv().with_timeout(DEADLINE);
     // The reply to this script's read of `noise` differs after nearly every native write.
     let script = format!("redis.call('get', 'noise') {COUNT}");
@@ -60,7 +61,7 @@ async fn script_counts_once_while_scripts_commands_and_native_writes_contend() {
 
 #[tokio::test]
 async fn loaded_script_runs_at_any_member_and_applies_once_through_a_failover() {
-    let mut mesh = Mesh::at_level(4).await;
+    let mut mesh = Mesh::at_level(FEATURE_LEVEL).await;
     let leader = mesh.cluster.leader().await.unwrap();
     let name = mesh.client(leader).await.call(&format!("SCRIPT LOAD \"{COUNT}\"")).await;
     let (mut client, call) = (mesh.client(leader + 1).await, format!("EVALSHA {name} 1 n"));
@@ -77,7 +78,16 @@ async fn loaded_script_runs_at_any_member_and_applies_once_through_a_failover() 
 
 #[tokio::test]
 async fn endless_script_lets_other_writes_pass_and_can_be_killed() {
-    let mesh = Mesh::at_level(4).await;
+    kill_endless_script(Mesh::at_level(FEATURE_LEVEL).await).await;
+}
+
+/// This level has its own query for `SCRIPT KILL`.
+#[tokio::test]
+async fn endless_script_can_be_killed_at_level_4() {
+    kill_endless_script(Mesh::at_level(4).await).await;
+}
+
+async fn kill_endless_script(mesh: Mesh) {
     let (mut runner, mut other) = (mesh.client(0).await, mesh.client(1).await);
     assert!(other.call("SCRIPT KILL").await.starts_with("NOTBUSY"));
     let endless =
@@ -94,7 +104,7 @@ async fn endless_script_lets_other_writes_pass_and_can_be_killed() {
 
 #[tokio::test]
 async fn one_kill_ends_a_script_whose_leader_has_left_and_returned() {
-    let mesh = Mesh::at_level(5).await;
+    let mesh = Mesh::at_level(FEATURE_LEVEL).await;
     let first = mesh.cluster.leader().await.unwrap();
     let (mut runner, mut other) = (mesh.client(first).await, mesh.client(first).await);
     assert_eq!(other.call("CONFIG SET work-limit 1000").await, "OK");
@@ -114,7 +124,7 @@ async fn one_kill_ends_a_script_whose_leader_has_left_and_returned() {
 
 #[tokio::test]
 async fn killed_script_does_not_run_again_at_the_next_leader() {
-    let mut mesh = Mesh::at_level(5).await;
+    let mut mesh = Mesh::at_level(FEATURE_LEVEL).await;
     let leader = mesh.cluster.leader().await.unwrap();
     let (mut runner, mut other) = (mesh.client(leader + 1).await, mesh.client(leader).await);
     assert_eq!(other.call("CONFIG SET work-limit 1000").await, "OK");
@@ -127,7 +137,7 @@ async fn killed_script_does_not_run_again_at_the_next_leader() {
 
 #[tokio::test]
 async fn script_is_killed_although_its_failure_is_not_committed() {
-    let mesh = Mesh::at_level(5).await;
+    let mesh = Mesh::at_level(FEATURE_LEVEL).await;
     let (mut runner, mut other) = (mesh.client(0).await, mesh.client(1).await);
     assert_eq!(other.call("CONFIG SET work-limit 1000").await, "OK");
     let endless = "EVAL 'while true do end' 0";
@@ -149,7 +159,8 @@ async fn script_is_killed_although_its_failure_is_not_committed() {
 #[tokio::test]
 #[ignore = "full tier: the scripts run until they time out"]
 async fn quick_script_passes_endless_ones_which_fail_without_blaming_the_quorum() {
-    let mesh = Mesh::at_level(4).await;
+    let mesh = Mesh::at_level(FEATURE_LEVEL).await;
+    assert_eq!(mesh.client(0).await.call("CONFIG SET work-limit 10").await, "OK");
     // Each has 2 s, and the port waits for 60 s, which is longer than one read of this client.
     let endless = async |at| {
         let mut client = mesh.client(at).await;
@@ -174,7 +185,7 @@ async fn quick_script_passes_endless_ones_which_fail_without_blaming_the_quorum(
 
 #[tokio::test]
 async fn info_reports_the_script_cache() {
-    let mesh = Mesh::at_level(4).await;
+    let mesh = Mesh::at_level(FEATURE_LEVEL).await;
     let mut client = mesh.client(0).await;
     client.eval("return 1", "0").await;
     until("INFO has the store's answer", async || {
@@ -199,7 +210,7 @@ async fn below_level_4_info_omits_expiries_and_copy_refuses_other_databases() {
 #[tokio::test]
 #[ignore = "full tier: the script runs for seconds"]
 async fn slow_script_on_a_contended_key_applies_once() {
-    let mesh = Mesh::at_level(4).await;
+    let mesh = Mesh::at_level(FEATURE_LEVEL).await;
     let (mut client, mut other) = (mesh.client(0).await, mesh.client(1).await);
     let slow = format!("redis.call('get', 'noise') while os.clock() < 1.1 do end {COUNT}");
     let noise = async {
@@ -216,10 +227,13 @@ async fn slow_script_on_a_contended_key_applies_once() {
 
 #[tokio::test]
 async fn script_in_a_transaction_wakes_a_blocked_client_and_publishes_after_its_commit() {
-    let mesh = Mesh::at_level(4).await;
+    let mesh = Mesh::at_level(FEATURE_LEVEL).await;
     let (mut client, mut subscriber) = (mesh.client(0).await, mesh.client(1).await);
     let mut worker = mesh.blocked(2, "BLPOP jobs 0").await;
     subscriber.call("SUBSCRIBE news").await;
+    // The memory of a script follows the store's limit.
+    let limits = Limits { bytes_max: 1 << 20, ..Default::default() };
+    mesh.cluster.kv().with_timeout(DEADLINE).limits(limits).await.unwrap();
     let undone = "redis.call('publish', 'news', 'undone') return ('x'):rep(2^30)";
     assert!(client.eval(undone, "0").await.contains("memory limit"));
     client.call("MULTI; SET job one").await;

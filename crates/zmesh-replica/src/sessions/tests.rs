@@ -306,7 +306,7 @@ fn kept_results_are_limited_until_they_are_acknowledged() {
 /// The responses of later commands cannot be acknowledged before the oldest command completes.
 #[test]
 fn oldest_command_is_admitted_to_a_full_session_from_level_4() {
-    for (level, is_admitted) in [(3, false), (4, true)] {
+    for (level, is_admitted) in [(3, false), (4, true), (FEATURE_LEVEL, true)] {
         let mut world = World { level, ..World::new(small()) };
         let session = world.open();
         for serial in 3..=6 {
@@ -401,6 +401,11 @@ fn damaged_snapshot_is_refused_and_the_state_stays() {
 /// survive a snapshot.
 #[test]
 fn numbers_exceed_the_requested_minimum_and_never_decrease() {
+    raise_numbers_at(2);
+    raise_numbers_at(FEATURE_LEVEL);
+}
+
+fn raise_numbers_at(level: u32) {
     let mut world = World { level: 1, ..World::new(SessionLimits::default()) };
     let early = world.open();
     let above = |number| Submission::Above { number }.encode();
@@ -408,7 +413,7 @@ fn numbers_exceed_the_requested_minimum_and_never_decrease() {
     assert_eq!(world.apply(&above(1_000)), Outcome::Refused(SessionError::Malformed), "level 1");
     assert_eq!(image_bytes(world.sessions.snapshot()), plain);
 
-    world.level = 2;
+    world.level = level;
     for (number, least) in [(1_000, 1_001), (500, 1_002), (2_000, 2_001), (NUMBER_MAX, NUMBER_MAX)]
     {
         assert!(matches!(world.apply(&above(number)), Outcome::Done { .. }));

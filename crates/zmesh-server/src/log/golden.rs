@@ -1,7 +1,7 @@
-//! Digests of what release a3273874 answers, at each feature level, to a seeded [`corpus`] of
-//! valid, truncated and mutated commands and queries.
+//! Digests of what the releases answer to a seeded [`corpus`] of valid, truncated and mutated
+//! commands and queries: a3273874 up to feature level 4, and 4536904f at level 5.
 //!
-//! Members of different releases apply the same Raft log, so a digest below the current level must
+//! Members of different releases apply the same Raft log, so the digest of a released level must
 //! never change. This file uses only the released API, so that it compiles against a release.
 
 mod corpus;
@@ -14,7 +14,9 @@ use bytes::Bytes;
 
 use crate::log::groups::{GroupCommand, GroupQuery, GroupResponse};
 use crate::log::{Answer, Command, LogMachine, Query};
-use crate::replica::{AppliedCommands, AppliedLog, AppliedLogError, Effects, Machine, Stamp};
+use crate::replica::{
+    AppliedCommands, AppliedLog, AppliedLogError, Effects, FEATURE_LEVEL, Machine, Stamp,
+};
 use corpus::Corpus;
 
 const STEPS: usize = 1_500;
@@ -96,7 +98,8 @@ impl CorpusRun {
     fn query(&mut self, query: &Bytes) {
         // A query changes nothing, so one that is newer than the release is answered at any level.
         let unknown = Bytes::from_static(&[u8::MAX]);
-        let query = if matches!(query.first(), Some(24..=28)) { &unknown } else { query };
+        let is_newer = !self.corpus.has_level_5 && matches!(query.first(), Some(24..=28));
+        let query = if is_newer { &unknown } else { query };
         let response = self.machine.query(query, &self.log);
         note(&mut self.applied, &(&response, self.machine.may_answer(query, 0)));
         self.requested.extend(corpus::requested(query, &response));
@@ -139,9 +142,10 @@ fn note(digest: &mut u32, value: &impl Debug) {
 
 #[test]
 fn each_level_answers_as_released() {
-    let digests = [1, 2, 3, 4].map(|level| {
+    let digests = (1..=FEATURE_LEVEL).map(|level| {
         let mut replay = CorpusRun::default();
-        replay.run(level, false, STEPS);
+        replay.corpus.has_level_5 = level >= 5;
+        replay.run(level, level >= 5, STEPS);
         (replay.applied, replay.decoded)
     });
     let released = [
@@ -149,8 +153,9 @@ fn each_level_answers_as_released() {
         (2_218_321_310, 3_714_674_961),
         (1_792_166_626, 3_200_776_387),
         (310_436_579, 2_140_575_137),
+        (2_783_958_469, 587_100_031),
     ];
-    assert_eq!(digests, released);
+    assert_eq!(Vec::from_iter(digests), released);
 }
 
 #[test]
@@ -162,8 +167,13 @@ fn upgraded_log_answers_as_released() {
     }
     replay.run(4, true, STEPS * 3);
     assert_eq!(
-        Vec::from_iter(replay.accepted),
+        Vec::from_iter(replay.accepted.clone()),
         Vec::from_iter((1..=14).chain(16..=21).chain([23]))
     );
     assert_eq!((replay.applied, replay.decoded), (310_300_008, 1_062_209_015));
+
+    replay.corpus.has_level_5 = true;
+    replay.run(5, true, STEPS);
+    assert!(replay.accepted.is_superset(&[26, 27].into()));
+    assert_eq!((replay.applied, replay.decoded), (1_517_815_279, 387_822_418));
 }

@@ -92,9 +92,9 @@ impl World {
         Ok(())
     }
 
-    /// Raises the feature level to the one that sessionless clients need.
+    /// Raises the feature level to the current one, as the driver does.
     pub(super) fn raise_level(&self, running: &mut Running) {
-        if self.plan.sessions && running.core.may_raise_level() {
+        if running.core.may_raise_level() {
             let levels = self.nodes.iter().map(|node| (node.raft_id, FEATURE_LEVEL)).collect();
             running.core.announced(&levels);
         }

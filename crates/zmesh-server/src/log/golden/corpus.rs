@@ -59,6 +59,8 @@ struct SeenTopic {
 /// A seeded generator.
 #[derive(Default)]
 pub(super) struct Corpus {
+    /// Whether it includes the commands and queries that feature level 5 has added.
+    pub(super) has_level_5: bool,
     state: u64,
     elapsed: u64,
     revision: u64,
@@ -68,6 +70,9 @@ pub(super) struct Corpus {
 impl Corpus {
     pub(super) fn command(&mut self) -> Bytes {
         let (topic, known) = self.topic();
+        if self.has_level_5 && self.below(4) == 0 {
+            return self.since_level_5(topic, known).into();
+        }
         let (id, near) = (known.id, known.next.saturating_sub(self.below(4)));
         let cursor = self.pick(&["c", "c", "c", "d", "d", "_mirror", "_restoring"]);
         let mut command = match self.below(60) {
@@ -117,6 +122,36 @@ impl Corpus {
         }
     }
 
+    fn since_level_5(&mut self, topic: &'static str, known: SeenTopic) -> Vec<u8> {
+        let SeenTopic { member, offset, .. } = known;
+        let flags = [(); 3].map(|()| self.pick(&[0_u8, 0, 1]));
+        let start = self.pick(&[vec![0], vec![1], fields![2_u8, offset]]);
+        match self.below(11) {
+            0 => fields![26_u8, topic, flags.to_vec()],
+            1 => fields![27_u8, topic, "hold", offset, self.below(3) * 900],
+            2 => fields![9_u8, topic, 19_u8, "g", group_options(), self.policy()],
+            3 => fields![9_u8, topic, 20_u8, "g", flags[0]],
+            4 => fields![9_u8, topic, 21_u8, "g", start],
+            5 | 6 => fields![9_u8, topic, 22_u8, self.pick(&["g", "h"]), "w"],
+            7 => fields![9_u8, topic, 23_u8, "g", member],
+            8 => fields![9_u8, topic, 25_u8, "h"],
+            _ => fields![9_u8, topic, 24_u8, "g", member, 2_u32],
+        }
+    }
+
+    fn query_since_level_5(&mut self, topic: &'static str, known: SeenTopic) -> Vec<u8> {
+        self.pick(&[
+            vec![24],
+            fields![25_u8, known.id],
+            fields![26_u8, topic],
+            fields![27_u8, ""],
+            fields![28_u8, topic, 9_u64, 0_u128],
+            fields![7_u8, topic, 96_u8],
+            fields![7_u8, topic, 97_u8, "g", known.offset],
+            fields![7_u8, topic, 98_u8],
+        ])
+    }
+
     fn group_command(&mut self, known: SeenTopic) -> Vec<u8> {
         let SeenTopic { member, offset, delivery, .. } = known;
         let (group, settled) = (self.pick(&["g", "g", "g", "h"]), fields![1_u32, offset, delivery]);
@@ -163,6 +198,9 @@ impl Corpus {
 
     pub(super) fn query(&mut self) -> Bytes {
         let (topic, known) = self.topic();
+        if self.has_level_5 && self.below(4) == 0 {
+            return self.query_since_level_5(topic, known).into();
+        }
         let (id, from) = (known.id * self.below(2), known.next.saturating_sub(self.below(4)));
         let (after, flag) = (self.pick(&["", "", "a"]), self.pick(&[0_u8, 1]));
         let revision = self.revision.saturating_sub(self.below(9)) + 1;

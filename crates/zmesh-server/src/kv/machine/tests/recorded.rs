@@ -1,7 +1,7 @@
 //! The bytes of the released store, and its responses to valid and damaged input at every level.
 //!
 //! Members of several releases apply the same log and keep the responses, so even the reason for a
-//! refusal must not change. Each line of `recorded/expected.txt` has the start of one sample's
+//! refusal must not change. Each line of the files in `recorded/` has the start of one sample's
 //! bytes, and digests of all its bytes and of what becomes of it and of its damaged forms. A line
 //! changes only together with a new feature level; a new sample adds one.
 
@@ -13,6 +13,7 @@ use bytes::Bytes;
 use zmesh_base::feature::Feature;
 
 use crate::kv::command::{Annotations, Command, Query, Response, Usage};
+use crate::kv::table::{StoreCommand, StoreQuery};
 use crate::kv::{KvMachine, redis::batch::Outcome};
 use crate::replica::{Effects, Machine, NoAppliedLog, Stamp, image_bytes};
 
@@ -21,27 +22,58 @@ const DAMAGED_BYTES_MAX: usize = 256;
 
 #[test]
 fn bytes_and_responses_are_those_of_the_releases() {
-    let (found, expected) = (report(), include_str!("recorded/expected.txt"));
+    let commands = [samples::commands(), samples::excessive_commands()].concat();
+    let found = report([1, 2, 3, 4], &commands, &samples::queries(), &samples::responses());
+    assert_recorded(&found, include_str!("recorded/expected.txt"));
+}
+
+#[test]
+fn bytes_and_responses_are_those_of_level_5() {
+    let commands =
+        [samples::commands(), samples::excessive_commands(), samples::commands_of_level_5()];
+    let queries = [samples::queries(), samples::queries_of_level_5()];
+    let found = report([5], &commands.concat(), &queries.concat(), &[]);
+    assert_recorded(&found, include_str!("recorded/level-5.txt"));
+}
+
+/// The rows of a new feature level need samples, and a file of their own.
+#[test]
+fn every_command_and_query_has_a_sample() {
+    let commands = [samples::commands(), samples::commands_of_level_5()].concat();
+    let queries = [samples::queries(), samples::queries_of_level_5()].concat();
+    for (rows, samples) in [(StoreCommand::ROWS, commands), (StoreQuery::ROWS, queries)] {
+        for (opcode, name, _) in rows {
+            assert!(samples.iter().any(|it| it.starts_with(opcode)), "{name} has no sample");
+        }
+    }
+}
+
+fn assert_recorded(found: &str, expected: &str) {
     for (found, expected) in found.lines().zip(expected.lines()) {
         assert_eq!(found, expected);
     }
-    assert_eq!(found.lines().count(), expected.lines().count(), "{found}");
+    assert_eq!(found.lines().count(), expected.lines().count(), "\n{found}");
 }
 
-fn report() -> String {
-    let (stores, mut report) = ([1, 2, 3, 4].map(Store::filled), String::new());
+fn report<const LEVELS: usize>(
+    levels: [u32; LEVELS],
+    commands: &[Bytes],
+    queries: &[Bytes],
+    responses: &[Bytes],
+) -> String {
+    let (stores, mut report) = (levels.map(Store::filled), String::new());
     let mut line = |kind: &str, sample: &Bytes, digests: &[u32]| {
         let start = sample.iter().take(DAMAGED_BYTES_MAX / 2).map(|byte| format!("{byte:02x}"));
         let (start, whole) = (String::from_iter(start), crc32c::crc32c(sample));
         writeln!(report, "{kind} {start} {whole:08x} {digests:08x?}").unwrap();
     };
-    for sample in samples::commands().iter().chain(&samples::excessive_commands()) {
+    for sample in commands {
         line("command", sample, &stores.clone().map(|store| store.apply_damaged(sample)));
     }
-    for sample in &samples::queries() {
+    for sample in queries {
         line("query", sample, &stores.each_ref().map(|store| store.query_damaged(sample)));
     }
-    for sample in &samples::responses() {
+    for sample in responses {
         line("response", sample, &[decode_damaged(sample)]);
     }
     report
@@ -62,7 +94,8 @@ impl Store {
             let stamp = Stamp { time: samples::NOW, step: Some(0) };
             store.machine.advance(stamp, &mut Effects::at_level(level));
         }
-        for command in samples::commands() {
+        let newer = if level >= 5 { samples::commands_of_level_5() } else { Vec::new() };
+        for command in [samples::commands(), newer].concat() {
             store.apply(&command);
         }
         store

@@ -5,7 +5,7 @@ use super::*;
 use crate::replica::Sessions;
 use crate::replica::session::{Outcome, Submission};
 
-/// The state machine at feature level 2, wrapped in the session layer as it is on a replica.
+/// The state machine before its first stamp, wrapped in the session layer as it is on a replica.
 struct World {
     sessions: Sessions<KvMachine>,
     index: u64,
@@ -18,7 +18,7 @@ impl World {
 
     fn submit(&mut self, submission: &Submission) -> Bytes {
         self.index += 1;
-        let mut effects = Effects::at_level(Feature::RaisedNumbers.level());
+        let mut effects = Effects::at_level(LEVEL_MAX);
         let outcome = self.sessions.apply(self.index, &submission.encode(), &mut effects);
         match Outcome::decode(&outcome) {
             Some(Outcome::Done { response, .. }) => response,

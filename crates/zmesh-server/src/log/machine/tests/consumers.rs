@@ -138,7 +138,9 @@ fn fetch_one(world: &mut World) -> (u64, Delivered) {
 #[test]
 fn consumer_of_deleted_group_cannot_settle() {
     // At feature level 1, the stale acknowledgement is mistaken for one from the new consumer.
-    for (level, outcome) in [(1, Outcome::Done), (2, Outcome::Stale)] {
+    for (level, outcome) in
+        [(1, Outcome::Done), (2, Outcome::Stale), (FEATURE_LEVEL, Outcome::Stale)]
+    {
         let mut world = World::new();
         let (member, delivered) = fetch_one(&mut world);
         world.apply(&Command::Delete { topic: name("a") });

@@ -20,21 +20,24 @@ fn command_for_former_incarnation_has_no_effect() {
     let mut world = World::new();
     world.apply(&Command::Append(append("a", 1, &["x", "y"])));
     let was = world.view("a").id;
-    assert_eq!(world.apply_for(2, was, &set_cursor(2)), Answer::Done);
+    assert_eq!(world.apply_for(FEATURE_LEVEL, was, &set_cursor(2)), Answer::Done);
     world.apply(&Command::Delete { topic: name("a") });
-    assert_eq!(world.apply_for(2, was, &set_cursor(2)), Answer::Refused(Refusal::TopicUnknown));
+    assert_eq!(
+        world.apply_for(FEATURE_LEVEL, was, &set_cursor(2)),
+        Answer::Refused(Refusal::TopicUnknown)
+    );
     world.apply(&Command::Append(append("a", 1, &["new", "newer"])));
     let before = world.view("a");
     let is = before.id;
     let appended = Append { expected: Some(2), ..append("a", 1, &["z"]) };
     let trim = Command::Trim { topic: name("a"), before: 2 };
     for command in [set_cursor(2), Command::Append(appended), trim] {
-        let answer = world.apply_for(2, was, &command);
+        let answer = world.apply_for(FEATURE_LEVEL, was, &command);
         assert_eq!(answer, Answer::Refused(Refusal::TopicRemade { was, is }));
     }
     assert_eq!(world.view("a"), before);
     let clock = Command::Clock { seen: 0, step: 1 };
-    assert_eq!(world.apply_for(2, is, &clock), Answer::Refused(Refusal::Invalid));
+    assert_eq!(world.apply_for(FEATURE_LEVEL, is, &clock), Answer::Refused(Refusal::Invalid));
 }
 
 /// Members of the first release treat the command as malformed, and all members must agree.
@@ -62,13 +65,13 @@ fn appends_with_id_are_read_only_if_applied() {
     let id = world.view("a").id;
     world.apply_for(1, id, &at(1, "too early"));
     world.apply(&at(1, "1"));
-    world.apply_for(2, id, &at(2, "2"));
-    world.apply_for(2, id + 1, &at(3, "of another"));
-    world.apply_for(2, id, &at(3, "3"));
+    world.apply_for(FEATURE_LEVEL, id, &at(2, "2"));
+    world.apply_for(FEATURE_LEVEL, id + 1, &at(3, "of another"));
+    world.apply_for(FEATURE_LEVEL, id, &at(3, "3"));
     let again = at(3, "3").encode_with_id(id).unwrap();
     let index = world.put(again.clone());
     world.machine.skip(index, &again);
-    world.apply_for(2, id, &at(4, "4"));
+    world.apply_for(FEATURE_LEVEL, id, &at(4, "4"));
     world.apply(&Command::Append(append("a", 1, &["5"])));
     let expected: Vec<_> = (0..6).map(|offset: u64| (offset, name(&offset.to_string()))).collect();
     assert_eq!(records(&world.page("a", 0, 9_999, 99), 0), expected);

@@ -3,14 +3,16 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_node::log::schedule::Due;
 use zmesh_protocol::access::Change;
+use zmesh_protocol::access::amendment::Amendment;
 
 use crate::codec::{Encoding, Row, Wire};
 use crate::kv::command::ceiling::Ceiling;
 use crate::kv::command::edit::{CollectionShape, Expiry, KvEdit, Step};
 use crate::kv::command::outbox::{
-    Backlog, BacklogList, ClaimedJob, Feed, GroupId, Lane, LaneEntry, LaneItem, LanePage,
-    OutboxResponse, Output, Transacted,
+    Backlog, BacklogList, ClaimedJob, DelayedParcel, Feed, GroupId, Lane, LaneEntry, LaneItem,
+    LanePage, OutboxResponse, Output, Transacted,
 };
 use crate::kv::command::policy::PolicyCommand;
 use crate::kv::command::replies::{Lookup, Pinned};
@@ -128,6 +130,45 @@ fn batches() -> Vec<Bytes> {
     let scripted = [21, 22].map(|opcode| [&[opcode], &batch("del x").encode()[..]].concat().into());
     let batches = [batch("set r v ex 9;rpush q a;get r"), transaction, selecting];
     batches.iter().map(RedisBatch::encode).chain(scripted).collect()
+}
+
+/// Valid commands that feature level 5 has added. They leave a batch in the spool, with the id 1.
+pub(super) fn commands_of_level_5() -> Vec<Bytes> {
+    let edit = KvEdit { then: vec![Step::Operation(Operation::set("p", V))], ..KvEdit::default() };
+    let outputs = [Output::default(), Output::default()];
+    let base = TransactOutbox { source: 5, checked: 6, edit: edit.clone(), outputs };
+    let delayed = [vec![DelayedParcel { due: Due::After(9), parcel: parcel() }], Vec::new()];
+    let restore = RestoreParcel { source: 5, origin: 6, sequence: 8, parcel: parcel() };
+    let spooling = RedisBatch { allows_spooling: true, ..batch("sadd s a") }.encode();
+    vec![
+        bytes(RestoreEdit { edit }),
+        bytes(DiscardDelayed { topic: TOPIC }),
+        bytes(TransactJobs { revocations: vec![(group(), 1)], delayed, base }),
+        bytes(RestoreDelayed { due: NOW + 9, restore }),
+        bytes(AmendPolicy { amendment: Amendment { by: "me".into(), ..Amendment::default() } }),
+        bytes(RunSpooled { id: 1, seed: 7 }),
+        bytes(RunSpooledScripted { id: 1, seed: 7 }),
+        bytes(RunSpooledPrepared { id: 1 }),
+        bytes(DropSpooled { id: 1 }),
+        bytes(DoomScript { script: 7 }),
+        bytes(SpoolPart { id: 1, offset: 0, bytes: spooling.clone() }),
+        spooling,
+    ]
+}
+
+pub(super) fn queries_of_level_5() -> Vec<Bytes> {
+    let get = bytes(Logical { as_of: 0, query: bytes(GetValue { key: K }) });
+    let part = [&u32::try_from(get.len()).unwrap().to_le_bytes()[..], &get].concat();
+    vec![
+        bytes(FindScript {}),
+        bytes(KillFoundScript { script: 7 }),
+        bytes(ReadSpooled { id: 1, offset: 2 }),
+        bytes(CountLimited {}),
+        bytes(CountDelayed {}),
+        bytes(ListProcessed { revision: 0 }),
+        bytes(GetStoredPolicy {}),
+        bytes(MergedQueries { parts: part.repeat(2).into() }),
+    ]
 }
 
 /// Commands that exceed a limit, or two.
