@@ -9,6 +9,7 @@ mod data;
 mod operations;
 mod page;
 mod site;
+mod upgrade;
 
 use std::collections::BTreeMap;
 
@@ -99,16 +100,14 @@ fn outcome(data: Data, operation: Operation) -> Outcome {
         Failover => mirrored,
         CatchUp | Upgrade | Recovery | FullStore => Kept,
     };
-    let needs_level_4 = NotApplicable("It needs feature level 4, so it cannot exist before.");
     let of_outbox = |when_full| match operation {
-        Dump | Restore | Merge | Failover | CatchUp | Recovery => Kept,
+        Dump | Restore | Merge | Failover | CatchUp | Upgrade | Recovery => Kept,
         PrefixDump => only_keys,
-        Upgrade => needs_level_4,
         FullStore => when_full,
     };
     match data {
-        Data::FollowUp | Data::Queue if operation == Upgrade => {
-            NotApplicable("It needs feature level 5, so it cannot exist before.")
+        _ if operation == Upgrade && !data.exists_at(upgrade::last_released_level()) => {
+            NotApplicable("The last release does not have it.")
         }
         Data::Feed => of_outbox(Kept),
         Data::FollowUp | Data::PendingRecord => of_outbox(Refused),
@@ -129,24 +128,21 @@ fn outcome(data: Data, operation: Operation) -> Outcome {
             FullStore => Refused,
         },
         Data::DatabaseKey => match operation {
-            Dump | Restore | Merge | Failover | CatchUp | Recovery => Kept,
+            Dump | Restore | Merge | Failover | CatchUp | Upgrade | Recovery => Kept,
             PrefixDump => NotApplicable("A prefix selects keys of database 0."),
-            Upgrade => needs_level_4,
             FullStore => Refused,
         },
         Data::Script => match operation {
             Dump | PrefixDump | Restore | Merge | Failover => NotApplicable(
                 "Scripts are a cache. Client libraries load them again on `NOSCRIPT`.",
             ),
-            Upgrade => needs_level_4,
-            CatchUp | Recovery | FullStore => Kept,
+            CatchUp | Upgrade | Recovery | FullStore => Kept,
         },
         Data::LeasedKey => with_lease(LeftOut(Omission::Lease)),
         Data::Lock => with_lease(NotApplicable(
             "Each cluster has its own locks, and no mirror covers them. After a failover, programs \
              acquire their locks again.",
         )),
-        Data::ScheduledRecord if operation == Upgrade => needs_level_4,
         Data::Queue | Data::ScheduledRecord | Data::Topic => of_log(Kept),
         Data::CompactedTopic => of_log(LeftOut(Omission::Offsets)),
         Data::ConsumerGroup => of_log(Kept),

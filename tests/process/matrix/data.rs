@@ -10,7 +10,7 @@ use zmesh::document::Documents;
 use zmesh::kv::{Backlog, Entry};
 use zmesh::log::groups::{GroupError, GroupOptions, GroupPolicy};
 use zmesh::log::{Compaction, QueueOptions, ReadLimits, Record, Start, Topic, TopicOptions};
-use zmesh::replica::FEATURE_LEVEL;
+use zmesh_base::feature::Feature;
 use zmesh_node::log::consumers::table::ListDeleted;
 use zmesh_node::log::request;
 use zmesh_node::log::table::QueryGroups;
@@ -261,17 +261,24 @@ impl Data {
         }
     }
 
-    fn needs_upgrade(self) -> bool {
-        matches!(
-            self,
-            Self::DatabaseKey
-                | Self::Script
-                | Self::Feed
-                | Self::FollowUp
-                | Self::Queue
-                | Self::PendingRecord
-                | Self::ScheduledRecord
-        )
+    /// Whether a cluster at this feature level can hold the item.
+    pub(super) fn exists_at(self, level: u32) -> bool {
+        let feature = match self.recipe() {
+            Recipe::Document | Recipe::LeasedKey | Recipe::Lock | Recipe::PlainKey => {
+                Feature::Initial
+            }
+            Recipe::CompactedTopic | Recipe::ConsumerGroup | Recipe::Cursor | Recipe::Topic => {
+                Feature::RecordHeaders
+            }
+            Recipe::DatabaseKey => Feature::ExtendedRedis,
+            Recipe::Feed | Recipe::PendingRecord => Feature::Outbox,
+            Recipe::FollowUp => Feature::JobTransactions,
+            Recipe::Queue => Feature::Queues,
+            Recipe::Redis { .. } => Feature::RedisBatches,
+            Recipe::ScheduledRecord => Feature::ScheduledRecords,
+            Recipe::Script => Feature::Scripts,
+        };
+        feature.is_enabled_at(level)
     }
 
     fn recipe(self) -> Recipe {
@@ -307,15 +314,18 @@ impl Data {
     }
 }
 
-/// Writes one item of each kind, and returns how they read.
-pub(super) async fn write_all(to: &mut Clients, set: &str) -> BTreeMap<Data, Reading> {
-    let (mut written, is_outdated) = (0, to.kv.client().agreed_level() < FEATURE_LEVEL);
-    for data in Data::ALL.iter().filter(|data| !(is_outdated && data.needs_upgrade())) {
+/// Writes one item of each kind that a feature level has, and returns how they read.
+pub(super) async fn write_all(to: &mut Clients, set: &str, level: u32) -> BTreeMap<Data, Reading> {
+    let kinds = Data::ALL.iter().filter(|data| data.exists_at(level));
+    for data in kinds.clone() {
         data.write(to, set).await.unwrap_or_else(|error| panic!("writing {data:?}: {error}"));
-        written += 1;
     }
-    let all = read_all(to, set).await;
-    assert_eq!(all.len(), written, "{all:?}");
+    let mut all = BTreeMap::new();
+    // A read of what the level lacks waits seconds for the members to agree on a higher one.
+    for data in Data::ALL.iter().filter(|data| data.exists_at(level) || zmesh_testkit::is_full()) {
+        all.extend(data.read(to, set).await.map(|reading| (*data, reading)));
+    }
+    assert!(all.keys().eq(kinds), "{all:?}");
     all
 }
 

@@ -14,10 +14,10 @@ use zmesh_testkit::waiting::{DEADLINE, change, status, until};
 
 use super::data::{Reading, TTL, read_all, write_all};
 use super::site::{Clients, Site, zmesh};
-use super::{Data, Omission, Operation};
+use super::{Data, Omission, Operation, upgrade};
 
 /// The set of items that exists before the operation.
-const OLD: &str = "old";
+pub(super) const OLD: &str = "old";
 
 /// What was observed of one operation.
 #[derive(Default)]
@@ -40,7 +40,7 @@ pub(super) async fn run(operation: Operation) -> Evidence {
         Operation::Merge => restore(true).await,
         Operation::Failover => failover().await,
         Operation::CatchUp => catch_up().await,
-        Operation::Upgrade => upgrade().await,
+        Operation::Upgrade => upgrade::from_last_release().await,
         Operation::Recovery => recovery().await,
         Operation::FullStore => full_store().await,
     }
@@ -49,7 +49,7 @@ pub(super) async fn run(operation: Operation) -> Evidence {
 impl Evidence {
     /// Writes every kind of data.
     async fn begin(site: &mut Site) -> Self {
-        Self { before: write_all(&mut site.clients, OLD).await, ..Self::default() }
+        Self { before: write_all(&mut site.clients, OLD, FEATURE_LEVEL).await, ..Self::default() }
     }
 
     /// Reads every kind of data back.
@@ -159,7 +159,7 @@ async fn catch_up() -> Evidence {
     let wal = wal::Options { segment_bytes: 128 << 10, reserve_bytes: 0, ..Default::default() };
     let mut site = Site::of(TestCluster::builder(3).memory_disks().options(options).wal(wal)).await;
     site.clients.kv.require_level().await.unwrap();
-    wait_for_level(&site.cluster, FEATURE_LEVEL).await;
+    site.wait_for_level(FEATURE_LEVEL).await;
     site.cluster.stop(ABSENT).await;
     let evidence = Evidence::begin(&mut site).await;
     truncate_logs(&site, ABSENT).await;
@@ -196,29 +196,6 @@ async fn truncate_logs(site: &Site, members: usize) {
         })
         .await;
     }
-}
-
-async fn upgrade() -> Evidence {
-    let mut site = Site::of(TestCluster::builder(3).memory_disks().feature_level(3)).await;
-    wait_for_level(&site.cluster, 3).await;
-    let evidence = Evidence::begin(&mut site).await;
-    site.cluster.upgrade();
-    for member in 0..site.cluster.nodes() {
-        wait_for_level(&site.cluster, 3).await;
-        site.cluster.stop(member).await;
-        site.cluster.restart(member).await.unwrap();
-        site.cluster.wait_healthy(DEADLINE).await.unwrap();
-    }
-    wait_for_level(&site.cluster, FEATURE_LEVEL).await;
-    // A write starts the replicated clock, if nothing else has.
-    site.clients.kv.set("other", "value").ttl(TTL).await.unwrap();
-    evidence.end(&site.clients).await
-}
-
-async fn wait_for_level(cluster: &TestCluster, level: u32) {
-    let replicas = || (0..cluster.nodes()).flat_map(|member| cluster.host(member).replicas());
-    let is_agreed = async || replicas().all(|(_, it)| it.agreed_level() == level).then_some(());
-    until(&format!("feature level {level}"), is_agreed).await;
 }
 
 async fn recovery() -> Evidence {

@@ -82,7 +82,7 @@ fn meaning(operation: Operation) -> &'static str {
         Operation::CatchUp => {
             "A member that was down receives a snapshot, and then becomes the leader."
         }
-        Operation::Upgrade => "A [rolling upgrade](../operating/upgrade.md) from feature level 3.",
+        Operation::Upgrade => "A [rolling upgrade](../operating/upgrade.md) from the last release.",
         Operation::Recovery => {
             "[`zmesh recover`](../operating/troubleshoot.md) creates a new cluster from the \
              directory of one member."

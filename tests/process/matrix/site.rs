@@ -5,17 +5,17 @@ use std::time::Duration;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::process::Command;
 use zmesh::Node;
 use zmesh::host::Host;
 use zmesh::kv::{Guard, Kv};
+use zmesh::link::greeting::Heartbeat;
 use zmesh::log::{Log, Upkeep};
 use zmesh::tcp::Server;
 use zmesh::testing::{TestCluster, TestClusterBuilder};
-use zmesh_testkit::waiting::DEADLINE;
+use zmesh_testkit::waiting::{DEADLINE, until};
 
-/// Compacts topics and relocates records as early as possible.
-const UPKEEP: Upkeep = Upkeep { every: Duration::from_millis(50), slack_bytes: 256 << 10 };
+/// Compacts topics and relocates records within the time of a test.
+const UPKEEP: Upkeep = Upkeep { every: Duration::from_millis(250), slack_bytes: 256 << 10 };
 
 /// A cluster with a store and a log, and its clients.
 pub(super) struct Site {
@@ -41,11 +41,18 @@ impl Site {
     }
 
     pub(super) async fn of(builder: TestClusterBuilder) -> Self {
-        let cluster = builder.log_groups(1).start().await.unwrap();
+        // No column waits for a silent peer, and quick heartbeats keep a dozen idle clusters busy.
+        let cluster = builder.heartbeat(Heartbeat::default()).log_groups(1).start().await.unwrap();
         for member in 0..cluster.nodes() {
             zmesh::log::keep(&cluster.log_replicas(member)[0], UPKEEP);
         }
         Self { clients: Clients::of(cluster.client(), None), cluster }
+    }
+
+    pub(super) async fn wait_for_level(&self, level: u32) {
+        let replicas = || (0..self.cluster.nodes()).flat_map(|it| self.cluster.host(it).replicas());
+        let is_agreed = async || replicas().all(|(_, it)| it.agreed_level() == level).then_some(());
+        until(&format!("feature level {level}"), is_agreed).await;
     }
 
     /// Runs a command of the binary against this cluster. Returns its JSON output or its error.
@@ -86,7 +93,7 @@ impl Clients {
 
 /// Runs the binary. Returns its standard output, or all its output if it fails.
 pub(super) async fn zmesh(words: &[&str]) -> Result<String, String> {
-    let mut command = Command::new(zmesh_testkit::binary());
+    let mut command = zmesh_testkit::async_command(zmesh_testkit::binary());
     let running = command.args(words).env_clear().kill_on_drop(true).output();
     let run = tokio::time::timeout(DEADLINE, running).await.expect("the command exits").unwrap();
     let [stdout, stderr] = [run.stdout, run.stderr].map(|text| String::from_utf8(text).unwrap());
