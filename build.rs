@@ -27,7 +27,9 @@ fn checked_out() -> Option<String> {
         let output = Command::new("git").args(args).output().ok()?;
         output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
     };
-    if !Path::new(".git").exists() {
+    // Otherwise each commit would recompile this crate, and every test that depends on it.
+    let is_release = env::var("PROFILE").is_ok_and(|profile| profile == "release");
+    if !is_release || !Path::new(".git").exists() {
         return None;
     }
     let reflog = git(&["rev-parse", "--git-path", "logs/HEAD"])?;
