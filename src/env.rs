@@ -44,7 +44,7 @@ const SUFFIX_BYTES: usize = 8;
 ///
 /// # Examples
 ///
-/// ```
+/// ```no_run
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// let node = zmesh::env::builder("orders")?.label("version", "2").start()?;

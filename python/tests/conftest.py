@@ -18,6 +18,9 @@ import pytest
 import zmesh
 
 BINARY = os.environ.get("ZMESH", "zmesh")
+# The developer's settings could lead a node or a command to the developer's cluster.
+for variable in [it for it in os.environ if it.startswith("ZMESH_")]:
+    del os.environ[variable]
 
 
 class Cluster:
@@ -25,10 +28,10 @@ class Cluster:
 
     def __init__(self, folder: Path, name: str) -> None:
         self.folder, self.name = folder, name
-        # A new cluster takes the default ports unless one is in use, and the tutorial needs those.
+        # A new cluster takes the default ports unless one is in use, and concurrent tests would race for them.
         with contextlib.ExitStack() as stack:
             with contextlib.suppress(OSError):
-                stack.enter_context(socket.create_server(("127.0.0.1", 7700)))
+                stack.enter_context(socket.create_server(("127.0.0.1", 7700), reuse_port=True))
             self.start()
 
     def run(self, *words: str, check: bool = True) -> list[Any]:

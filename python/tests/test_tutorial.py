@@ -6,14 +6,13 @@ tests/process/manual/tutorial.rs does the same in Rust, and explains the words a
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import os
 import re
 import shutil
 import signal
+import socket
 import subprocess
 import sys
-import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -21,6 +20,7 @@ import pytest
 from conftest import BINARY, wait_until
 
 TUTORIAL = Path(__file__).parents[2] / "docs" / "tutorial"
+PRIVATE_NETWORK = Path(__file__).parents[2] / "crates/zmesh-testkit/src/private_network.cc"
 INSTALLATION = {"python3 -m venv .venv", ". .venv/bin/activate", "pip install ../zmesh/python"}
 """The commands that are skipped, because the tests already run in such an environment."""
 TIMEOUT = 90
@@ -90,10 +90,12 @@ def terminals(tmp_path: Path) -> Iterator[list[Terminal]]:
     environment["PATH"] = f"{binary.parent}:{Path(sys.executable).parent}:{environment['PATH']}"
     environment["PYTHONUNBUFFERED"] = "1"  # As at a terminal.
     with contextlib.ExitStack() as stack:
-        # The lock of `zmesh_testkit::default_ports`.
-        ports = os.open(Path(tempfile.gettempdir(), "zmesh-default-ports.lock"), os.O_CREAT, 0o644)
-        stack.callback(os.close, ports)
-        fcntl.flock(ports, fcntl.LOCK_EX)
+        # As `zmesh_testkit::PrivateNetwork`: the tutorial names the ports of the developer's own cluster.
+        library = tmp_path / "private_network.so"
+        subprocess.run(["c++", "-shared", "-fPIC", "-o", library, PRIVATE_NETWORK, "-ldl"], check=True)
+        held = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
+        environment.update(LD_PRELOAD=str(library), PRIVATE_NETWORK=str(held.getsockname()[1]))
+        assert subprocess.run([binary], env={**environment, "PRIVATE_NETWORK_PROBE": "1"}).returncode == 77
         stop = [str(binary), "cluster", "stop", "--dir", str(tmp_path / "shop" / "zmesh-cluster")]
         stack.callback(subprocess.run, stop, capture_output=True)
         opened = [Terminal(tmp_path, tmp_path / f"terminal-{number}", environment) for number in (1, 2, 3)]

@@ -273,9 +273,15 @@ async fn compact(cluster: &TestCluster, topic: &Topic) {
 #[tokio::test]
 async fn restore_runs_again_over_a_compacted_topic() {
     const RECORDS: u64 = 60;
-    let (from, done, half) = (cluster().await, cluster().await, cluster().await);
-    let last = read_all(&compacted(&from, 0..RECORDS).await).await.split_off(57);
-    let dump = dumped(&from).await;
+    // A cluster also compacts by itself every few seconds, and the dump must precede that.
+    let (dump, last) = until("a dump with all records", async || {
+        let from = cluster().await;
+        let topic = compacted(&from, 0..RECORDS).await;
+        let (dump, mut all) = (dumped(&from).await, read_all(&topic).await);
+        (all.len() as u64 == RECORDS).then(|| (dump, all.split_off(57)))
+    })
+    .await;
+    let (done, half) = (cluster().await, cluster().await);
     restore(&done, &dump, dump.len()).await.unwrap();
     let topic = done.log().with_timeout(DEADLINE).topic("state");
     compact(&done, &topic).await;

@@ -7,7 +7,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -571,9 +571,10 @@ async fn metrics_use_the_prometheus_format() {
         let count = |line: &str| line.starts_with(name) && !line.ends_with(" 0");
         assert!(text.lines().any(count), "{name} is missing in {text}");
     }
-    let check = Command::new("promtool").args(["check", "metrics"]).stdin(Stdio::piped()).spawn();
-    // promtool ships with Prometheus and may not be installed.
-    if let Ok(mut check) = check {
+    // The full tier installs promtool.
+    if zmesh_testkit::is_full() {
+        let mut promtool = zmesh_testkit::command("promtool");
+        let mut check = promtool.args(["check", "metrics"]).stdin(Stdio::piped()).spawn().unwrap();
         check.stdin.take().unwrap().write_all(text.as_bytes()).unwrap();
         assert!(check.wait().unwrap().success());
     }
@@ -606,10 +607,6 @@ async fn openapi_matches_the_routes() {
 #[tokio::test]
 #[ignore = "full tier: needs curl and jq"]
 async fn examples_in_the_documentation_hold() {
-    if ["curl", "jq"].iter().any(|tool| Command::new(tool).arg("--version").output().is_err()) {
-        eprintln!("the examples need curl and jq");
-        return;
-    }
     let served = serve(None).await;
     let document = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/reference/http.md");
     let document = fs::read_to_string(document).unwrap();
@@ -624,7 +621,7 @@ async fn examples_in_the_documentation_hold() {
             format!("set -a; touch variables; . ./variables\n{command}\nexport -p >variables");
         let dir = served.dir.path().to_owned();
         let shell = tokio::task::spawn_blocking(move || {
-            Command::new("sh")
+            zmesh_testkit::command("sh")
                 .args(["-c", &command])
                 .current_dir(dir)
                 .stderr(Stdio::null())

@@ -7,9 +7,10 @@ use zmesh_testkit::generated::assert_current;
 
 const INTRODUCTION: &str = "# Limits
 
-Each limit follows from a resource or from a format, or has a setting. At a limit, new work is refused or waits: nothing
-that was accepted is dropped to make room. [Size](../operating/size.md) explains how memory and disk are divided. For
-messages, consumer groups and the ports, see [Protocol limits](protocol-limits.md).
+Each limit follows from a resource or from a format, or has a setting. At most limits, new work is refused or waits.
+Others drop something, such as history, responses kept for retries or snapshots, and their rows say so.
+[Size](../operating/size.md) explains how memory and disk are divided. For messages, consumer groups and the ports,
+see [Protocol limits](protocol-limits.md).
 ";
 
 #[test]

@@ -227,9 +227,7 @@ async fn keys_match_the_source_across_failures() {
     let set = async |number: u32, value: &str| {
         source.set(format!("users/{number}"), value.to_owned()).await.unwrap();
     };
-    for number in 0..300 {
-        set(number, "old").await;
-    }
+    futures_util::future::join_all((0..300).map(|number| set(number, "old"))).await;
     source.set("other", "stays there").await.unwrap();
     let running = world.run(&what);
     wait_for_same_keys(&source, &target).await;
@@ -240,9 +238,7 @@ async fn keys_match_the_source_across_failures() {
     assert!(target.clear("users/1").await.is_err() && target.set("other", "mine").await.is_ok());
 
     world.is_cut.send_replace(true);
-    for number in 100..200 {
-        set(number, "new").await;
-    }
+    futures_util::future::join_all((100..200).map(|number| set(number, "new"))).await;
     let leader = world.source.leader().await.unwrap();
     world.source.kill(leader);
     source.clear("users/7").await.unwrap();

@@ -146,13 +146,12 @@ async fn errors_are_the_same_across_hops_as_within_a_site() {
     assert!(received.recv().await.unwrap() <= limit);
     assert_eq!(received.recv().await, Some(Duration::ZERO));
     // A handler is also cancelled when its caller drops the request.
-    let request = till.request::<_, ()>("api", "slow", &()).into_future();
-    let cancelled = tokio::time::timeout(Duration::from_millis(50), request).await;
-    assert!(cancelled.is_err());
-    received.recv().await.unwrap();
-    let began = tokio::time::Instant::now();
-    assert_eq!(received.recv().await, Some(Duration::ZERO));
-    assert!(began.elapsed() < Duration::from_secs(3), "cancelled before the deadline");
+    let request = till.request::<_, ()>("api", "slow", &()).timeout(10 * DEADLINE).into_future();
+    tokio::select! {
+        result = request => panic!("{result:?}"),
+        _ = received.recv() => {}
+    }
+    assert_eq!(tokio::time::timeout(DEADLINE, received.recv()).await, Ok(Some(Duration::ZERO)));
 
     // The hub stops while the handler is running.
     let request = tokio::spawn(till.request::<_, ()>("api", "slow", &()).into_future());

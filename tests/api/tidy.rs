@@ -11,6 +11,7 @@ mod imports;
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 use imports::Imports;
 
@@ -129,11 +130,20 @@ fn code(text: &str) -> String {
 }
 
 /// The import graph of each published crate.
-fn imports() -> impl Iterator<Item = Imports> {
-    source_folders().map(|folder| {
+static IMPORTS: LazyLock<Vec<Imports>> = LazyLock::new(|| {
+    let read = |folder: String| {
         let files = sources(&folder);
         Imports::read(files.iter().map(|(file, text)| (&file[folder.len() + 1..], text.as_str())))
-    })
+    };
+    source_folders().map(read).collect()
+});
+
+/// A program that inherits the developer's settings may reach the developer's servers.
+#[test]
+fn tests_start_programs_without_the_developers_settings() {
+    for (file, text) in files("tests/process", ".rs") {
+        assert!(!text.contains("Command::new("), "{file}: use `zmesh_testkit::command`");
+    }
 }
 
 /// tokio picks a branch of an unbiased `select!`, and the order in which a watch channel wakes its
@@ -185,7 +195,7 @@ fn every_file_says_what_it_is_for() {
 
 #[test]
 fn layers_import_downwards_only() {
-    for (folder, imports) in source_folders().zip(imports()) {
+    for (folder, imports) in source_folders().zip(&*IMPORTS) {
         let layers = if folder.contains("zmesh-replica") { REPLICA_LAYERS } else { LAYERS };
         let layer = |name: &String| {
             let layer = layers.iter().position(|modules| modules.contains(&name.as_str()));
@@ -201,7 +211,7 @@ fn layers_import_downwards_only() {
 
 #[test]
 fn no_modules_need_each_other() {
-    let cycle = imports().find_map(|imports| imports.cycle());
+    let cycle = IMPORTS.iter().find_map(Imports::cycle);
     assert!(cycle.is_none(), "modules form a cycle: {cycle:#?}");
 }
 

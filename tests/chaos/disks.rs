@@ -208,10 +208,6 @@ const WRITES_MAX: usize = 2_000;
 async fn full_disks_refuse_writes_until_space_is_freed() {
     let requirements = Requirements { disk: Some("256m"), ..Requirements::default() };
     let scenario = Scenario::start("full-disk", requirements).await;
-    if scenario.disks.is_empty() {
-        eprintln!("skipped: mounting a file system is not permitted");
-        return;
-    }
     let kv = Kv::new(&scenario.load.nodes[0]).with_timeout(ms(3_000));
     let large = vec![7; 256 << 10];
     kv.set("large", large.clone()).await.unwrap();

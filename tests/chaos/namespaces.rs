@@ -18,8 +18,8 @@ pub(crate) struct Namespaces {
 }
 
 impl Namespaces {
-    /// Returns `None` if creating namespaces is not permitted.
-    pub(crate) fn make(count: usize) -> Option<Self> {
+    /// Creates them, which needs root.
+    pub(crate) fn make(count: usize) -> Self {
         let pid = std::process::id();
         let subnet = u8::try_from(pid % 250).unwrap();
         let made = Self { prefix: format!("zm{}", pid % 1_000_000), subnet, count };
@@ -28,7 +28,8 @@ impl Namespaces {
         let bridge = ip(&format!("link add {prefix}b type bridge"))
             && ip(&format!("addr add {clients}/24 dev {prefix}b"))
             && ip(&format!("link set {prefix}b up"));
-        (bridge && (0..count).all(|number| made.add(number))).then_some(made)
+        assert!(bridge && (0..count).all(|number| made.add(number)), "cannot create namespaces");
+        made
     }
 
     fn add(&self, number: usize) -> bool {

@@ -164,10 +164,7 @@ async fn majority_serves_while_packets_are_dropped() {
     let scenario =
         Scenario::start("packets", Requirements { namespaces: true, ..Requirements::default() })
             .await;
-    let Some(namespaces) = &scenario.namespaces else {
-        eprintln!("skipped: creating network namespaces is not permitted");
-        return;
-    };
+    let namespaces = scenario.namespaces.as_ref().unwrap();
     let faults: [(&str, &dyn Fn(usize)); 3] = [
         ("the leader is unplugged", &|leader| namespaces.unplug(leader)),
         ("the leader and a follower are partitioned", &|leader| {
@@ -189,10 +186,7 @@ async fn majority_serves_while_packets_are_dropped() {
             };
             attempts.until_success(is_served).await;
         }
-        if !namespaces.lose(LOSS_RATE) {
-            eprintln!("skipped: the kernel does not support random packet loss");
-            continue;
-        }
+        assert!(namespaces.lose(LOSS_RATE), "the kernel does not support random packet loss");
         scenario.longest_gap("some packets are lost").await;
         namespaces.heal();
         scenario.wait_for_progress("no packet is lost").await;

@@ -3,7 +3,6 @@
 
 use std::path::{Path, PathBuf};
 
-use tokio::process::Command;
 use zmesh_testkit::processes::Processes;
 
 use crate::scenario::{Requirements, Scenario, rounds};
@@ -72,7 +71,7 @@ pub(crate) async fn restore(cluster: &Processes, dump: &Path) {
 }
 
 async fn run(cluster: &Processes, command: &str, file: &Path) {
-    let mut zmesh = Command::new(env!("CARGO_BIN_EXE_zmesh"));
+    let mut zmesh = zmesh_testkit::async_command(zmesh_testkit::binary());
     zmesh.arg(command).arg(file).args(["--connect", &cluster.address(0).to_string()]);
     let output = zmesh.output().await.unwrap();
     let stderr = String::from_utf8_lossy(&output.stderr);

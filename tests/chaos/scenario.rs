@@ -61,8 +61,8 @@ fn processes() -> usize {
 }
 
 /// The binary of an older build.
-pub(crate) fn older_build() -> Option<PathBuf> {
-    std::env::var_os("ZMESH_CHAOS_OLDER").map(PathBuf::from)
+pub(crate) fn older_build() -> PathBuf {
+    std::env::var_os("ZMESH_CHAOS_OLDER").expect("ZMESH_CHAOS_OLDER is set").into()
 }
 
 /// The requirements of a scenario.
@@ -75,9 +75,9 @@ pub(crate) struct Requirements {
     pub(crate) proxies: bool,
     pub(crate) shims: bool,
     pub(crate) files_max: Option<u32>,
-    /// Whether the members start with the older build, if one is configured.
+    /// Whether the members start with the older build.
     pub(crate) older: bool,
-    /// Whether each member gets a network namespace, if permitted.
+    /// Whether each member gets a network namespace.
     pub(crate) namespaces: bool,
     /// The size limit of each disk, if any.
     pub(crate) disk: Option<&'static str>,
@@ -94,6 +94,8 @@ impl Scenario {
         requirements: Requirements,
         dump: Option<&Path>,
     ) -> Self {
+        // A test keeps its core between two scenarios, so the lock must come second.
+        zmesh_testkit::claim_core();
         let only = ONE_AT_A_TIME.lock().await;
         let count = processes();
         let mut flags = FLAGS.to_vec();
@@ -120,17 +122,17 @@ impl Scenario {
                 shims.push(shim);
             }
         }
-        let namespaces = requirements.namespaces.then(|| Namespaces::make(count)).flatten();
+        let namespaces = requirements.namespaces.then(|| Namespaces::make(count));
         if let Some(namespaces) = &namespaces {
             cluster.move_to_namespaces(
                 (0..count).map(|it| (namespaces.name(it), namespaces.host(it))),
             );
         }
         let disks = requirements.disk.map_or_else(Vec::new, |size| {
-            (0..count).filter_map(|it| SmallDisk::mount(cluster.data_dir(it), size)).collect()
+            (0..count).map(|it| SmallDisk::mount(cluster.data_dir(it), size)).collect()
         });
         for number in 0..count {
-            cluster.set_build(number, older_build().filter(|_| requirements.older));
+            cluster.set_build(number, requirements.older.then(older_build));
             cluster.spawn(number).await;
         }
         if let Some(dump) = dump {

@@ -8,7 +8,6 @@ use std::process::Output;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::process::Command;
 use zmesh::keys::Role;
 use zmesh::kv::Kv;
 use zmesh_testkit::processes::Processes;
@@ -24,8 +23,8 @@ async fn start(count: usize, target: &Path, flags: &[&str]) -> Processes {
 }
 
 async fn zmesh(cluster: Option<&Processes>, args: &[&str]) -> Output {
-    let mut command = Command::new(zmesh_testkit::binary());
-    command.env_clear().args(args);
+    let mut command = zmesh_testkit::async_command(zmesh_testkit::binary());
+    command.args(args);
     if let Some(cluster) = cluster {
         let addresses = (0..cluster.count()).map(|number| cluster.address(number).to_string());
         command.env("ZMESH_CONNECT", addresses.collect::<Vec<_>>().join(","));
@@ -258,8 +257,8 @@ async fn missing_credentials_stop_the_start() {
     // With a key id and this endpoint, even a broken check could reach nothing else.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let dir = tempfile::tempdir().unwrap();
-    let mut serve = Command::new(zmesh_testkit::binary());
-    serve.env_clear().env("AWS_ENDPOINT_URL", format!("https://{}", silent.local_addr().unwrap()));
+    let mut serve = zmesh_testkit::async_command(zmesh_testkit::binary());
+    serve.env("AWS_ENDPOINT_URL", format!("https://{}", silent.local_addr().unwrap()));
     serve.env("AWS_ACCESS_KEY_ID", "hidden").arg("serve").arg("--data-dir").arg(dir.path());
     serve.args(["--id=n1", "--bind=tcp://127.0.0.1:0", "--backup-target=s3://bucket"]);
     let output = serve.arg("--exit-with-parent").output().await.unwrap();

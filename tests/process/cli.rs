@@ -16,6 +16,7 @@ mod call;
 mod consume;
 mod credentials;
 mod destructive;
+mod development;
 mod directories;
 mod documents;
 #[cfg(target_os = "linux")]
@@ -58,15 +59,11 @@ struct Run {
 
 /// Returns a command for the binary in `dir`, with all `ZMESH_` variables removed.
 fn zmesh(dir: &Path) -> Command {
-    without_settings(Command::new(env!("CARGO_BIN_EXE_zmesh")), dir)
+    without_settings(zmesh_testkit::binary(), dir)
 }
 
-fn without_settings(mut command: Command, dir: &Path) -> Command {
-    for (name, _) in std::env::vars_os() {
-        if name.to_string_lossy().starts_with("ZMESH_") {
-            command.env_remove(name);
-        }
-    }
+fn without_settings(program: impl AsRef<std::ffi::OsStr>, dir: &Path) -> Command {
+    let mut command = zmesh_testkit::command(program);
     command.current_dir(dir).env("NO_COLOR", "1").stdin(Stdio::null());
     command
 }

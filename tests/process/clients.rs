@@ -41,7 +41,7 @@ axis!(Situation {
     LargestValue: "Largest value",
     StopsReading: "Client stops reading",
     Denied: "Denied permission",
-});
+} tested by faults);
 
 /// What a client experiences in a situation.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -105,12 +105,6 @@ fn faults(situation: Situation) -> Vec<String> {
             .then(|| format!("{client:?} x {situation:?} is not {declared:?}: {result:?}"))
     });
     faults.collect()
-}
-
-#[test]
-fn every_client_fares_as_declared_in_every_situation() {
-    let faults: Vec<_> = Situation::ALL.iter().copied().flat_map(faults).collect();
-    assert!(faults.is_empty(), "{}", faults.join("\n"));
 }
 
 #[test]

@@ -151,7 +151,7 @@ async fn survive_crashes(arguments: &[&str]) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn paused_leader_is_replaced_and_serves_no_stale_read_when_it_resumes() {
     let _exclusive = ONE_AT_A_TIME.lock().await;
-    let cluster = Processes::start(3).await;
+    let cluster = Processes::start_with(3, &["--log-groups", "1"]).await;
     let client = cluster.client("client", 1).await;
     let leader = cluster.leader(&client, None).await;
     let writer = kv(&client);
@@ -199,7 +199,7 @@ async fn paused_leader_is_replaced_and_serves_no_stale_read_when_it_resumes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_members_recover_from_disk_except_a_wiped_one() {
     let _exclusive = ONE_AT_A_TIME.lock().await;
-    let mut cluster = Processes::start(3).await;
+    let mut cluster = Processes::start_with(3, &["--log-groups", "1"]).await;
     let client = cluster.client("client", 2).await;
     let mut load = Load::start(&kv(&client));
     load.wait_for_writes(100, "the start").await;

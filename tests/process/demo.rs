@@ -11,7 +11,8 @@ use serde_json::Value;
 
 /// Returns the demo command, with its temporary directory inside `dir`.
 fn demo(dir: &Path, args: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_zmesh"));
+    zmesh_testkit::claim_core();
+    let mut command = zmesh_testkit::command(zmesh_testkit::binary());
     command.arg("demo").args(args).env("TMPDIR", dir).current_dir(dir).stdin(Stdio::null());
     command
 }

@@ -15,7 +15,7 @@ const SHORT: Duration = Duration::from_secs(3);
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: nine seconds at full load"]
 async fn lock_survives_a_hung_leader() {
-    let cluster = Processes::start(3).await;
+    let cluster = Processes::start_with(3, &["--log-groups", "1"]).await;
     let client = cluster.client("client", 0).await;
     let leader = cluster.leader(&client, None).await;
     let store = Kv::new(&client).with_timeout(DEADLINE);

@@ -58,7 +58,7 @@ fn setting(name: &str, default: u64) -> u64 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn history_is_linearizable_while_processes_fail() {
     let (seed, faults) = (setting("ZMESH_TEST_SEED", 1), setting("ZMESH_TEST_FAULTS", scale(2, 6)));
-    let mut cluster = Processes::start(3).await;
+    let mut cluster = Processes::start_with(3, &["--log-groups", "1"]).await;
     let run = Arc::new(Run {
         clock: Clock::start(),
         stop: AtomicBool::new(false),

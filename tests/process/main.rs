@@ -1,6 +1,7 @@
 //! Tests that start the `zmesh` binary.
 //!
-//! A test that uses fixed ports must hold [`zmesh_testkit::default_ports`].
+//! Start it with [`zmesh_testkit::command`]. A test that uses fixed or default ports needs a
+//! [`zmesh_testkit::PrivateNetwork`].
 
 #![expect(clippy::unwrap_used, reason = "`allow-unwrap-in-tests` does not cover helper functions")]
 

@@ -1,7 +1,7 @@
 //! Runs every command that the user guide and the operator manual print.
 //!
-//! Each page gets one bash session in an empty directory, with the binary on `PATH` and no
-//! `ZMESH_*` variables. Its blocks are handled in order:
+//! Each page gets one bash session in an empty directory and a private network, with the binary on
+//! `PATH` and none of the developer's settings. Its blocks are handled in order:
 //!
 //! - In a `console` block, `$ ` starts a command and a trailing `\` continues it. The command must
 //!   exit with 0. Lines below it, if any, are its standard output; `...` matches any text, and the
@@ -25,6 +25,7 @@ use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
 
 use tempfile::TempDir;
+use zmesh_testkit::PrivateNetwork;
 
 /// How long one command may take.
 const DEADLINE: Duration = Duration::from_secs(90);
@@ -75,7 +76,7 @@ pages! {
     guide_zeromq: "guide/zeromq.md",
     operating_access: "operating/access.md",
     operating_backup: "operating/backup.md",
-#[ignore = "full tier: restarts many members"]
+    #[ignore = "full tier: restarts many members"]
     operating_cluster: "operating/cluster.md",
     operating_configure: "operating/configure.md",
     operating_install: "operating/install.md",
@@ -86,9 +87,9 @@ pages! {
     operating_secure: "operating/secure.md",
     operating_sites: "operating/sites.md",
     operating_size: "operating/size.md",
-#[ignore = "full tier: restarts many members"]
+    #[ignore = "full tier: restarts many members"]
     operating_troubleshoot: "operating/troubleshoot.md",
-#[ignore = "full tier: restarts many members"]
+    #[ignore = "full tier: restarts many members"]
     operating_upgrade: "operating/upgrade.md",
     readme: "../README.md",
 }
@@ -179,15 +180,8 @@ fn is_shown(shown: &str, actual: &str) -> bool {
 fn bash(dir: &Path) -> Command {
     let binaries = Path::new(env!("CARGO_BIN_EXE_zmesh")).parent().expect("it is in a directory");
     let path = std::env::var("PATH").expect("PATH is set");
-    let mut command = Command::new("bash");
+    let mut command = zmesh_testkit::command("bash");
     command.current_dir(dir).env("PATH", format!("{}:{path}", binaries.display()));
-    for (name, _) in std::env::vars_os() {
-        if name.to_string_lossy().starts_with("ZMESH_") {
-            command.env_remove(name);
-        }
-    }
-    // The pages only talk to loopback, which a proxy could not reach.
-    command.env("no_proxy", "*").env_remove("BASH_ENV");
     command
 }
 
@@ -202,10 +196,12 @@ struct Session {
 }
 
 impl Session {
-    fn start() -> Self {
+    fn start(network: &PrivateNetwork) -> Self {
         let work = tempfile::tempdir().expect("a temporary directory");
         let captured = tempfile::tempdir().expect("a temporary directory");
         let mut command = bash(work.path());
+        // The default timeout is for an optimized build on a machine that is not overloaded.
+        command.envs(network.environment()).env("ZMESH_TIMEOUT", "30s");
         command.env("CAPTURED", captured.path()).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut shell = command.process_group(0).spawn().expect("bash starts");
         let stdout = BufReader::new(shell.stdout.take().expect("it is piped"));
@@ -260,7 +256,7 @@ impl Drop for Session {
         let script = format!("kill -KILL -- -{}; {STOP_CLUSTERS}", self.shell.id());
         drop(bash(self.work.path()).args(["-c", &script]).output());
         drop(self.shell.wait());
-        // The next page needs the ports.
+        // The network and the directories must outlive the processes.
         while self.exit_codes.recv_timeout(DEADLINE).is_ok() {}
     }
 }
@@ -270,8 +266,8 @@ fn run_page(page: &str) {
     if !steps.iter().any(|step| matches!(step, Step::Run { .. })) {
         return;
     }
-    let _ports = zmesh_testkit::default_ports();
-    let mut session = Session::start();
+    let network = PrivateNetwork::new();
+    let mut session = Session::start(&network);
     for step in steps {
         match step {
             Step::Write { name, text } => {
@@ -326,5 +322,22 @@ fn output_is_compared_with_wildcards() {
 
 #[test]
 fn failure_inside_a_pipeline_is_reported() {
-    assert_eq!(Session::start().run(1, "false | cat"), Err("exit code 1".to_owned()));
+    assert_eq!(
+        Session::start(&PrivateNetwork::new()).run(1, "false | cat"),
+        Err("exit code 1".to_owned())
+    );
+}
+
+/// A page names the ports on which the developer's own servers listen.
+#[test]
+fn page_neither_reaches_nor_collides_with_a_server_of_the_machine() {
+    let server = std::net::TcpListener::bind("0.0.0.0:0").unwrap();
+    let port = server.local_addr().unwrap().port();
+    let network = PrivateNetwork::new();
+    let mut session = Session::start(&network);
+    assert!(session.run(1, &format!("(: </dev/tcp/localhost/{port})")).is_err());
+    session.run(2, &format!("zmesh serve --bind tcp://127.0.0.1:{port} &")).unwrap();
+    session.run(3, &format!("zmesh peers --connect tcp://127.0.0.1:{port} --timeout 60s")).unwrap();
+    server.set_nonblocking(true).unwrap();
+    assert!(server.accept().is_err(), "the server got a connection");
 }

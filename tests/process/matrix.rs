@@ -57,7 +57,7 @@ axis!(Operation {
     Upgrade: "Upgrade",
     Recovery: "Recovery",
     FullStore: "Full store",
-});
+} tested by run_column);
 
 /// What an operation does to one kind of data.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -200,24 +200,10 @@ fn faults(operation: Operation, evidence: &Evidence) -> Vec<String> {
     faults
 }
 
-/// Each column has its own clusters and thread, so that a panic in one does not hide the others.
-#[test]
-fn every_operation_treats_every_kind_of_data_as_declared() {
-    let start = |operation: &Operation| {
-        let operation = *operation;
-        let column = move || {
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-            faults(operation, &runtime.unwrap().block_on(operations::run(operation)))
-        };
-        let thread = std::thread::Builder::new().name(format!("{operation:?}"));
-        (operation, thread.spawn(column).unwrap())
-    };
-    let columns: Vec<_> = Operation::ALL.iter().map(start).collect();
-    let mut faults = Vec::new();
-    for (operation, column) in columns {
-        faults.extend(column.join().unwrap_or_else(|_| vec![format!("{operation:?} panicked")]));
-    }
-    assert!(faults.is_empty(), "{}", faults.join("\n"));
+fn run_column(operation: Operation) -> Vec<String> {
+    zmesh_testkit::claim_core();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    faults(operation, &runtime.block_on(operations::run(operation)))
 }
 
 #[test]

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 
-use serde_json::Value;
 use tempfile::TempDir;
 use zmesh::kv::Kv;
 use zmesh::replica::Admin;
+use zmesh_testkit::PrivateNetwork;
 use zmesh_testkit::processes::{DEADLINE, Processes};
 
 /// Maximum length of a chain of advised commands.
@@ -21,7 +21,7 @@ fn shell(line: &str, dir: &Path) -> Command {
     let program = Path::new(env!("CARGO_BIN_EXE_zmesh"));
     let path = std::env::var("PATH").unwrap();
     let path = format!("{}:{path}", program.parent().unwrap().display());
-    let mut command = Command::new("sh");
+    let mut command = zmesh_testkit::command("sh");
     command.args(["-c", line]).env("PATH", path).current_dir(dir);
     command
 }
@@ -179,39 +179,31 @@ async fn member_restored_from_a_copy_rejoins_without_its_stale_state() {
 /// A cluster started by `zmesh cluster start`, and any background processes started next to it.
 struct Local {
     dir: TempDir,
-    address: String,
     background: Vec<Child>,
+    network: PrivateNetwork,
 }
 
 impl Local {
     fn start() -> Self {
         let mut local = Self {
             dir: tempfile::tempdir().unwrap(),
-            address: String::new(),
+            network: PrivateNetwork::new(),
             background: Vec::new(),
         };
         local.run("zmesh cluster start");
-        let status = local.run("zmesh cluster status --json");
-        let first: Value = serde_json::from_str(status.lines().next().unwrap()).unwrap();
-        local.address = first["address"].as_str().unwrap().to_owned();
         local
     }
 
-    /// Runs a README command with this cluster's addresses. A trailing `&` runs it in the
-    /// background.
+    /// Runs a README command in this cluster's network. A trailing `&` runs it in the background.
     fn run(&mut self, line: &str) -> String {
-        let line = line.replace("tcp://127.0.0.1:7704", "tcp://127.0.0.1:0");
-        let line = line.replace("tcp://127.0.0.1:7700", &self.address);
-        let mut command = shell(&line, self.dir.path());
-        if !self.address.is_empty() {
-            command.env("ZMESH_CONNECT", &self.address);
-        }
         if let Some(line) = line.strip_suffix('&') {
             let mut command = shell(&format!("exec {line}"), self.dir.path());
-            command.stdout(Stdio::null()).stderr(Stdio::null());
+            command.envs(self.network.environment()).stdout(Stdio::null()).stderr(Stdio::null());
             self.background.push(command.process_group(0).spawn().unwrap());
             return String::new();
         }
+        let mut command = shell(line, self.dir.path());
+        command.envs(self.network.environment());
         let output = command.env("ZMESH_TIMEOUT", "60s").output().unwrap();
         assert!(output.status.success(), "{line}: {output:?}");
         String::from_utf8(output.stdout).unwrap()
@@ -255,7 +247,6 @@ fn procedures() -> Vec<String> {
 #[test]
 #[ignore = "full tier: slow"]
 fn backups_and_repairs_work_as_documented() {
-    let _ports = zmesh_testkit::default_ports();
     let mut cluster = Local::start();
     cluster.run("zmesh kv set colour green");
     cluster.run("zmesh log append jobs one two three");

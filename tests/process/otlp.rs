@@ -4,7 +4,7 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -85,7 +85,7 @@ struct Node {
 
 impl Node {
     fn start(collector: SocketAddr, args: &[&str]) -> Self {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_zmesh"));
+        let mut command = zmesh_testkit::command(zmesh_testkit::binary());
         command.args(["--json", "serve", "--otlp", &collector.to_string()]).args(args);
         command.env("OTEL_BSP_SCHEDULE_DELAY", "100").stdout(Stdio::piped());
         let mut process = command.spawn().unwrap();

@@ -9,7 +9,6 @@
 //! regenerates it with the named binary.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use serde_json::Value;
 use tempfile::TempDir;
@@ -28,7 +27,8 @@ const RELEASED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/released
 fn unpacked() -> TempDir {
     let dir = tempfile::tempdir().unwrap();
     let archive = Path::new(RELEASED).join("data.tar.xz");
-    let tar = Command::new("tar").arg("-xJf").arg(archive).arg("-C").arg(dir.path()).status();
+    let tar =
+        zmesh_testkit::command("tar").arg("-xJf").arg(archive).arg("-C").arg(dir.path()).status();
     assert!(tar.is_ok_and(|status| status.success()), "needs tar and xz");
     dir
 }

@@ -4,7 +4,7 @@
 use std::future::poll_fn;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::process::{Command, Output, Stdio};
+use std::process::{Output, Stdio};
 use std::time::Duration;
 
 use tokio::io::AsyncReadExt;
@@ -40,12 +40,7 @@ async fn status_of(client: &Node, node: &str) -> Status {
 
 /// Runs a client command with the given key file.
 fn zmesh(args: &[&str], key_file: &Path) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_zmesh"));
-    for (name, _) in std::env::vars_os() {
-        if name.to_string_lossy().starts_with("ZMESH_") {
-            command.env_remove(&name);
-        }
-    }
+    let mut command = zmesh_testkit::command(zmesh_testkit::binary());
     command.args(args).arg("--key-file").arg(key_file).stdin(Stdio::null());
     command.output().unwrap()
 }
@@ -350,7 +345,7 @@ async fn secret_key_is_only_in_its_private_file() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("data");
     let start = || {
-        let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_zmesh"));
+        let mut command = zmesh_testkit::async_command(zmesh_testkit::binary());
         command.args(["serve", "--exit-with-parent", "--id", "n1", "--bind", "tcp://0.0.0.0:0"]);
         command.args(["--advertise", "tcp://127.0.0.1:1", "--log-level", "trace"]);
         command.arg("--data-dir").arg(&data).kill_on_drop(true);

@@ -310,6 +310,7 @@ fn bytes_in(disk: &dyn Disk, dir: &Path) -> u64 {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "full tier: simulates a year"]
 async fn every_part_of_the_state_reaches_a_plateau() {
     assert_eq!(age(zmesh_base::tier::scale(0, 600)).await, BTreeMap::new());
 }

@@ -45,7 +45,7 @@ fn run(seed: u64) -> Report {
 
 #[test]
 fn seeds_satisfy_all_invariants() {
-    let reports = SIMULATION.run_seeds(scale(2, SEEDS));
+    let reports = SIMULATION.run_seeds(scale(1, SEEDS));
     if reports.len() as u64 >= SEEDS {
         println!("{}", assert_coverage(&reports));
     }

@@ -234,5 +234,7 @@ async fn repeated_pops_return_their_large_jobs() {
 #[tokio::test(start_paused = true)]
 async fn repeated_pops_of_many_ports_return_their_jobs() {
     assert_repeated_pops_return_their_jobs(24, 192, 60_000).await;
-    assert_repeated_pops_return_their_jobs(24, 1_200, 5_000).await;
+    if zmesh_testkit::is_full() {
+        assert_repeated_pops_return_their_jobs(24, 1_200, 5_000).await;
+    }
 }

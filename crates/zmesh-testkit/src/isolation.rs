@@ -1,27 +1,51 @@
-//! Isolation for tests that use resources of the whole process or the whole machine.
+//! Isolation of tests from each other, and from the developer's settings and servers.
 
-use std::fs::File;
+use std::ffi::OsStr;
 use std::process::Command;
+
+use tokio::net::TcpSocket;
 
 /// Set in the child process of [`rerun_in_own_process`].
 const CHILD: &str = "ZMESH_TEST_CHILD";
 
-/// Exclusive use of the default ports among tests, until it is dropped.
-#[derive(Debug)]
-#[must_use = "the ports are released when the guard is dropped"]
-pub struct DefaultPorts {
-    _lock: File,
+/// A command without the developer's settings, which could lead it to the developer's servers.
+///
+/// It does not run in the checkout, which may have a development cluster.
+pub fn command(program: impl AsRef<OsStr>) -> Command {
+    let mut command = Command::new(program);
+    for (name, _) in std::env::vars_os() {
+        let text = name.to_string_lossy().to_uppercase();
+        let is_setting = ["AWS_", "OTEL_", "ZMESH_"].iter().any(|prefix| text.starts_with(prefix));
+        if is_setting || text.ends_with("_PROXY") || ["BASH_ENV", "NOTIFY_SOCKET"].contains(&&*text)
+        {
+            command.env_remove(name);
+        }
+    }
+    command.current_dir("/");
+    command
 }
 
-/// Blocks until no other test on this machine uses fixed ports, such as 7700 to 7704 or 7780.
-///
-/// The lock is not reentrant. Take it once, first in the test, so that it is dropped last.
-pub fn default_ports() -> DefaultPorts {
-    let path = std::env::temp_dir().join("zmesh-default-ports.lock");
-    // Read access is enough for locking, and the file may belong to another user.
-    let lock = File::open(&path).or_else(|_| File::create(&path)).unwrap();
-    lock.lock().unwrap();
-    DefaultPorts { _lock: lock }
+/// Like [`command`], for tokio.
+pub fn async_command(program: impl AsRef<OsStr>) -> tokio::process::Command {
+    command(program).into()
+}
+
+/// A free port on 127.0.0.1 that the system assigns to nobody else, even while its server is down.
+#[derive(Debug)]
+pub(crate) struct ReservedPort {
+    pub(crate) number: u16,
+    _socket: Option<TcpSocket>,
+}
+
+impl ReservedPort {
+    pub(crate) fn new() -> Self {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.set_reuseaddr(true).unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        // Only Linux lets a server share its address with a socket that does not listen.
+        let number = socket.local_addr().unwrap().port();
+        Self { number, _socket: cfg!(target_os = "linux").then_some(socket) }
+    }
 }
 
 /// Runs the calling test again as the only test of a child process, and panics if it fails there.

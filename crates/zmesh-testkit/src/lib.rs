@@ -1,6 +1,7 @@
 //! Code shared by the tests, benches and fuzzers of zmesh. This crate is not published.
 //!
-//! - Running tests: [`scale`], [`default_ports`], [`rerun_in_own_process`], [`waiting`].
+//! - Running tests: [`scale`], [`claim_core`], [`waiting`].
+//! - Isolation: [`command`], [`PrivateNetwork`], [`rerun_in_own_process`].
 //! - Real processes: [`processes`], and [`shim`] for disk and clock faults.
 //! - The workload of simulations and chaos tests: [`workload`], checked by [`oracle`].
 //! - History checkers: [`checker`] for single keys, [`lists`] for transactions.
@@ -12,6 +13,7 @@
 pub mod appender;
 pub mod bench;
 pub mod checker;
+mod cores;
 pub mod files;
 pub mod final_state;
 pub mod fresh;
@@ -22,6 +24,8 @@ pub mod journal;
 pub mod lists;
 pub mod oracle;
 pub mod plan;
+mod preload;
+mod private_network;
 pub mod processes;
 pub mod raw;
 pub mod shim;
@@ -31,6 +35,8 @@ pub mod trace;
 pub mod waiting;
 pub mod workload;
 
-pub use isolation::{DefaultPorts, default_ports, rerun_in_own_process};
+pub use cores::claim_core;
+pub use isolation::{async_command, command, rerun_in_own_process};
+pub use private_network::PrivateNetwork;
 pub use target::binary;
 pub use zmesh_base::tier::{is_full, scale};

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::fs::File;
-use std::net::TcpListener;
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
@@ -17,11 +16,10 @@ use zmesh::link::greeting::Heartbeat;
 use zmesh::route::Filter;
 use zmesh::{Address, Builder, Node};
 
+use crate::isolation::{ReservedPort, async_command};
+
 /// A timeout that expires only if something is broken.
 pub const DEADLINE: Duration = Duration::from_secs(30);
-/// The range of random ports. It is below the ephemeral range, so that a node's port is still free
-/// when it restarts.
-const PORTS: std::ops::Range<u16> = 20_000..32_000;
 /// The heartbeat settings of the clients and the processes.
 pub const HEARTBEAT: Heartbeat = Heartbeat {
     ping_interval: Duration::from_millis(200),
@@ -62,6 +60,7 @@ struct Process {
     child: Option<Child>,
     /// The ready line of the last start.
     ready: String,
+    _port: ReservedPort,
 }
 
 /// The number of log lines per member that a failing test prints.
@@ -179,23 +178,20 @@ impl Processes {
 
     /// Assigns names and addresses to members without starting them.
     pub fn describe(count: usize, flags: &[&str]) -> Self {
-        let mut rng = fastrand::Rng::with_seed(uuid::Uuid::new_v4().as_u64_pair().0);
-        // Keep each port bound until all are chosen, so that no port is chosen twice.
-        let mut held = Vec::new();
-        while held.len() < count {
-            held.extend(TcpListener::bind(("127.0.0.1", rng.u16(PORTS))));
+        if count > 1 {
+            crate::claim_core();
         }
-        let address = |listener: &TcpListener| {
-            Address::tcp("127.0.0.1", listener.local_addr().unwrap().port())
+        let node = |number: usize| {
+            let port = ReservedPort::new();
+            Process {
+                id: format!("n{number}"),
+                address: Address::tcp("127.0.0.1", port.number),
+                child: None,
+                ready: String::new(),
+                _port: port,
+            }
         };
-        let node = |(number, listener): (usize, &TcpListener)| Process {
-            id: format!("n{}", number + 1),
-            address: address(listener),
-            child: None,
-            ready: String::new(),
-        };
-        let nodes = held.iter().enumerate().map(node).collect();
-        drop(held);
+        let nodes = (1..=count).map(node).collect();
         let flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
         Self {
             dir: tempfile::tempdir().unwrap(),
@@ -280,11 +276,6 @@ impl Processes {
     fn command(&self, number: usize) -> Command {
         let members: Vec<&str> = self.nodes.iter().map(|node| node.id.as_str()).collect();
         let mut command = self.program(number);
-        for (name, _) in std::env::vars_os() {
-            if name.to_string_lossy().starts_with("ZMESH_") {
-                command.env_remove(&name);
-            }
-        }
         command.args(["serve", "--exit-with-parent", "--id", self.id(number)]);
         command.args(["--bind", &self.address(number).clone().with_key(None).to_string()]);
         for other in (0..self.count()).filter(|other| *other != number) {
@@ -320,12 +311,12 @@ impl Processes {
     fn program(&self, number: usize) -> Command {
         let zmesh = self.builds.get(&number).cloned().unwrap_or_else(crate::binary);
         if let Some(namespace) = self.namespaces.get(number) {
-            let mut ip = Command::new("ip");
+            let mut ip = async_command("ip");
             ip.args(["netns", "exec", namespace]).arg(zmesh);
             return ip;
         }
-        let Some(files_max) = self.files_max else { return Command::new(zmesh) };
-        let mut shell = Command::new("sh");
+        let Some(files_max) = self.files_max else { return async_command(zmesh) };
+        let mut shell = async_command("sh");
         shell
             .args(["-c", &format!("ulimit -n {files_max} -v 1048576; exec \"$0\" \"$@\"")])
             .arg(zmesh);

@@ -1,12 +1,12 @@
 //! Controls the disk and clock faults that `shim.cc` injects into one process.
 
-use std::ffi::OsString;
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::sync::OnceLock;
+use std::sync::LazyLock;
 use std::time::Duration;
+
+use crate::preload::{self, Variables};
 
 /// The kind of journal record that marks its file as synced.
 const SYNC: u8 = b'S';
@@ -25,8 +25,9 @@ impl Shim {
     }
 
     /// The environment variables that load the shim into a process.
-    pub fn environment(&self) -> [(&'static str, OsString); 2] {
-        [("LD_PRELOAD", library().into()), ("ZMESH_SHIM", self.folder.clone().into())]
+    pub fn environment(&self) -> Variables {
+        static LIBRARY: LazyLock<Variables> = LazyLock::new(|| preload::compile("shim"));
+        [&LIBRARY[..], &[("ZMESH_SHIM", self.folder.clone().into())]].concat()
     }
 
     /// Sets the latency of subsequent syncs.
@@ -127,20 +128,4 @@ fn records(mut bytes: &[u8]) -> Vec<Record<'_>> {
         bytes = rest;
     }
     records
-}
-
-/// The shared library, compiled once per test process.
-fn library() -> PathBuf {
-    static LIBRARY: OnceLock<PathBuf> = OnceLock::new();
-    let compile = || {
-        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/shim.cc");
-        let library = crate::target::scratch_dir().join(format!("shim-{}.so", std::process::id()));
-        let mut compiler = Command::new("c++");
-        compiler.args(["-std=c++17", "-O1", "-shared", "-fPIC", "-o"]).arg(&library).arg(&source);
-        let compiled = compiler.arg("-ldl").output().expect("a C++ compiler");
-        let stderr = String::from_utf8_lossy(&compiled.stderr).into_owned();
-        assert!(compiled.status.success(), "{stderr}");
-        library
-    };
-    LIBRARY.get_or_init(compile).clone()
 }

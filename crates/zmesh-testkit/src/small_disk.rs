@@ -2,20 +2,21 @@
 
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 /// A file system of limited size, unmounted on drop.
 #[derive(Debug)]
 pub struct SmallDisk(PathBuf);
 
 impl SmallDisk {
-    /// Returns `None` if mounting is not permitted.
-    pub fn mount(dir: PathBuf, size: &str) -> Option<Self> {
+    /// Mounts one, which needs root.
+    pub fn mount(dir: PathBuf, size: &str) -> Self {
         std::fs::create_dir_all(&dir).unwrap();
         let mut mount = Command::new("mount");
         mount.args(["-t", "tmpfs", "-o", &format!("size={size}"), "none"]).arg(&dir);
-        let mounted = mount.stderr(Stdio::null()).status().is_ok_and(|status| status.success());
-        mounted.then_some(Self(dir))
+        let mounted = mount.output().unwrap();
+        assert!(mounted.status.success(), "{}", String::from_utf8_lossy(&mounted.stderr));
+        Self(dir)
     }
 
     /// Uses up all free space.

@@ -9,15 +9,17 @@ use zmesh::replica::{ClientError, Progress, Replica, Status};
 /// A timeout that expires only if something is broken.
 pub const DEADLINE: Duration = Duration::from_secs(60);
 
-/// Calls `poll` until it returns a value.
+/// Calls `poll` until it returns a value. The pauses grow, so that polling does not take the CPU
+/// from what it waits for.
 pub async fn until<R>(what: &str, mut poll: impl AsyncFnMut() -> Option<R>) -> R {
-    let end = Instant::now() + DEADLINE;
+    let (end, mut pause) = (Instant::now() + 2 * DEADLINE, Duration::from_millis(5));
     loop {
         if let Some(found) = poll().await {
             return found;
         }
         assert!(Instant::now() < end, "timed out waiting for the condition: {what}");
-        tokio::time::sleep(Duration::from_millis(5)).await;
+        tokio::time::sleep(pause).await;
+        pause = (pause + pause / 4).min(Duration::from_millis(50));
     }
 }
 

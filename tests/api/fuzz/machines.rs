@@ -95,12 +95,12 @@ fn explore<M: Fuzzed>() {
     while (seed < first + count || spent() < end) && failed.len() < FAILURES_MAX {
         if let Err(trace) = run::<M>(&input(seed)) {
             let shown = if count == 1 { shrink::<M>(input(seed)) } else { Vec::new() };
-            println!("{}\nseed {seed} fails at {:.200}", shown.join("\n"), trace.last().unwrap());
+            eprintln!("{}\nseed {seed} fails at {:.200}", shown.join("\n"), trace.last().unwrap());
             failed.push(seed);
         }
         seed += 1;
     }
-    println!("ran the seeds {first}..{seed}, with {STEPS} steps each");
+    eprintln!("ran the seeds {first}..{seed}, with {STEPS} steps each");
     assert!(failed.is_empty(), "repeat with ZMESH_FUZZ_SEQUENCES=1 ZMESH_FUZZ_SEED={failed:?}");
 }
 

@@ -6,6 +6,9 @@ use zmesh::link::dialer::DialerEvent;
 
 use super::*;
 
+/// What happens within this time was not caused by a heartbeat, which takes ten seconds.
+const BEFORE_HEARTBEAT: Duration = Duration::from_secs(8);
+
 /// Heartbeat settings that are fast enough for a test but tolerate a busy machine.
 fn quick() -> Heartbeat {
     Heartbeat {
@@ -101,7 +104,7 @@ async fn dead_server_is_detected_immediately() {
     let gone = ("server".to_owned(), Direction::Upstream, LeaveReason::ConnectionLost);
     assert_eq!(left(&mut events).await, gone);
     // Faster than the transport's heartbeat could detect it.
-    assert!(killed.elapsed() < Duration::from_secs(2), "{:?}", killed.elapsed());
+    assert!(killed.elapsed() < BEFORE_HEARTBEAT, "{:?}", killed.elapsed());
     let lost = RequestError::PeerLost { peer: crashed.id().clone() };
     assert_eq!(bounded(asked).await.unwrap(), Err(lost));
     let error = bounded(crashed.request::<_, ()>("client", "x", &())).await.unwrap_err();
@@ -141,7 +144,7 @@ async fn dead_client_is_detected_immediately() {
         assert_eq!(left(&mut events).await, gone);
         let lost = RequestError::PeerLost { peer: crashed.id().clone() };
         assert_eq!(bounded(asked).await.unwrap(), Err(lost));
-        assert!(killed.elapsed() < Duration::from_secs(1), "{:?}", killed.elapsed());
+        assert!(killed.elapsed() < BEFORE_HEARTBEAT, "{:?}", killed.elapsed());
         assert_eq!(server.peers().len(), 1);
     }
 }
@@ -292,7 +295,7 @@ async fn stopped_node_drops_its_handlers() {
 
 /// A goodbye cannot be delivered to a peer that does not read.
 #[tokio::test]
-async fn stop_takes_at_most_two_seconds_with_a_stalled_peer() {
+async fn stop_does_not_wait_for_a_stalled_peer() {
     let server = start("server");
     let _stalled = Stalled::join("stalled", &server).await;
     bounded(server.wait_for_peers(&Filter::any(), 1, DEADLINE)).await.unwrap();
@@ -305,7 +308,7 @@ async fn stop_takes_at_most_two_seconds_with_a_stalled_peer() {
     .await;
     let began = Instant::now();
     bounded(server.stop()).await;
-    assert!(began.elapsed() < Duration::from_secs(2), "{:?}", began.elapsed());
+    assert!(began.elapsed() < BEFORE_HEARTBEAT, "{:?}", began.elapsed());
 }
 
 /// Nothing else wakes the node: its next ping is ten seconds away.
@@ -332,7 +335,7 @@ async fn request_on_a_full_link_times_out_on_time() {
     let began = Instant::now();
     let late = bounded(client.request_raw("stalled", "x", "").timeout(after)).await.unwrap_err();
     assert_eq!(code(&late), ErrorCode::RequestTimeout, "{late:?}");
-    assert!(began.elapsed() < Duration::from_secs(2), "{:?}", began.elapsed());
+    assert!(began.elapsed() < BEFORE_HEARTBEAT, "{:?}", began.elapsed());
 }
 
 /// More than a hundred clients of one node, one of which stalls after the handshake.

@@ -42,7 +42,15 @@ async fn the_slowest_client_is_disconnected_when_memory_runs_out() {
     let (slow, mut fast) = (port.client("SUB a 1|").await, port.client("SUB a 1|").await);
     let usage = || port.node.budget().usage(Priority::Subscription);
     let count = (usage().limit + (12 << 20)) / 60_000;
-    flood(&mut other.client("").await, &mut fast, count, 60_000).await;
+    // The port keeps its error for an evicted client only briefly, so stop when the memory is freed.
+    let (mut publisher, mut peak) = (other.client("").await, 0);
+    for _ in 0..count {
+        flood(&mut publisher, &mut fast, 1, 60_000).await;
+        peak = peak.max(usage().used);
+        if peak > usage().limit / 2 && usage().used < peak / 2 {
+            break;
+        }
+    }
     assert!(until_evicted(slow).await < count);
     until("its memory is free", async || (usage().used < 1 << 20).then_some(())).await;
 }

@@ -102,11 +102,18 @@ fn functions_with_tuples(file: &File) -> Vec<String> {
     finder.0
 }
 
-/// A search for a name should find one thing.
+/// One test has both rules, because parsing takes seconds and threads cannot share its result.
 #[test]
-fn no_two_unrelated_types_share_a_name() {
+fn types_have_unique_names_and_functions_plain_parameters() {
+    let files = parsed_sources();
+    assert_unique_type_names(&files);
+    assert_no_tuple_parameters(&files);
+}
+
+/// A search for a name should find one thing.
+fn assert_unique_type_names(files: &[(String, File)]) {
     let mut types: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for (path, file) in parsed_sources() {
+    for (path, file) in files {
         for name in file.items.iter().filter_map(type_name) {
             types.entry(name).or_default().push(path.clone());
         }
@@ -121,11 +128,10 @@ fn no_two_unrelated_types_share_a_name() {
 }
 
 /// A tuple does not tell the caller what its members mean.
-#[test]
-fn no_function_packs_its_parameters_into_a_tuple() {
+fn assert_no_tuple_parameters(files: &[(String, File)]) {
     let mut found = Vec::new();
-    for (path, file) in parsed_sources() {
-        found.extend(functions_with_tuples(&file).iter().map(|name| format!("{path}: {name}")));
+    for (path, file) in files {
+        found.extend(functions_with_tuples(file).iter().map(|name| format!("{path}: {name}")));
     }
     found.retain(|function| !WITH_TUPLES.iter().any(|exception| function.ends_with(exception)));
     assert!(found.is_empty(), "use plain parameters or a named type: {found:#?}");

@@ -204,16 +204,16 @@ async fn responses_of_idle_clients_stay_within_memory_and_evict_no_key() {
     member.restart().kill();
 }
 
-/// Returns `None` if mounting is not permitted.
-fn member_on_small_disk() -> Option<(SmallDisk, Member)> {
+fn member_on_small_disk() -> (SmallDisk, Member) {
     let dir = tempfile::tempdir().unwrap();
-    let disk = SmallDisk::mount(dir.path().join("data"), "80m")?;
-    Some((disk, Member::start(dir, &["--segment-bytes", "8MiB"])))
+    let disk = SmallDisk::mount(dir.path().join("data"), "80m");
+    (disk, Member::start(dir, &["--segment-bytes", "8MiB"]))
 }
 
 #[tokio::test]
+#[ignore = "needs root, to mount a small disk"]
 async fn deleted_topic_gives_its_space_back_although_another_lies_between_its_records() {
-    let Some((_disk, member)) = member_on_small_disk() else { return };
+    let (_disk, member) = member_on_small_disk();
     let rounds = member.fill_disk(&["keep", "keep", "drop"]).await;
     assert!(rounds > 50, "{rounds}");
     member.kv().set("lock", "the store still works").await.unwrap();
@@ -233,9 +233,10 @@ async fn deleted_topic_gives_its_space_back_although_another_lies_between_its_re
 }
 
 #[tokio::test]
+#[ignore = "needs root, to mount a small disk"]
 async fn tenth_of_the_topics_makes_room_on_a_disk_that_another_program_has_filled() {
     let dir = tempfile::tempdir().unwrap();
-    let Some(disk) = SmallDisk::mount(dir.path().join("data"), "200m") else { return };
+    let disk = SmallDisk::mount(dir.path().join("data"), "200m");
     let member = Member::start(dir, &["--segment-bytes", "8MiB"]);
     let topics = ["0", "1", "2", "3", "4", "5", "6", "7", "8", "9"];
     let append = async |member: &Member, topic: &str| {
@@ -259,8 +260,9 @@ async fn tenth_of_the_topics_makes_room_on_a_disk_that_another_program_has_fille
 
 /// Relocating a full command of each topic before any space returns would take more than the reserve.
 #[tokio::test]
+#[ignore = "needs root, to mount a small disk"]
 async fn one_of_many_topics_makes_room_on_a_disk_that_another_program_has_filled() {
-    let Some((disk, member)) = member_on_small_disk() else { return };
+    let (disk, member) = member_on_small_disk();
     let topics = Vec::from_iter((0..30).map(|number| member.log().topic(number.to_string())));
     for round in 0..40 {
         for (number, topic) in topics.iter().enumerate() {
@@ -281,8 +283,9 @@ async fn one_of_many_topics_makes_room_on_a_disk_that_another_program_has_filled
 
 /// Each deletion takes as much log as it frees, and the history keeps what it has deleted.
 #[tokio::test]
+#[ignore = "needs root, to mount a small disk"]
 async fn long_keys_are_deleted_on_a_disk_that_another_program_has_filled() {
-    let Some((disk, member)) = member_on_small_disk() else { return };
+    let (disk, member) = member_on_small_disk();
     let keys = |batch: u32| (0..100).map(move |number| format!("{batch}/{number:03900}"));
     let (kv, filler) = (member.kv(), member.kv().with_timeout(REFUSAL_TIMEOUT));
     let mut batches = 0;
@@ -302,8 +305,9 @@ async fn long_keys_are_deleted_on_a_disk_that_another_program_has_filled() {
 }
 
 #[tokio::test]
+#[ignore = "needs root, to mount a small disk"]
 async fn keys_expire_on_a_full_disk_and_give_their_space_back() {
-    let Some((_disk, member)) = member_on_small_disk() else { return };
+    let (_disk, member) = member_on_small_disk();
     let (kv, filler) = (member.kv(), member.kv().with_timeout(REFUSAL_TIMEOUT));
     let (lease, mut count) = (kv.grant(Duration::from_secs(20)).await.unwrap(), 0);
     while filler.set(format!("k/{count}"), vec![7; 500_000]).lease(lease.id).await.is_ok() {
@@ -314,8 +318,9 @@ async fn keys_expire_on_a_full_disk_and_give_their_space_back() {
 }
 
 #[tokio::test]
+#[ignore = "needs root, to mount a small disk"]
 async fn deleted_keys_give_their_space_to_topics() {
-    let Some((_disk, member)) = member_on_small_disk() else { return };
+    let (_disk, member) = member_on_small_disk();
     let (kv, log) = (member.kv(), member.log());
     kv.limits(Limits { history_bytes_max: 1 << 20, ..Limits::default() }).await.unwrap();
     let filler = member.kv().with_timeout(REFUSAL_TIMEOUT);
@@ -341,8 +346,9 @@ async fn deleted_keys_give_their_space_to_topics() {
 }
 
 #[tokio::test]
+#[ignore = "needs root, to mount a small disk"]
 async fn retention_frees_a_disk_that_another_program_has_filled() {
-    let Some((disk, member)) = member_on_small_disk() else { return };
+    let (disk, member) = member_on_small_disk();
     for _ in 0..150 {
         member.log().topic("events").append(Record::new(vec![7; 200_000])).await.unwrap();
     }
@@ -362,10 +368,10 @@ async fn retention_frees_a_disk_that_another_program_has_filled() {
 /// The member's disk fills up with the entries that it has missed. It cannot reach the command that
 /// frees space, so it must be able to install a snapshot.
 #[tokio::test]
-#[ignore = "full tier: fills a disk beside two other members"]
+#[ignore = "needs root, to mount a small disk"]
 async fn lagging_member_with_a_full_disk_catches_up_once_the_topics_are_trimmed() {
     let mut cluster = Processes::describe(3, &[]);
-    let Some(disk) = SmallDisk::mount(cluster.data_dir(2), "300m") else { return };
+    let disk = SmallDisk::mount(cluster.data_dir(2), "300m");
     for number in 0..3 {
         cluster.spawn(number).await;
     }
@@ -399,10 +405,10 @@ async fn lagging_member_with_a_full_disk_catches_up_once_the_topics_are_trimmed(
 }
 
 #[tokio::test]
-#[ignore = "full tier: fills a disk beside two other members"]
+#[ignore = "needs root, to mount a small disk"]
 async fn member_whose_disk_the_store_has_outgrown_catches_up_once_the_keys_are_deleted() {
     let mut cluster = Processes::describe(3, &["--log-groups", "0", "--segment-bytes", "8MiB"]);
-    let Some(_disk) = SmallDisk::mount(cluster.data_dir(2), "60m") else { return };
+    let _disk = SmallDisk::mount(cluster.data_dir(2), "60m");
     for number in 0..3 {
         cluster.spawn(number).await;
     }
@@ -423,7 +429,7 @@ async fn member_whose_disk_the_store_has_outgrown_catches_up_once_the_keys_are_d
 
 /// The member has some of the records that stay, so the leader's log continues where its own ends.
 #[tokio::test]
-#[ignore = "full tier: fills a disk beside two other members"]
+#[ignore = "needs root, to mount a small disk"]
 async fn member_whose_disk_a_topic_has_outgrown_catches_up_once_that_is_trimmed() {
     for has_new_leader in [false, true] {
         outgrow_and_trim(has_new_leader).await;
@@ -432,7 +438,7 @@ async fn member_whose_disk_a_topic_has_outgrown_catches_up_once_that_is_trimmed(
 
 async fn outgrow_and_trim(has_new_leader: bool) {
     let mut cluster = Processes::describe(3, &["--log-groups", "1", "--segment-bytes", "8MiB"]);
-    let Some(_disk) = SmallDisk::mount(cluster.data_dir(2), "120m") else { return };
+    let _disk = SmallDisk::mount(cluster.data_dir(2), "120m");
     for number in 0..3 {
         cluster.spawn(number).await;
     }

@@ -213,6 +213,7 @@ fn wrong_names_are_refused_before_anything_is_changed() {
 /// Other nodes list a crashed node until it times out. A command tries to connect to all listed
 /// nodes, but must not wait for that one.
 #[test]
+#[ignore = "full tier: measures real time"]
 fn command_does_not_wait_for_a_node_that_has_just_crashed() {
     let served = Served::start(&["--data-dir", "data", "--log-groups", "1"]);
     let second = Joined::start(&served, "b", &[]);

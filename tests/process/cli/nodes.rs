@@ -102,6 +102,8 @@ pub(crate) fn serve(
 ) -> (Child, BufReader<ChildStdout>, String) {
     let mut command = zmesh(dir);
     command.args(["serve", "--id", id, "--exit-with-parent", "--log-level", "warn"]);
+    // Some tests read and search whole segments. A flag takes precedence.
+    command.env("ZMESH_SEGMENT_BYTES", "4MiB");
     start(command.args(["--bind", bind]).args(args))
 }
 
@@ -459,7 +461,12 @@ pub(crate) fn segment(dir: &Path) -> PathBuf {
 /// command.
 #[test]
 fn local_cluster_survives_the_loss_of_its_leader() {
-    let _ports = zmesh_testkit::default_ports();
+    let network = zmesh_testkit::PrivateNetwork::new();
+    let zmesh = |dir: &Path| {
+        let mut command = zmesh(dir);
+        command.envs(network.environment());
+        command
+    };
     let dir = tempfile::tempdir().unwrap();
     let cluster = |args: &[&str]| -> Vec<Value> {
         let run = finish(zmesh(dir.path()).args(["cluster"]).args(args).arg("--json"));

@@ -2,7 +2,7 @@
 
 use std::io::{Read, Write};
 use std::path::Path;
-use std::process::{Child, ChildStdin, Command, Stdio};
+use std::process::{Child, ChildStdin, Stdio};
 use std::sync::mpsc::{self, Receiver};
 
 use super::{COMMAND_TIMEOUT, without_settings};
@@ -25,7 +25,7 @@ impl Terminal {
     pub(crate) fn open(dir: &Path) -> Self {
         // The line editor would wrap and redraw what is typed.
         let shell = format!("PS1='{PROMPT}' bash --norc --noprofile --noediting -i");
-        let mut script = without_settings(Command::new("script"), dir);
+        let mut script = without_settings("script", dir);
         script.args(["-qfc", &shell, "/dev/null"]).env("BINARY", env!("CARGO_BIN_EXE_zmesh"));
         let mut process = script.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         let (keyboard, mut stdout) =

@@ -84,8 +84,8 @@ impl Connection for Rust {
 
 impl Cli {
     fn command(&self, words: &[&str]) -> Command {
-        let mut command = Command::new(zmesh_testkit::binary());
-        command.env_clear().args(words).args(["--connect", &self.0.member]);
+        let mut command = zmesh_testkit::command(zmesh_testkit::binary());
+        command.args(words).args(["--connect", &self.0.member]);
         command.envs(self.0.key_file.iter().map(|file| ("ZMESH_KEY_FILE", file)));
         command
     }
@@ -123,7 +123,7 @@ impl Connection for Cli {
 
 impl Python {
     pub(super) fn connect(entry: &Entry) -> Self {
-        let mut command = Command::new(python().unwrap());
+        let mut command = zmesh_testkit::command(python().unwrap());
         command.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/python/table_client.py"));
         command.arg(&entry.member).args(&entry.key_file);
         Self { entry: entry.clone(), process: BufReader::new(Running::start(command)) }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt, BufReader};
-use tokio::process::{Child, Command};
+use tokio::process::Child;
 use tokio::runtime::Runtime;
 use zmesh::Node;
 use zmesh::keys::{KeyPair, write_key_pair};
@@ -89,7 +89,7 @@ fn removed_member(runtime: &Runtime, clients: &[Client]) -> Vec<Cell> {
     let world = runtime.block_on(World::start());
     let ready = world.members.ready_line(world.follower).to_owned();
     let cells = following(runtime, clients, &Entry { ready, ..world.edge.clone() });
-    let mut remove = Command::new(zmesh_testkit::binary());
+    let mut remove = zmesh_testkit::async_command(zmesh_testkit::binary());
     remove.args(["member", "remove", world.members.id(world.follower)]);
     let removed = runtime.block_on(remove.args(["--connect", &world.edge.member]).output());
     assert!(removed.as_ref().unwrap().status.success(), "{removed:?}");
@@ -215,7 +215,7 @@ fn denied(runtime: &Runtime, clients: &[Client]) -> Vec<Cell> {
 
 impl World {
     async fn start() -> Self {
-        let members = Processes::start_with(3, &PORTS).await;
+        let members = Processes::start_with(3, &[&PORTS[..], &["--log-groups=1"]].concat()).await;
         let node = members.client("test", 0).await;
         Kv::new(&node).with_timeout(DEADLINE).require_level().await.unwrap();
         let leader = members.leader(&node, None).await;
@@ -293,8 +293,8 @@ fn names_cause(causes: &[&str], result: Said<()>) -> Said<()> {
 }
 
 async fn node_without_replica(flags: &[&str]) -> (Child, Entry) {
-    let mut command = Command::new(zmesh_testkit::binary());
-    command.env_clear().args(["serve", "--exit-with-parent", "--id", "edge"]).args(PORTS);
+    let mut command = zmesh_testkit::async_command(zmesh_testkit::binary());
+    command.args(["serve", "--exit-with-parent", "--id", "edge"]).args(PORTS);
     command.args(["--bind", "tcp://127.0.0.1:0"]).args(flags);
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
     let mut child = command.kill_on_drop(true).spawn().unwrap();

@@ -3,7 +3,7 @@
 use std::fmt::Write;
 use std::fs;
 
-use super::{PAGES, Session, compiler, docs};
+use super::{PAGES, PrivateNetwork, Session, compiler, docs};
 
 /// The page, line and code of each `rust,no_run` block.
 fn programs() -> Vec<(&'static str, usize, String)> {
@@ -32,8 +32,8 @@ fn programs_of_the_guide_run_twice_against_one_cluster() {
     let argument = "&*std::env::args().nth(1).unwrap()";
     writeln!(source, "fn main() {{ match {argument} {{ {arms}_ => unreachable!() }} }}").unwrap();
 
-    let _ports = zmesh_testkit::default_ports();
-    let mut session = Session::start();
+    let network = PrivateNetwork::new();
+    let mut session = Session::start(&network);
     fs::write(session.work.path().join("programs.rs"), source).unwrap();
     let setup = format!(
         "{} programs.rs && zmesh cluster start && export ZMESH_CONNECT=tcp://127.0.0.1:7700",

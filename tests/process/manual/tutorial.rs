@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process_group};
 
-use super::{DEADLINE, Session, bash, compiler, docs, is_shown};
+use super::{DEADLINE, PrivateNetwork, Session, bash, compiler, docs, is_shown};
 
 /// Stands in for Cargo, and compiles only the reader's file. `COMPILE` is the command for that.
 const CARGO: &str = r#"#!/usr/bin/env bash
@@ -105,17 +105,22 @@ struct Reader {
 }
 
 impl Reader {
-    fn new(has_real_cargo: bool) -> Self {
+    fn new(network: &PrivateNetwork, has_real_cargo: bool) -> Self {
         let timeout = if has_real_cargo { 20 * DEADLINE } else { DEADLINE };
-        let open =
-            |()| Terminal { session: Session::start(), commands: 0, is_running: false, timeout };
+        let open = |()| Terminal {
+            session: Session::start(network),
+            commands: 0,
+            is_running: false,
+            timeout,
+        };
         let mut terminals = [(); 3].map(open);
         let home = terminals[0].session.work.path().to_owned();
         symlink(env!("CARGO_MANIFEST_DIR"), home.join("zmesh")).unwrap();
         // A test that runs in the background ignores SIGINT, which its children would inherit.
         let mut setup = format!("cd '{}'; trap : INT; unset CARGO_TARGET_DIR; ", home.display());
         if has_real_cargo {
-            setup += r#"cargo() { env --default-signal=INT cargo "$@"; }"#;
+            // The network has no registry, and the build of this test has fetched every crate.
+            setup += r#"cargo() { env --default-signal=INT cargo --offline "$@"; }"#;
         } else {
             let script = home.join("cargo");
             fs::write(&script, CARGO.replace("COMPILE", &compiler::rustc())).unwrap();
@@ -173,8 +178,8 @@ fn follow_tutorial(has_real_cargo: bool) {
     let mut pages: Vec<_> = files.map(|file| file.unwrap().path()).collect();
     pages.sort_by_key(|page| (!page.ends_with("README.md"), page.clone()));
 
-    let _ports = zmesh_testkit::default_ports();
-    let mut reader = Reader::new(has_real_cargo);
+    let network = PrivateNetwork::new();
+    let mut reader = Reader::new(&network, has_real_cargo);
     for page in pages {
         let text = fs::read_to_string(&page).unwrap();
         let mut lines = (1..).zip(text.lines());

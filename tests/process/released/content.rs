@@ -2,7 +2,6 @@
 
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use serde_json::{Value, json};
 use zmesh_testkit::processes::Processes;
@@ -42,12 +41,7 @@ impl Zmesh {
 
     /// Runs a command that must succeed and returns its output.
     pub(crate) fn run(&self, words: &[&str]) -> String {
-        let mut command = Command::new(&self.binary);
-        for (name, _) in std::env::vars_os() {
-            if name.to_string_lossy().starts_with("ZMESH_") {
-                command.env_remove(name);
-            }
-        }
+        let mut command = zmesh_testkit::command(&self.binary);
         command.current_dir(&self.dir).args(["--json"]).args(words);
         for address in &self.addresses {
             command.args(["--connect", address]);

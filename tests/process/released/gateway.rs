@@ -1,8 +1,6 @@
 //! This build's HTTP gateway in front of members of the released build.
 #![cfg(feature = "http")]
 
-use std::path::Path;
-
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use zmesh::gateway::{Gateway, Options};
@@ -13,13 +11,10 @@ use zmesh_testkit::processes::{DEADLINE, Processes};
 use zmesh_testkit::waiting::until;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a released binary: .ci/released"]
 async fn ttl_holds_one_lease_until_the_members_are_replaced_one_by_one() {
-    let Some(released) = std::env::var_os("ZMESH_RELEASED") else {
-        eprintln!("skipped: ZMESH_RELEASED does not name a directory with a released build");
-        return;
-    };
     let mut cluster = Processes::describe(1, &[]);
-    cluster.set_build(0, Some(Path::new(&released).join("zmesh")));
+    cluster.set_build(0, Some(super::upgrade::released().join("zmesh")));
     cluster.spawn(0).await;
     let node = cluster.client("gateway", 0).await;
     let kv = Kv::new(&node).with_timeout(DEADLINE);

@@ -20,18 +20,16 @@ const HIGH_REVISION: u64 = 1 << 40;
 
 /// Returns the directory of the released build: its `zmesh` binary, and `user`, a client of its
 /// library.
-fn released() -> Option<PathBuf> {
-    std::env::var_os("ZMESH_RELEASED").map(PathBuf::from)
+pub(super) fn released() -> PathBuf {
+    std::env::var_os("ZMESH_RELEASED").expect("ZMESH_RELEASED is set").into()
 }
 
 /// The released client tracks its replies and checks at the end that nothing was lost, duplicated
 /// or reordered. Whatever it held before the upgrade, it still holds afterwards.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs a released binary: .ci/released"]
 async fn released_members_are_replaced_one_by_one_under_load() {
-    let Some(released) = released() else {
-        eprintln!("skipped: ZMESH_RELEASED does not name a directory with a released build");
-        return;
-    };
+    let released = released();
     let mut cluster = filled(&released).await;
     let dir = tempfile::tempdir().unwrap();
     let stop = dir.path().join("stop");
@@ -134,7 +132,7 @@ async fn jobs_in_flight(cluster: &Processes) -> u64 {
 
 /// Returns the command for the released client, connected to all members.
 fn program(released: &Path, cluster: &Processes, what: &str) -> Command {
-    let mut command = Command::new(released.join("user"));
+    let mut command = zmesh_testkit::async_command(released.join("user"));
     let addresses = (0..cluster.count()).map(|number| cluster.address(number).to_string());
     command.arg(what).args(addresses).kill_on_drop(true);
     command

@@ -339,11 +339,12 @@ async fn fill(
 }
 
 macro_rules! conformance {
-    ($fixture:ident, $make:expr, $from:ident [$($case:ident),* $(,)?]) => {
+    ($fixture:ident, $make:expr, $from:ident [$($(#[$attribute:meta])* $case:ident),* $(,)?]) => {
         mod $fixture {
             use super::*;
             $(
                 #[tokio::test]
+                $(#[$attribute])*
                 async fn $case() {
                     $from::$case(&$make).await;
                 }
@@ -356,12 +357,12 @@ macro_rules! all_fixtures {
     ($($case:ident),* $(,)?) => {
         conformance!(memory, Memory(Network::new(1)), contract [$($case),*]);
         conformance!(tcp, Tcp("tcp://127.0.0.1:0"), contract [$($case),*]);
-        conformance!(tcp_ipv6, Tcp("tcp://[::1]:0"), contract [$($case),*]);
+        conformance!(tcp_ipv6, Tcp("tcp://[::1]:0"), contract [$(#[ignore = "needs IPv6"] $case),*]);
         conformance!(ipc, Ipc(tempfile::tempdir().unwrap()), contract [$($case),*]);
         conformance!(inproc, Inproc, contract [$($case),*]);
         conformance!(tcp_curve, Curve::<keys::Zmq>(Default::default()), contract [$($case),*]);
         conformance!(native_tcp, NativeTcp("tcp://127.0.0.1:0"), contract [$($case),*]);
-        conformance!(native_tcp_ipv6, NativeTcp("tcp://[::1]:0"), contract [$($case),*]);
+        conformance!(native_tcp_ipv6, NativeTcp("tcp://[::1]:0"), contract [$(#[ignore = "needs IPv6"] $case),*]);
         conformance!(native_curve, Curve::<keys::WithoutTls>(Default::default()), contract [$($case),*]);
         conformance!(native_tls, Curve::<keys::Native>(Default::default()), contract [$($case),*]);
         conformance!(native_ipc, NativeIpc(tempfile::tempdir().unwrap()), contract [$($case),*]);

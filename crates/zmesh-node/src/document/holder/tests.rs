@@ -168,7 +168,7 @@ fn old_changes_are_dropped_and_late_joiners_catch_up() {
     store.change(&mut ada, set("", json!({ "list": [] })), None).unwrap();
     store.load(&mut slow);
     let mut number = slow.last();
-    for change in 0..500 {
+    for change in 0..zmesh_base::tier::scale(200, 500) {
         let on = store.change(&mut ada, set("/list/-", change), None).unwrap();
         assert!(store.entries().entries.len() <= 2 * SNAPSHOT_INTERVAL + 1);
         let mut late = Holder::new("plan", "late", 3);

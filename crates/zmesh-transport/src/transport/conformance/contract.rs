@@ -243,7 +243,7 @@ pub(super) async fn drop_with_unsent_messages_returns_immediately(fixture: &impl
     let start = Instant::now();
     drop(dialer);
     drop(listener);
-    assert!(start.elapsed() < Duration::from_secs(2), "{:?}", start.elapsed());
+    assert!(start.elapsed() < UNPOLLED_TIMEOUT, "{:?}", start.elapsed());
 }
 
 /// Each reply is routed to the dialer that sent the request.

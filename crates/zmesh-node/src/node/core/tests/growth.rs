@@ -37,7 +37,8 @@ fn costs(nodes: usize) -> (usize, usize) {
 
 #[test]
 fn join_costs_each_node_the_same_in_a_larger_mesh_and_idling_grows_linearly() {
-    let ((small_idle, small_join), (large_idle, large_join)) = (costs(10), costs(30));
+    let few = zmesh_base::tier::scale(6, 10);
+    let ((small_idle, small_join), (large_idle, large_join)) = (costs(few), costs(3 * few));
     assert!(large_join < 2 * small_join.max(1_000), "{small_join} and {large_join} bytes");
     assert!(large_idle < 4 * small_idle, "{small_idle} and {large_idle} bytes");
 }

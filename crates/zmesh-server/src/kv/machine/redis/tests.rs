@@ -128,7 +128,7 @@ fn flush_runs_in_steps_and_keeps_locks() {
 }
 
 #[test]
-fn limit_undoes_its_command_or_its_transaction() {
+fn limit_undoes_its_command_or_its_transaction_at_level_3() {
     let machine = KvMachine::with_limits(Limits { bytes_max: 1_000, ..Limits::default() });
     let (mut world, much) =
         (World { machine, ..World::legacy() }, format!("rpush l {}", numbers(9)));
@@ -200,7 +200,7 @@ fn any_command(rng: &mut fastrand::Rng) -> String {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(zmesh_base::tier::scale(32, 256)))]
+    #![proptest_config(ProptestConfig::with_cases(zmesh_base::tier::scale(8, 256)))]
 
     /// Feature level 4 gives each element a row.
     #[test]

@@ -48,7 +48,7 @@ fn rows(world: &Timed, revision: u64, is_reverse: bool) -> Vec<(Bytes, Bytes)> {
 
 #[test]
 fn readers_of_rows_see_the_same_before_and_after_an_upgrade() {
-    for seed in 0..zmesh_base::tier::scale(2, 30) {
+    for seed in zmesh_base::tier::scale(1..2, 0..30) {
         let (mut rng, mut old, mut new) = (Rng::with_seed(seed), released(), released());
         let (mut past, mut followed) = (Vec::new(), BTreeMap::new());
         for round in 0..14 {

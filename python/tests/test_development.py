@@ -1,0 +1,32 @@
+"""A node without addresses uses the development cluster of its directory."""
+
+from __future__ import annotations
+
+import socket
+from pathlib import Path
+
+import pytest
+from conftest import Cluster
+
+import zmesh
+
+
+def test_node_finds_the_cluster_above_its_directory(
+    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "zmesh-cluster").symlink_to(cluster.folder)
+    (tmp_path / "src").mkdir()
+    monkeypatch.chdir(tmp_path / "src")
+    cluster.command("kv", "set", "development", "here")
+    with zmesh.Node() as node:
+        assert node.kv.get("development") is not None
+
+
+def test_server_on_the_port_of_a_stopped_cluster_is_refused(
+    own_cluster: Cluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    own_cluster.run("cluster", "stop", "--dir", str(own_cluster.folder))
+    monkeypatch.setenv("ZMESH_CLUSTER_DIR", str(own_cluster.folder))
+    port = int(own_cluster.addresses[0].rpartition(":")[2])
+    with socket.create_server(("127.0.0.1", port)), pytest.raises(zmesh.Unreachable, match="another process"):
+        zmesh.Node()
