@@ -49,6 +49,8 @@ struct ClusterOf<M> {
     down: Vec<u64>,
     /// The most bytes that one replica sent in one turn.
     turn_bytes_max: usize,
+    /// Whether the members announce the current feature level, as their drivers would.
+    announces_level: bool,
 }
 
 type Cluster = ClusterOf<KvMachine>;
@@ -196,6 +198,7 @@ impl<M: Machine> ClusterOf<M> {
             cut_off: None,
             down: Vec::new(),
             turn_bytes_max: 0,
+            announces_level: true,
         }
     }
 
@@ -207,9 +210,17 @@ impl<M: Machine> ClusterOf<M> {
         loop {
             let mut frames = Vec::new();
             let down = &self.down;
+            let levels = self
+                .nodes
+                .iter()
+                .map(|it| (it.core.raft_id(), zmesh::replica::FEATURE_LEVEL))
+                .collect();
             for node in &mut self.nodes {
                 if down.contains(&node.core.raft_id()) {
                     continue;
+                }
+                if self.announces_level && node.core.may_raise_level() {
+                    node.core.announced(&levels);
                 }
                 node.turn(self.now);
                 let from = node.core.raft_id();

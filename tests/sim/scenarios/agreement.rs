@@ -12,6 +12,7 @@ type Counted = ClusterOf<Sessions<KvMachine>>;
 
 fn elected(voters: u64) -> (Counted, u64) {
     let mut cluster = Counted::of(|| Sessions::new(KvMachine::new()), voters, &changes::options());
+    cluster.announces_level = false;
     cluster.pass(2 * SECOND);
     let leader = cluster.leader();
     (cluster, leader)
