@@ -37,7 +37,9 @@ class DevelopmentCluster:
             return None
         try:
             state = json.loads(file.read_bytes())
-            running = [it["address"] for it in state["nodes"] if _is_running(it.get("process"))]
+            # The processes of a copied directory are the original's.
+            own = state["nodes"] if state.get("inode") in (None, file.parent.stat().st_ino) else []
+            running = [it["address"] for it in own if _is_running(it.get("process"))]
             stopped = [it["address"] for it in state["nodes"] if it["address"] not in running]
             return cls(file.parent, state["cluster"], running, stopped)
         except (AttributeError, KeyError, OSError, TypeError, ValueError) as error:

@@ -5,6 +5,8 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 use zmesh::{Address, NodeId};
@@ -21,6 +23,24 @@ pub(crate) struct ClusterFile {
     /// Name of the mesh.
     pub(crate) cluster: String,
     pub(crate) nodes: Vec<LocalNode>,
+    /// The inode of the directory, which a move keeps and a copy does not.
+    inode: Option<u64>,
+}
+
+impl ClusterFile {
+    pub(crate) fn new(dir: &Path, cluster: String, nodes: Vec<LocalNode>) -> Self {
+        Self { cluster, nodes, inode: dir.metadata().ok().map(|it| it.ino()) }
+    }
+
+    /// Parses the file of `dir`. A copied cluster is stopped: the processes are the original's.
+    pub(crate) fn parse(dir: &Path, text: &[u8]) -> serde_json::Result<Self> {
+        let Self { cluster, nodes, inode } = serde_json::from_slice(text)?;
+        let mut file = Self::new(dir, cluster, nodes);
+        if inode.is_some() && inode != file.inode {
+            file.nodes.iter_mut().for_each(|node| node.process = None);
+        }
+        Ok(file)
+    }
 }
 
 /// One node of the cluster.

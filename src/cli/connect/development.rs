@@ -81,7 +81,7 @@ impl Development {
             let message = format!("cannot read {}: {reason}", path.display());
             Self::Unreadable { exit, message }
         };
-        match fs::read(&path).map(|text| serde_json::from_slice::<ClusterFile>(&text)) {
+        match fs::read(&path).map(|text| ClusterFile::parse(&dir, &text)) {
             Ok(Ok(file)) if file.nodes.is_empty() => unreadable(Exit::Corrupt, "no nodes".into()),
             Ok(Ok(file)) => Self::Selected { dir, file },
             Ok(Err(error)) => unreadable(Exit::Corrupt, error.to_string()),
@@ -117,6 +117,12 @@ impl Development {
             addresses.extend(file.nodes.iter().map(|node| node.address.clone()));
         }
         Some((file.cluster.clone(), addresses))
+    }
+
+    /// The variable that leads a child process to the selected cluster from any directory.
+    pub(crate) fn variable(&self) -> Option<(&'static str, PathBuf)> {
+        let Self::Selected { dir, .. } = self else { return None };
+        Some(("ZMESH_CLUSTER_DIR", std::path::absolute(dir).ok()?))
     }
 
     /// Warns or fails before the command dials.

@@ -81,7 +81,7 @@ fn commands_use_the_cluster_of_their_directory() {
     assert_says(&machine.start("b", "--nodes 1 --cluster shop"), "export ZMESH_CONNECT=");
     machine.run("a", "kv set owner a");
     assert_eq!(machine.run("b", "kv set owner b").stderr, "");
-    let addresses = machine.run("b", "cluster addresses").stdout;
+    let addresses = machine.run("b/src", "cluster addresses").stdout;
     for (dir, settings, owner) in [
         (".", "", "a"),
         ("b/src", "", "b"),
@@ -119,6 +119,34 @@ fn stopped_cluster_is_not_confused_with_the_one_on_its_ports() {
     assert_says(&machine.start("a", ""), "moves to other ports");
     assert_eq!(machine.run("a", "kv get owner").stdout, "a");
     machine.exits(1, "b", "kv get owner");
+}
+
+#[test]
+fn copy_of_a_running_cluster_is_a_cluster_of_its_own() {
+    let machine = Machine::new();
+    machine.start("a", "--nodes 1");
+    machine.run("a", "kv set owner a");
+    let mut copy = zmesh_testkit::command("cp");
+    copy.args(["-a", "a/zmesh-cluster", "b"]).current_dir(machine.home.path());
+    assert_eq!(finish(&mut copy).exit, 0);
+    assert_says(&machine.exits(3, "b", "kv set owner b"), "another development cluster");
+    machine.run("b", "cluster stop");
+    assert_eq!(machine.run("a", "kv get owner").stdout, "a");
+}
+
+#[test]
+fn child_of_a_command_keeps_its_cluster_in_any_directory() {
+    let machine = Machine::new();
+    let _other = machine.occupy(7_702);
+    assert_says(&machine.start("a", "--nodes 1"), "the default ports were in use");
+    machine.run("a", "log append jobs one");
+    for (key, parent) in [("locked", "lock nightly"), ("consumed", "log consume jobs g --count 1")]
+    {
+        let script = format!(r#"cd / && "$0" kv set {key} yes"#);
+        let mut command = machine.command("a", parent);
+        finish(command.args(["--", "sh", "-c", &script]).arg(zmesh_testkit::binary()));
+        assert_eq!(machine.run("a", &format!("kv get {key}")).stdout, "yes");
+    }
 }
 
 /// The manual's recovery ends in this state.

@@ -190,7 +190,11 @@ fn warn_of_addresses(cluster: &LocalCluster) {
 }
 
 fn addresses(args: &DirArgs, context: &Context) -> Result<(), Failure> {
-    let addresses = running_addresses(LocalCluster::open_read_only(&args.dir)?.nodes());
+    // These are for a client, which also finds a cluster above its directory.
+    let found =
+        development::directory().filter(|_| args.dir.as_os_str() == development::DEFAULT_DIR);
+    let cluster = LocalCluster::open_read_only(found.as_ref().unwrap_or(&args.dir))?;
+    let addresses = running_addresses(cluster.nodes());
     if addresses.is_empty() {
         Err(Failure::new(Exit::Refused, "no node is running").next("run: zmesh cluster start"))
     } else if context.out.is_json() {

@@ -119,7 +119,7 @@ impl LocalCluster {
             return Err(LocalError::Exists { dir });
         }
         let nodes = lay_out(&dir, plan, site)?;
-        let state = ClusterFile { cluster: plan.cluster.clone(), nodes };
+        let state = ClusterFile::new(&dir, plan.cluster.clone(), nodes);
         let cluster = Self::new(dir, state, attached, Some(lock))?;
         cluster.save()?;
         Ok(cluster)
@@ -149,7 +149,7 @@ impl LocalCluster {
         let lock = lock(&dir)?;
         let text = fs::read(&path).map_err(|source| LocalError::io("read", &path, source))?;
         let state =
-            serde_json::from_slice(&text).map_err(|source| LocalError::State { path, source })?;
+            ClusterFile::parse(&dir, &text).map_err(|source| LocalError::State { path, source })?;
         Self::new(dir, state, attached, lock)
     }
 

@@ -21,6 +21,7 @@ use zmesh::log::Stored;
 use zmesh::log::groups::{Delivery, Group, GroupError, Job, JobError, Worker};
 
 use super::{Effect, LogFailure, LogSession, print};
+use crate::cli::connect::development::Development;
 use crate::cli::output::Output;
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::process::interrupt;
@@ -100,6 +101,7 @@ async fn consume(args: &Args, session: &LogSession, out: Output) -> Result<(), F
         kv: Kv::new(&session.client.node).with_timeout(within),
         topic: args.topic.clone(),
         command: args.command.clone(),
+        development: args.connect.development.clone(),
         retry_after: args.retry_after.map(|period| period.0),
         out,
         started: AtomicU64::new(0),
@@ -189,6 +191,7 @@ struct RecordHandler {
     kv: Kv,
     topic: String,
     command: Vec<OsString>,
+    development: Development,
     /// `None` stands for the consumer group's backoff.
     retry_after: Option<Duration>,
     out: Output,
@@ -256,6 +259,7 @@ impl RecordHandler {
         let offset = delivery.offset;
         let mut command = Command::new(program);
         command.args(arguments).kill_on_drop(true).stdin(Stdio::piped());
+        command.envs(self.development.variable());
         command.env("ZMESH_TOPIC", &self.topic).env("ZMESH_OFFSET", offset.to_string());
         command.env("ZMESH_DELIVERY", delivery.path());
         command.env("ZMESH_TRIES", delivery.tries.to_string());

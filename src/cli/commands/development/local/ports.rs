@@ -5,7 +5,8 @@
 //! is chosen twice.
 
 use std::fs;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::io::ErrorKind;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -126,7 +127,10 @@ pub(super) fn mesh_ports(
     first: Option<u16>,
     count: u16,
 ) -> Result<Vec<(TcpListener, u16)>, LocalError> {
-    let run: Option<Vec<_>> = (0..count).map(|offset| hold(first?.checked_add(offset)?)).collect();
+    // Clients dial three ports by default, and a cluster on any of them dials the others.
+    let run: Option<Vec<_>> =
+        (0..count.max(3)).map(|offset| hold(first?.checked_add(offset)?)).collect();
+    let run = run.map(|run| run.into_iter().take(count.into()).collect());
     run.map_or_else(|| (0..count).map(|_| free_port()).collect(), Ok)
 }
 
@@ -149,6 +153,12 @@ fn free_port() -> Result<(TcpListener, u16), LocalError> {
 }
 
 fn hold(port: u16) -> Option<(TcpListener, u16)> {
+    // A client that dials `localhost` may try IPv6 first.
+    if TcpListener::bind((Ipv6Addr::LOCALHOST, port))
+        .is_err_and(|it| it.kind() == ErrorKind::AddrInUse)
+    {
+        return None;
+    }
     Some((TcpListener::bind((Ipv4Addr::LOCALHOST, port)).ok()?, port))
 }
 
