@@ -37,9 +37,9 @@ class DevelopmentCluster:
             return None
         try:
             state = json.loads(file.read_bytes())
-            # The processes of a copied directory are the original's.
-            own = state["nodes"] if state.get("inode") in (None, file.parent.stat().st_ino) else []
-            running = [it["address"] for it in own if _is_running(it.get("process"))]
+            running = [
+                it["address"] for it in state["nodes"] if _runs_in(it.get("process"), file.parent / it["id"])
+            ]
             stopped = [it["address"] for it in state["nodes"] if it["address"] not in running]
             return cls(file.parent, state["cluster"], running, stopped)
         except (AttributeError, KeyError, OSError, TypeError, ValueError) as error:
@@ -88,7 +88,7 @@ def _nearest_file() -> Path | None:
     return file
 
 
-def _is_running(process: dict[str, Any] | None) -> bool:
+def _runs_in(process: dict[str, Any] | None, directory: Path) -> bool:
     """Compares the start time too where Linux has recorded it, because PIDs are reused."""
     if process is None:
         return False
@@ -97,6 +97,10 @@ def _is_running(process: dict[str, Any] | None) -> bool:
             os.kill(process["pid"], 0)
             return True
         stat = Path(f"/proc/{process['pid']}/stat").read_text(errors="replace")
+        # The processes of a copied cluster run in the original.
+        found = f"/proc/{process['pid']}/cwd"
+        if os.path.exists(found) and not directory.samefile(found):
+            return False
         boot = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
     except OSError:
         return False

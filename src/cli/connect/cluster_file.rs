@@ -10,6 +10,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 use zmesh::{Address, NodeId};
+use zmesh_base::platform::process::working_directory;
 
 use crate::cli::process::Process;
 
@@ -23,21 +24,17 @@ pub(crate) struct ClusterFile {
     /// Name of the mesh.
     pub(crate) cluster: String,
     pub(crate) nodes: Vec<LocalNode>,
-    /// The inode of the directory, which a move keeps and a copy does not.
-    inode: Option<u64>,
 }
 
 impl ClusterFile {
-    pub(crate) fn new(dir: &Path, cluster: String, nodes: Vec<LocalNode>) -> Self {
-        Self { cluster, nodes, inode: dir.metadata().ok().map(|it| it.ino()) }
-    }
-
-    /// Parses the file of `dir`. A copied cluster is stopped: the processes are the original's.
+    /// Parses the file of `dir`. A copied cluster is stopped: its processes run in the original.
     pub(crate) fn parse(dir: &Path, text: &[u8]) -> serde_json::Result<Self> {
-        let Self { cluster, nodes, inode } = serde_json::from_slice(text)?;
-        let mut file = Self::new(dir, cluster, nodes);
-        if inode.is_some() && inode != file.inode {
-            file.nodes.iter_mut().for_each(|node| node.process = None);
+        let mut file: Self = serde_json::from_slice(text)?;
+        let identity = |dir: &Path| dir.metadata().ok().map(|it| (it.dev(), it.ino()));
+        for node in &mut file.nodes {
+            let own = identity(&dir.join(node.id.as_str()));
+            node.process
+                .take_if(|it| working_directory(it.pid).is_some_and(|it| identity(&it) != own));
         }
         Ok(file)
     }

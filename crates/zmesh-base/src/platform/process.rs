@@ -34,6 +34,12 @@ pub fn has_variable(pid: Pid, name: &str, value: &str) -> bool {
     all.split(|byte| *byte == 0).any(|variable| variable == wanted.as_bytes())
 }
 
+/// The working directory of a process, unless it was deleted. This is known only on Linux, and only
+/// for processes of the same user.
+pub fn working_directory(pid: u32) -> Option<std::path::PathBuf> {
+    std::fs::canonicalize(format!("/proc/{pid}/cwd")).ok()
+}
+
 /// Whether this process was started with `signal` ignored, as `nohup` does for SIGHUP. Installing a
 /// handler would undo that. This is known only on Linux.
 pub fn is_ignored(signal: Signal) -> bool {

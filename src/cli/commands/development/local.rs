@@ -119,7 +119,7 @@ impl LocalCluster {
             return Err(LocalError::Exists { dir });
         }
         let nodes = lay_out(&dir, plan, site)?;
-        let state = ClusterFile::new(&dir, plan.cluster.clone(), nodes);
+        let state = ClusterFile { cluster: plan.cluster.clone(), nodes };
         let cluster = Self::new(dir, state, attached, Some(lock))?;
         cluster.save()?;
         Ok(cluster)
