@@ -28,7 +28,7 @@ class Cluster:
 
     def __init__(self, folder: Path, name: str) -> None:
         self.folder, self.name = folder, name
-        # A new cluster takes the default ports unless one is in use, and concurrent tests would race for them.
+        # A new cluster takes the default ports unless one is in use, and other tests would race for them.
         with contextlib.ExitStack() as stack:
             with contextlib.suppress(OSError):
                 stack.enter_context(socket.create_server(("127.0.0.1", 7700), reuse_port=True))

@@ -408,10 +408,16 @@ real_networks![
 
 // On Linux, interface 1 is the loopback interface.
 #[cfg(target_os = "linux")]
-conformance!(zone, Tcp("tcp://[::1%1]:0"), contract[ready_comes_before_the_first_message]);
+conformance!(
+    zone,
+    Tcp("tcp://[::1%1]:0"),
+    contract[#[ignore = "needs IPv6"]
+    ready_comes_before_the_first_message]
+);
 #[cfg(target_os = "linux")]
 conformance!(
     native_zone,
     NativeTcp("tcp://[::1%1]:0"),
-    contract[ready_comes_before_the_first_message]
+    contract[#[ignore = "needs IPv6"]
+    ready_comes_before_the_first_message]
 );
