@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 import signal
 import subprocess
 import sys
@@ -12,7 +13,7 @@ import time
 from collections.abc import Iterator
 
 import pytest
-from conftest import BINARY, Cluster
+from conftest import BINARY, Cluster, wait_until
 
 import zmesh
 import zmesh.aio
@@ -104,10 +105,10 @@ def test_frozen_peer_fails_only_one_publication(shop: zmesh.Node) -> None:
         zmesh.Node("office", connect=shop.address, timeout=5) as office,
     ):
         try:
-            for name in ["a", "shop"]:
-                office.wait_for(name, timeout=30)
+            wait_until(lambda: sum("_publish" in it.labels for it in office.peers()) == 2)
             orders = shop.subscribe("orders", timeout=30)
             frozen.send_signal(signal.SIGSTOP)
+            os.waitpid(frozen.pid, os.WUNTRACED)  # Its other threads run until the signal is delivered.
             with pytest.raises(zmesh.DeadlineExceeded):
                 office.publish("orders", 0, timeout=0.2)
             assert (office.publish("orders", 1), next(orders).payload) == (1, 1)
