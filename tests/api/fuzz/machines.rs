@@ -60,6 +60,29 @@ fn consumer_group_that_skips_a_huge_gap_is_restored() {
     }
 }
 
+#[test]
+fn endless_overlap_of_a_rotation_survives_a_restore() {
+    let mut twins = Twins::<KvMachine>::default();
+    for amendment in [
+        r#"#0 #28 '{"steps":[],"changes":[{"add_identity":["b",{"role":"client"}]},{"add_token":["b",' public ',{}]}]}'"#,
+        r#"#0 #28 '{"steps":[{"retire":{"name":"b","overlap":18446744073709551615,"joins":false}}],"changes":[]}'"#,
+        r#"#0 #28 '{"steps":[],"changes":[{"enforce":false}]}'"#,
+    ] {
+        let outcome = twins.submit(amendment);
+        assert!(outcome[9..].starts_with(b"\x18{\"Ok\""), "{outcome:?}");
+        twins.restore();
+    }
+}
+
+/// These read a batch that was spooled in parts, and list a deleted pack. They do so only while the
+/// grammar stays the same.
+#[test]
+fn sequences_that_have_failed_pass() {
+    for seed in [1_000_556, 1_004_312] {
+        assert!(run::<KvMachine>(&input(seed)).is_ok(), "the seed {seed} fails");
+    }
+}
+
 fn input(seed: u64) -> Vec<u8> {
     let mut input = vec![0; STEPS * STEP_BYTES];
     fastrand::Rng::with_seed(seed).fill(&mut input);

@@ -13,6 +13,7 @@ use zmesh_base::limit::{PROCESS_KEY_IDLE, PROCESS_KEY_IDLE_MAX};
 use zmesh_transport::__private::SealedKey;
 
 use super::definition::{Definition, JoinToken, POLICY_BYTES_MAX};
+use super::text::TIME_MAX;
 use crate::keys::{InvalidKey, KeyPair, PublicKey, Role};
 
 /// The policy with its ledger.
@@ -178,6 +179,7 @@ pub(super) fn millis(time: SystemTime) -> u64 {
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
+/// A snapshot cannot hold a later time than [`TIME_MAX`], and a restored replica must not differ.
 pub(super) fn time_of(millis: u64) -> SystemTime {
-    UNIX_EPOCH + Duration::from_millis(millis)
+    UNIX_EPOCH + Duration::from_millis(millis).min(TIME_MAX)
 }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Deserializer, Serializer};
 use crate::keys::{PublicKey, Role};
 
 /// The last second of the year 9999, after which RFC 3339 has no notation.
-const TIME_MAX: Duration = Duration::from_secs(253_402_300_799);
+pub(super) const TIME_MAX: Duration = Duration::from_secs(253_402_300_799);
 
 /// Why a part of a policy is malformed.
 #[derive(Clone, Debug, Eq, PartialEq, thiserror::Error)]

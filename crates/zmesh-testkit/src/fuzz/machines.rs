@@ -39,7 +39,7 @@ pub trait Fuzzed: Default + Machine {
     /// Those rows of a message that have succeeded, according to its response.
     fn successes(rows: Vec<Symbol>, response: &Bytes) -> Vec<Symbol>;
 
-    /// Whether a restored replica's answer to a query depends only on the replicated state.
+    /// Whether a replica's answer to a query depends only on the replicated state.
     fn is_replicated(_rows: &[Symbol], _answer: &Bytes) -> bool {
         true
     }
@@ -80,7 +80,8 @@ impl Fuzzed for KvMachine {
 
     fn is_replicated(rows: &[Symbol], answer: &Bytes) -> bool {
         const LOCAL: [&str; 3] = ["CountLimited", "GetUsage", "KillFoundScript"];
-        // A snapshot has no pins, which keep compacted revisions readable.
+        // A snapshot has no pins, which keep compacted revisions readable. A renewal then
+        // pins a later revision, so either replica may have what the other lacks.
         let may_be_pinned = matches!(
             Response::decode(answer),
             Ok(Response::Failed { failure: Failure::Compacted { .. }, .. })
@@ -268,7 +269,8 @@ impl<M: Fuzzed> Twins<M> {
         let answer = polled.unwrap_or_else(|| self.original.query(&query, self));
         let other = self.restored.query(&query, self);
         if is_intact {
-            assert!(other == answer || !M::is_replicated(&rows, &other), "{other:?}, {answer:?}");
+            let is_replicated = [&answer, &other].iter().all(|it| M::is_replicated(&rows, it));
+            assert!(other == answer || !is_replicated, "{other:?}, {answer:?}");
             let successes = M::successes(rows, &answer);
             self.outcomes.extend(successes.into_iter().map(|row| (row, answer.clone())));
         }

@@ -140,8 +140,9 @@ impl Spool {
 
     /// Up to one part of an outcome, from an offset.
     pub(super) fn read(&self, id: u64, owner: u64, offset: u64) -> Bytes {
-        let Some([whole]) = self.owned(id, owner).map(|it| &it.parts[..]) else {
-            return Bytes::new();
+        let whole = match self.owned(id, owner).map(|it| &it.parts[..]).unwrap_or_default() {
+            [whole] => whole.clone(),
+            parts => parts.concat().into(),
         };
         let start = usize::try_from(offset).unwrap_or(usize::MAX).min(whole.len());
         whole.slice(start..whole.len().min(start + PART_BYTES))

@@ -246,7 +246,10 @@ impl<'a> Transactor<'a> {
         for key in self.changed(&seen) {
             let was_there = self.before.get(&key).is_some();
             let now = self.entry(&key, !selection.keys_only);
-            page.matched = page.matched + u64::from(now.is_some()) - u64::from(was_there);
+            // A transaction that names a reserved row sees rows, and their page does not count
+            // that of a pack. Releases wrap if it was deleted, and replicas must not differ.
+            page.matched =
+                page.matched.wrapping_add_signed(i64::from(now.is_some()) - i64::from(was_there));
             if !selection.count_only {
                 page.entries.retain(|entry| entry.key != key);
                 page.entries.extend(now);
