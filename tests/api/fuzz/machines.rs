@@ -74,13 +74,14 @@ fn endless_overlap_of_a_rotation_survives_a_restore() {
     }
 }
 
-/// These read a batch that was spooled in parts, and list a deleted pack. They do so only while the
-/// grammar stays the same.
+/// These read a batch that was spooled in parts, list a deleted pack, and copy a dead letter under
+/// another key. They do so only while the grammar stays the same.
 #[test]
 fn sequences_that_have_failed_pass() {
     for seed in [1_000_556, 1_004_312] {
         assert!(run::<KvMachine>(&input(seed)).is_ok(), "the seed {seed} fails");
     }
+    assert!(run::<LogMachine>(&input(2_002_573)).is_ok());
 }
 
 fn input(seed: u64) -> Vec<u8> {

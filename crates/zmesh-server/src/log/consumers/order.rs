@@ -277,7 +277,9 @@ impl KeyOrder {
             self.unknown.remove(&offset);
             let found = records.binary_search_by_key(&offset, |(offset, _)| *offset);
             let key = found.map_or(NO_KEY, |position| records[position].1);
-            if key != NO_KEY && !self.lanes.contains_key(&key) {
+            // A wrong position may name another key, and no snapshot with two heads can be read.
+            if key != NO_KEY && !self.lanes.contains_key(&key) && !self.heads.contains_key(&offset)
+            {
                 self.change(key, |lane| lane.head = Some(offset));
             }
         }
