@@ -79,7 +79,8 @@ impl Fuzzed for KvMachine {
     }
 
     fn is_replicated(rows: &[Symbol], answer: &Bytes) -> bool {
-        const LOCAL: [&str; 3] = ["CountLimited", "GetUsage", "KillFoundScript"];
+        // Row events may include rows of other streams, depending on the cache that has them.
+        const LOCAL: [&str; 4] = ["CountLimited", "GetRowEvents", "GetUsage", "KillFoundScript"];
         // A snapshot has no pins, which keep compacted revisions readable. A renewal then
         // pins a later revision, so either replica may have what the other lacks.
         let may_be_pinned = matches!(
