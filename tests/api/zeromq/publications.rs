@@ -23,7 +23,7 @@ async fn sub_receives_each_subject_with_its_prefixes_once_and_in_order() {
     let port = Port::start();
     let other = port.neighbor().await;
     let subscriber = port.socket(zmq::SUB);
-    for prefix in ["a.b", "a.b.c.", "a.*", "z"] {
+    for prefix in ["a.b", "a.b.c.", "z"] {
         subscriber.0.set_subscribe(prefix.as_bytes()).unwrap();
     }
     until_subscribed(&other.node, &[">", "a.>", "a.b.c.>"]).await;

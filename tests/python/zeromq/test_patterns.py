@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import random
 import signal
 import threading
 
@@ -104,3 +105,58 @@ def test_javascript_uses_every_pattern(world: World) -> None:
     node.run("worker.py")
     node.until_served(b"math.sum", b"[]")
     assert node.output("patterns.mjs") == "done"
+
+
+def test_subscribers_get_what_a_libzmq_proxy_delivers(world: World, node: Node) -> None:
+    rng, other = random.Random(1), world.node(f"--peer={node.address}")
+    pieces = [b"a", b"b", b".", b" ", b"_", b"*", b">", b"%", b"%2E", b"\0", b"\1", b"\xff", "é".encode()]
+
+    def frame(most: int) -> bytes:
+        return b"".join(rng.choices(pieces, k=rng.randint(0, most)))
+
+    def message() -> list[bytes]:
+        repeats, more = rng.choice([1] * 20 + [130, 3000]), rng.choice([0, 1, 3] * 20 + [5000])
+        return [frame(4) * repeats, *(frame(2) for _ in range(more))]
+
+    messages = [message() for _ in range(400)]
+    prefixes = [[b""], *([frame(2) or b"a." for _ in range(3)] for _ in range(8))]
+
+    def socket(kind: int) -> zmq.Socket[bytes]:
+        world.sockets.append(made := world.context.socket(kind))
+        made.hwm, made.rcvtimeo = 0, 60_000
+        return made
+
+    def deliveries(inlet: str, outlet: str) -> list[list[list[bytes]]]:
+        publisher, subscribers = socket(zmq.PUB), [socket(zmq.SUB) for _ in prefixes]
+        publisher.connect(inlet)
+        for subscriber, wanted in zip(subscribers, prefixes):
+            subscriber.connect(outlet)
+            for prefix in [*wanted, b"~"]:
+                subscriber.subscribe(prefix)
+                # A copy of each prefix proves that it is in effect.
+                until(lambda it=subscriber, prefix=prefix: echoes(publisher, it, prefix))
+        for frames in [[b"~begin"], *messages, [b"~end"]]:
+            publisher.send_multipart(frames)
+        received = [list(iter(it.recv_multipart, [b"~end"])) for it in subscribers]
+        return [it[it.index([b"~begin"]) + 1 :] for it in received]
+
+    def echoes(publisher: zmq.Socket[bytes], subscriber: zmq.Socket[bytes], prefix: bytes) -> bool:
+        publisher.send(prefix)
+        while subscriber.poll(20):
+            if subscriber.recv() == prefix:
+                return True
+        return False
+
+    ends, stop = [socket(zmq.XSUB), socket(zmq.XPUB), socket(zmq.PAIR)], socket(zmq.PAIR)
+    for end, name in zip(ends, ["in", "out", "stop"]):
+        end.bind(f"inproc://{name}")
+    stop.connect("inproc://stop")
+    proxy = threading.Thread(target=zmq.proxy_steerable, args=(ends[0], ends[1], None, ends[2]))
+    proxy.start()
+    try:
+        expected = deliveries("inproc://in", "inproc://out")
+    finally:
+        stop.send(b"TERMINATE")
+        proxy.join()
+    assert expected[0] == messages
+    assert deliveries(node.endpoint, other.endpoint) == expected

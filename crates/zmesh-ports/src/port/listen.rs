@@ -29,8 +29,9 @@ use crate::transport::Address;
 
 /// The listen backlog. If it is full, a client's TCP stack retries only after a second.
 const BACKLOG: i32 = 4_096;
-/// The idle time before TCP keepalive probes start.
-const KEEPALIVE_IDLE: Duration = Duration::from_secs(300);
+/// The idle time before TCP keepalive probes start. Load balancers and firewalls forget an idle
+/// connection after as little as a minute.
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(45);
 /// How long input is discarded before closing, so that the client can read the last response.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The same at shutdown, which idle clients must not delay.

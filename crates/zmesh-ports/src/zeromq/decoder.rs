@@ -16,6 +16,7 @@ use crate::transport::zmtp::{Codec, Item, Metadata, WireError};
 pub(super) const MESSAGE_BYTES_MAX: usize = 16 << 20;
 /// The memory of a frame, apart from its body.
 const FRAME_BYTES: usize = 128;
+pub(super) const FRAMES_MAX: usize = MESSAGE_BYTES_MAX / FRAME_BYTES;
 
 /// The decoding state of one connection.
 #[derive(Debug)]

@@ -37,7 +37,9 @@ pub fn fuzz(data: &[u8]) {
                 let _any = SocketRole::of(&metadata);
             }
             ZmtpInput::Subscription { prefix, .. } => {
-                assert!(pattern(&prefix).is_none_or(|pattern| pattern.0.len() <= prefix.len() + 1));
+                assert!(
+                    pattern(&prefix).is_none_or(|pattern| pattern.0.len() <= 3 * prefix.len() + 1)
+                );
             }
         }
     }

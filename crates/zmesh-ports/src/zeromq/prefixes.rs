@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::protocol::envelope::Subject;
+use super::framing::subject_start;
 
 /// The longest prefix, which may continue into the text after a subject.
-const PREFIX_BYTES_MAX: usize = 512;
+pub(super) const PREFIX_BYTES_MAX: usize = 512;
 /// The memory of a subscription.
 const SUBSCRIPTION_BYTES: usize = 2 << 10;
 
@@ -58,17 +58,14 @@ impl<Id: Copy + Eq> SocketPrefixes<Id> {
 }
 
 /// Returns the narrowest pattern that covers the messages with this prefix, and what their subjects
-/// start with if the pattern does not say so. Returns `None` if no message can have the prefix.
-pub(super) fn pattern(prefix: &[u8]) -> Option<(String, &str)> {
-    let start =
-        prefix.split(|byte| *byte == b' ').next().filter(|_| prefix.len() <= PREFIX_BYTES_MAX)?;
-    let words = start.strip_suffix(b".").unwrap_or(start);
-    if !prefix.is_empty() && (Subject::check(words).is_err() || prefix.starts_with(b"_")) {
-        return None;
-    }
-    let start = std::str::from_utf8(start).ok()?;
+/// start with if the pattern does not say so. Returns `None` if the prefix is too long.
+pub(super) fn pattern(prefix: &[u8]) -> Option<(String, String)> {
+    let start = (prefix.len() <= PREFIX_BYTES_MAX).then(|| subject_start(prefix))?;
     let complete = start.rfind('.').map_or(0, |dot| dot + 1);
-    Some((format!("{}>", &start[..complete]), if complete < start.len() { start } else { "" }))
+    Some((
+        format!("{}>", &start[..complete]),
+        if complete < start.len() { start } else { String::new() },
+    ))
 }
 
 #[cfg(test)]
@@ -82,9 +79,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_subject_is_delivered_once_exactly_if_it_has_a_prefix(
-            changes in prop::collection::vec(("[ab.*]{0,4}", prop::bool::weighted(0.7)), 0..30),
-            subject in "[ab]{1,2}(\\.[ab]{1,2}){0,2}",
+        fn a_message_is_delivered_once_exactly_if_it_has_a_prefix(
+            changes in prop::collection::vec(("[a._ é]{0,3}", prop::bool::weighted(0.7)), 0..30),
+            topic in "[a._ é]{0,6}",
         ) {
             let (mut prefixes, mut model) = (SocketPrefixes::new(), BTreeSet::new());
             let mut mesh = BTreeMap::new();
@@ -96,14 +93,15 @@ mod tests {
                 }
                 let is_new = !prefixes.contains(prefix.as_bytes());
                 if let Some((pattern, start)) = pattern(prefix.as_bytes()).filter(|_| is_new) {
-                    mesh.insert(number, (Pattern::new(&pattern).unwrap(), start.to_owned()));
+                    mesh.insert(number, (Pattern::new(&pattern).unwrap(), start));
                     prefixes.insert(prefix.as_bytes(), number);
                 }
                 model.insert(prefix);
             }
+            let subject = crate::zeromq::framing::subject_of(topic.as_bytes());
             let copies = mesh.iter().filter(|(_, it)| it.0.matches(&subject) && subject.starts_with(&it.1));
-            let delivered = copies.filter(|(id, _)| prefixes.wants(subject.as_bytes(), **id));
-            let is_wanted = model.iter().any(|prefix| subject.starts_with(prefix));
+            let delivered = copies.filter(|(id, _)| prefixes.wants(topic.as_bytes(), **id));
+            let is_wanted = model.iter().any(|prefix| topic.starts_with(prefix));
             prop_assert_eq!(delivered.count(), usize::from(is_wanted));
             prop_assert_eq!(mesh.len(), prefixes.prefixes.len());
         }

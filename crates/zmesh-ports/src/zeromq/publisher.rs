@@ -40,10 +40,7 @@ pub(super) async fn serve(
 }
 
 async fn publish(shared: &Shared, frames: &[Bytes]) -> Result<usize, Problem> {
-    let FramedMessage { subject, payload, shape } = framing::join(frames)?;
-    let mut publish = shared.node.publish_raw(subject, payload);
-    if let Some(shape) = shape {
-        publish = publish.header(framing::HEADER, shape);
-    }
-    Ok(publish.await?)
+    let FramedMessage { subject, payload, headers } = framing::join(frames);
+    let publish = shared.node.publish_raw(&subject, payload);
+    Ok(headers.into_iter().fold(publish, |it, (name, value)| it.header(name, value)).await?)
 }

@@ -16,7 +16,7 @@ use zmesh_node::__private::{add_unconfirmed, with_prefix};
 use super::decoder::ZmtpInput;
 use super::framing;
 use super::peer::{BATCH_BYTES, ZmqPeer};
-use super::prefixes::{SocketPrefixes, pattern};
+use super::prefixes::{PREFIX_BYTES_MAX, SocketPrefixes, pattern};
 use super::request::quoted;
 use super::shared::{Shared, outcome};
 use crate::access::{Rights, Verb};
@@ -105,7 +105,10 @@ impl ZmqSubscriber<'_> {
             return Ok(());
         }
         let (pattern, start) = pattern(prefix).ok_or_else(|| {
-            Problem::invalid(format!("no subject starts with {}", quoted(prefix)))
+            Problem::invalid(format!(
+                "the prefix {} has more than {PREFIX_BYTES_MAX} bytes",
+                quoted(prefix)
+            ))
         })?;
         // The subscription stays, because the socket would not repeat it once a rule allows it.
         if !self.rights.overlaps(Verb::Subscribe, &pattern)
@@ -115,7 +118,7 @@ impl ZmqSubscriber<'_> {
             self.shared.warn(peer, "a subscription of a ZeroMQ socket gets nothing", &problem);
         }
         self.charge.set(peer.caller, Priority::Subscription, self.prefixes.memory(1))?;
-        let id = self.add(&pattern, start).await;
+        let id = self.add(&pattern, &start).await;
         let id = id.map_err(|error| Problem::new(error.code(), Effect::None, error.to_string()))?;
         self.prefixes.insert(prefix, id);
         Ok(())
