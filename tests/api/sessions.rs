@@ -120,8 +120,10 @@ async fn waiting_query_is_answered_when_its_condition_holds_or_at_its_deadline()
         })
         .collect();
     client.command(increment()).await.unwrap();
-    let short = client.clone().timeout(Duration::from_millis(500));
-    let (_, early) = short.wait(two.clone()).await.unwrap();
+    // A remote replica has 100 ms for such an answer, which a busy machine can exceed.
+    let local = cluster.service(0, NAME);
+    local.wait(Bytes::copy_from_slice(&1_u64.to_le_bytes()), DEADLINE).await.unwrap();
+    let early = local.wait(two.clone(), Duration::from_millis(500)).await.unwrap();
     assert_eq!(number(&early.response), 1, "answered at the deadline");
     assert!(waiting.iter().all(|waiting| !waiting.is_finished()));
     client.command(increment()).await.unwrap();
