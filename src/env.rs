@@ -6,7 +6,7 @@
 //! | concern | variables, after `ZMESH_` |
 //! |---|---|
 //! | identity | `ID`, `CLUSTER`, `ZONE`, `LABELS` |
-//! | addresses | `BIND`, `ADVERTISE`, `PEERS`, `CONNECT`, `UPLINKS` |
+//! | addresses | `LISTEN`, `BIND`, `ADVERTISE`, `PEERS`, `CONNECT`, `UPLINKS` |
 //! | security | `JOIN_TOKEN`, `JOIN_TOKEN_FILE`, `KEY_FILE`, `ALLOW_LIST`, `INSECURE` |
 //! | timing | `PRESET`, `PING_INTERVAL`, `HEALTH_CHECK_INTERVAL`, `GHOST_TIMEOUT`, `HANDSHAKE_TIMEOUT`, `REQUEST_TIMEOUT`, `BUSY_POLL` |
 //! | limits | `PAYLOAD_MAX`, `MEMORY_MAX` |
@@ -73,6 +73,7 @@ pub fn builder_from(
     let labels = env.list::<Label>("ZMESH_LABELS")?;
     builder = set(builder, labels, |builder, label| builder.label(label.name, label.value));
 
+    builder = set(builder, env.get("ZMESH_LISTEN", boolean)?, Builder::listen);
     builder = set(builder, env.get("ZMESH_BIND", str::parse::<Address>)?, Builder::bind);
     builder = set(builder, env.get("ZMESH_ADVERTISE", str::parse::<Address>)?, Builder::advertise);
     builder = set(builder, env.list::<Address>("ZMESH_UPLINKS")?, Builder::uplink);
@@ -143,7 +144,9 @@ impl Variables<'_> {
         let pair = pair.map_err(|error| InvalidVariable::new("ZMESH_KEY_FILE", error))?;
         let listed = listed(named.as_deref(), &file)?;
         // Without a list, a node that only dials trusts the addresses that it learns from its peers.
-        if listed.is_none() && self.get("ZMESH_BIND", str::parse::<String>)?.is_none() {
+        let listens = self.get("ZMESH_LISTEN", boolean)? == Some(true)
+            || self.get("ZMESH_BIND", str::parse::<String>)?.is_some();
+        if listed.is_none() && !listens {
             return Ok(builder.keys(pair));
         }
         let mut allowed = listed.unwrap_or_default();

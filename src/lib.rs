@@ -121,8 +121,9 @@ pub use zmesh_node::document;
 pub use zmesh_node::node::{
     Any, BoxedOutcome, Builder, Call, Counters, Direction, Event, Events, FarView, HandlerError,
     HandlerId, IntoAddress, InvalidLabels, InvalidMessage, Keep, Lagged, Middleware, Next, Node,
-    NodeStatus, On, Outcome, Peer, PeerView, RegisterError, Request, RequestAll, RequestError,
-    Response, Source, StartError, TickError, TickWait, Undecoded, Unlinked, WaitError, route,
+    NodeStatus, On, Outcome, Peer, PeerView, RegisterError, RelayReason, Request, RequestAll,
+    RequestError, Response, Source, StartError, TickError, TickWait, Undecoded, Unlinked,
+    WaitError, route,
 };
 pub use zmesh_node::{access, call, join, publish, replica, site, status};
 #[cfg(feature = "http")]

@@ -501,7 +501,7 @@ async fn system_messages_beyond_their_limits_are_dropped() {
 
 /// Input 32: ten thousand requests for large replies, none of which is read.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn requester_that_does_not_read_loses_only_its_own_replies() {
+async fn requester_that_does_not_read_holds_back_only_its_own_requests() {
     if rerun_in_own_process() {
         return;
     }
@@ -526,8 +526,8 @@ async fn requester_that_does_not_read_loses_only_its_own_replies() {
     .await
     .expect("all requests are received");
     target.assert_healthy("ten thousand unread replies").await;
-    // A few thousand replies fit into the socket buffers; the rest are dropped.
-    assert!(target.node.status().counters.replies_dropped_full > 1_000);
+    // A few thousand replies fit into the socket buffers; the other handlers do not start.
+    assert!(target.node.status().counters.handlers_busy > 1_000);
     let waiting = target.node.peers().iter().map(|peer| peer.queued).max();
     // Heartbeats have 64 places of their own. One is sent while received data awaits processing.
     assert!(waiting <= Some(100 + 64), "{waiting:?}");

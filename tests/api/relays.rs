@@ -1,4 +1,4 @@
-//! Nodes that only dial, and reach each other through those that listen.
+//! Nodes that reach each other through relays, on real sockets. `tests/sim/routes` has all guarantees.
 #![cfg(feature = "testing")]
 
 use tokio::time::timeout;
@@ -7,7 +7,8 @@ use zmesh::host::Host;
 use zmesh::keys::{AllowList, KeyPair, Role};
 use zmesh::replica::ReplicaSettings;
 use zmesh::route::Filter;
-use zmesh::{Builder, ErrorCode, HandlerError, Node, Peer};
+use zmesh::transport::Kind;
+use zmesh::{Builder, ErrorCode, HandlerError, Node, Peer, RelayReason};
 use zmesh_testkit::waiting::{DEADLINE, until};
 
 fn listening(name: &str) -> Builder {
@@ -61,21 +62,77 @@ async fn subscriber_that_stops_costs_its_publishers_nothing() {
     }
 }
 
-#[tokio::test]
-async fn calls_go_on_through_another_relay() {
-    let first = listening("first").start().unwrap();
-    let second = dialing(listening("second"), &first).await;
-    let server = dialing(Node::builder("server"), &first).await;
-    let caller = dialing(Node::builder("caller"), &first).await;
-    server.serve("who", who).unwrap();
-    let call = async || caller.call::<_, String>("who", &()).await.ok();
-    assert_eq!(until("an answer", call).await, "caller as nobody");
-    for node in [&server, &caller] {
-        until("both links", async || (node.peers().len() == 2).then_some(())).await;
+#[tokio::test(flavor = "multi_thread")]
+async fn large_replies_outlast_their_relay() {
+    for kind in
+        [Kind::Native, Kind::Libzmq].into_iter().take(1 + usize::from(cfg!(feature = "libzmq")))
+    {
+        let first = listening("first").transport_kind(kind).start().unwrap();
+        let second = dialing(listening("second").transport_kind(kind), &first).await;
+        let node =
+            |name| dialing(Node::builder(name).transport_kind(kind).queue(100, 1 << 20), &first);
+        let (server, caller) = (node("server").await, node("caller").await);
+        let large =
+            async |_: Peer, digit: u8| Ok::<_, HandlerError>(digit.to_string().repeat(200_000));
+        server.serve("large", large).unwrap();
+        for node in [&server, &caller] {
+            until("both links", async || (node.peers().len() == 2).then_some(())).await;
+        }
+        reaches(&caller, &server).await;
+        let request = async |number: u8| {
+            let reply: String = caller.request("server", "large", &(number % 10)).await.unwrap();
+            assert!(reply == (number % 10).to_string().repeat(200_000));
+            if number == 0 {
+                let route = caller.reachable().pop().unwrap();
+                assert_eq!(route.reason, RelayReason::NotListening);
+                if route.via == *first.id() { &first } else { &second }.stop().await;
+            }
+        };
+        futures_util::future::join_all((0..60).map(request)).await;
     }
-    let is_first = caller.reachable()[0].via == *first.id();
-    if is_first { &first } else { &second }.stop().await;
-    until("an answer through the other", call).await;
+}
+
+#[tokio::test]
+async fn service_that_listens_is_relayed_only_while_it_is_not_dialed() {
+    let relay = listening("relay").start().unwrap();
+    let server = dialing(Node::builder("server").listen(true), &relay).await;
+    let caller = dialing(Node::builder("caller").gossip(false), &relay).await;
+    reaches(&caller, &server).await;
+    assert_eq!(caller.reachable()[0].reason, RelayReason::NotConnected);
+    caller.connect(server.address().unwrap().clone()).unwrap();
+    until("the link", async || caller.peer("server")).await;
+    assert_eq!(caller.reachable(), []);
+}
+
+/// Each client reaches one of two relays, and only the first relay accepts the guest.
+#[tokio::test]
+async fn identity_crosses_two_relays_if_both_accept_it() {
+    let keys = |number: u8| KeyPair::from_secret(&[number; 32]).unwrap();
+    let list = |count| {
+        let lines =
+            (1..).zip(["n1 peer", "n2 peer", "shop client", "mailer client", "guest client"]);
+        let lines = lines.take(count).map(|(key, it)| format!("{it} {}\n", keys(key).public()));
+        String::from_iter(lines).parse::<AllowList>().unwrap()
+    };
+    let first = listening("n1").keys(keys(1)).allow(list(5)).start().unwrap();
+    let second = dialing(listening("n2").keys(keys(2)).allow(list(4)), &first).await;
+    until("the link", async || first.peer("n2")).await;
+    let client =
+        |name, key, relay| dialing(Node::builder(name).keys(keys(key)).gossip(false), relay);
+    let (shop, guest) = (client("shop-7", 3, &first).await, client("shop-8", 5, &first).await);
+    let mailer = client("mailer-7", 4, &second).await;
+    mailer.serve("who", who).unwrap();
+    reaches(&shop, &mailer).await;
+    reaches(&guest, &mailer).await;
+    assert_eq!(shop.request::<_, String>("mailer-7", "who", &()).await.unwrap(), "shop-7 as shop");
+    let denied = guest.request::<_, String>("mailer-7", "who", &()).await.unwrap_err();
+    assert_eq!(denied.code(), ErrorCode::Refused, "{denied}");
+
+    // Nobody learns the address of a client.
+    let unlisted = dialing(listening("mailer-8").keys(keys(4)).allow(list(4)), &first).await;
+    let caller = dialing(Node::builder("shop-9").keys(keys(3)), &first).await;
+    reaches(&caller, &unlisted).await;
+    reaches(&unlisted, &caller).await;
 }
 
 #[tokio::test]

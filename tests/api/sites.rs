@@ -153,8 +153,9 @@ async fn errors_are_the_same_across_hops_as_within_a_site() {
     }
     assert_eq!(tokio::time::timeout(DEADLINE, received.recv()).await, Ok(Some(Duration::ZERO)));
 
-    // The hub stops while the handler is running.
-    let request = tokio::spawn(till.request::<_, ()>("api", "slow", &()).into_future());
+    // The hub stops while the handler is running, and no other route appears within the ghost timeout.
+    let request =
+        tokio::spawn(till.request::<_, ()>("api", "slow", &()).timeout(DEADLINE).into_future());
     received.recv().await.unwrap();
     hub.stop().await;
     let lost = request.await.unwrap().unwrap_err();

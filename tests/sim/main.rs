@@ -1,5 +1,5 @@
 //! Deterministic simulations in virtual time: of replicas, of complete clusters with their clients,
-//! and of shared documents; and scripted Raft scenarios.
+//! of routes and of shared documents; and scripted Raft scenarios.
 
 #![expect(clippy::unwrap_used, reason = "`allow-unwrap-in-tests` does not cover helper functions")]
 
@@ -9,4 +9,5 @@ mod distant_client;
 mod document;
 mod leaders;
 mod replicas;
+mod routes;
 mod scenarios;

@@ -6,11 +6,11 @@ use zmesh_protocol::access::ledger::StoredPolicy;
 pub use zmesh_replica::__private::{DiskShortage, pinned_bytes_max};
 
 use crate::access::{self, Access, Change};
-pub use crate::join::replacements::{follow_replacements, replacement};
+pub use crate::join::replacements::{follow_replacements, member_to_dial};
 use crate::log::groups::Job;
 pub use crate::mirror::MirrorRequest;
 use crate::node::Builder;
-use crate::publish::{PatternId, Subscribe, SubscribeError, Subscription};
+use crate::publish::{PatternId, Publish, Subscribe, SubscribeError, Subscription};
 pub use crate::redis_clients::RedisClientsRequest;
 pub use crate::replica::caller::{has_caller_left, until_caller_gives_up};
 #[cfg(feature = "replica")]
@@ -159,4 +159,14 @@ pub async fn confirm(
 /// The options of a server that may only listen, and never reply. Its equals are preferred.
 pub fn listening(options: crate::call::OfferOptions) -> crate::call::OfferOptions {
     options.listening()
+}
+
+/// Whether any peer has joined.
+pub fn has_peers(node: &crate::node::Node) -> bool {
+    node.has_peers()
+}
+
+/// Publishes through a peer while some subscriber can only be reached that way.
+pub fn via_legacy_relay(publish: Publish) -> Publish {
+    publish.via_legacy_relay()
 }

@@ -36,8 +36,8 @@ use zmesh_base::watch;
 
 pub(crate) use self::builder::SiteSettings;
 pub use self::builder::{Builder, IntoAddress};
+pub(crate) use self::core::DRAINING_LABEL;
 pub(crate) use self::core::for_other_sites;
-pub(crate) use self::core::{DRAINING_LABEL, HOPS_MAX};
 pub use self::error::{
     HandlerError, InvalidLabels, InvalidMessage, RequestError, StartError, TickError, WaitError,
 };
@@ -52,11 +52,12 @@ pub(crate) use self::handler::{HandlerFn, decode as decode_request, encode as en
 pub(crate) use self::handler::{context, journal, served};
 pub(crate) use self::hooks::{distance, stalls};
 pub(crate) use self::lifecycle::pending_count::Counted;
-pub use self::peers::{FarView, PeerView};
+pub use self::peers::{FarView, PeerView, RelayReason};
 pub(crate) use self::peers::{
-    HUB_POLICY_LABEL, IDENTITY_LABEL, POLICY_LABEL, POLICY_WORD, PUBLISH_LABEL, RELAYED_LABEL,
-    RELAYS_LABEL, Remote, RequiredLabel, SUBSCRIBES_LABEL, UPLINK_LABEL, VISITOR_LABEL,
-    follows_relays,
+    HOPS_MAX, HUB_POLICY_LABEL, IDENTITY_LABEL, LEADS_LABEL, LEGACY_LABEL, LISTENS_LABEL,
+    POLICY_LABEL, POLICY_WORD, PUBLISH_LABEL, REFUSES_LABEL, RELAYED_LABEL, RELAYS_LABEL, Remote,
+    RequiredLabel, SUBSCRIBES_LABEL, UNLINKED_LABEL, UPLINK_LABEL, VISITOR_LABEL, follows_relays,
+    has_tunnels,
 };
 pub(crate) use self::permissions::{Behalf, OwnRights, Principal};
 pub use self::send::any_peer::Any;
@@ -341,6 +342,11 @@ impl Node {
         self.handle.shared.with(|core, _| {
             core.peers().views(|route| core.queues().peek(route).map_or(0, SendQueue::queued))
         })
+    }
+
+    /// Whether any peer has joined.
+    pub(crate) fn has_peers(&self) -> bool {
+        self.handle.shared.read(|core| core.peers().linked().next().is_some())
     }
 
     /// Returns the entry of [`peers`](Self::peers) for one node.

@@ -50,6 +50,7 @@ mod error;
 mod inbox;
 pub(crate) mod index;
 mod kept;
+mod legacy;
 mod message;
 mod publisher;
 mod screening;

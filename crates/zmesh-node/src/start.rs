@@ -15,6 +15,7 @@ impl Builder {
     pub fn start(self) -> Result<Node, StartError> {
         let transport = self.kind();
         let mut builder = self.transport_kind(transport);
+        builder.choose_address();
         let token = builder.apply_token()?;
         let sites = std::mem::take(&mut builder.sites);
         let hubs = site::hubs(&builder, &sites)?;

@@ -123,7 +123,7 @@ pub struct Overview {
     /// The node's links to other sites.
     #[serde(flatten)]
     pub sites: Sites,
-    /// The nodes of other sites that it reaches without a direct link, in the order of their names.
+    /// The nodes that it reaches without a direct link, in the order of their names.
     #[serde(default)]
     pub remote: Vec<RemoteNode>,
     /// The node's totals of published, received and lost messages.
@@ -171,7 +171,7 @@ pub struct FailingTask {
     pub error: Option<String>,
 }
 
-/// A node of another site that is reached through a peer.
+/// A node that is reached through a relay or a hub.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
 #[non_exhaustive]
 pub struct RemoteNode {
@@ -187,6 +187,16 @@ pub struct RemoteNode {
     pub labels: Labels,
     /// The number of requests in flight to the node.
     pub in_flight: usize,
+    /// Why there is no direct link. Earlier releases do not say.
+    #[serde(default)]
+    pub reason: Option<crate::node::RelayReason>,
+}
+
+impl RemoteNode {
+    /// Whether the node is behind a hub, and not behind a relay of this site.
+    pub fn is_in_other_site(&self) -> bool {
+        !self.labels.contains_key(crate::node::IDENTITY_LABEL)
+    }
 }
 
 /// How much of its capacity the store uses. See [`Usage`].

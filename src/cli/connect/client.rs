@@ -12,10 +12,10 @@ use zmesh::route::{Candidate, Filter};
 use zmesh::status::{AskError, Overview, Status};
 use zmesh::transport::Kind;
 use zmesh::{
-    Address, Builder, Clock, Direction, Effect, ErrorCode, Event, Events, Node, NodeId,
-    RequestError, StartError, Time, status,
+    Address, Builder, Clock, Direction, Effect, ErrorCode, Event, Events, FarView, Node, NodeId,
+    RelayReason, RequestError, StartError, Time, status,
 };
-use zmesh_node::__private::{follow_replacements, replacement};
+use zmesh_node::__private::{follow_replacements, member_to_dial};
 
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::{ClientAccess, Connect};
@@ -24,8 +24,10 @@ use crate::cli::{ClientAccess, Connect};
 const COMMAND_PREFIX: &str = "cli-";
 /// Label of a short-lived node that is not announced to other sites.
 pub(crate) const VISITOR_LABEL: &str = "_site.visitor";
+/// Label of a node that has subscriptions.
+const SUBSCRIBES_LABEL: &str = "_publish.subscribes";
 /// How long it may take to learn the route to a node that only dials. Earlier releases have none.
-const RELAYED_WITHIN: Duration = Duration::from_secs(1);
+pub(crate) const RELAYED_WITHIN: Duration = Duration::from_secs(1);
 /// Maximum time to wait for the nodes that the first node knows, some of which may be unreachable.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Discovery stops when no node has joined for `SETTLE_PAUSE_MIN`, or for `SETTLE_PAUSE_FACTOR`
@@ -157,10 +159,30 @@ impl Client {
         drop(tokio::time::timeout(half, settled).await);
     }
 
+    /// Makes this command known to the nodes that subscribe, and returns whether it has reached all
+    /// those of the first node in time.
+    pub(crate) async fn reach_subscribers(&self) -> bool {
+        self.node.set_system_label(VISITOR_LABEL, None);
+        let within = (self.time_left() / 4).min(2 * RELAYED_WITHIN);
+        let Ok(overview) = status::overview(&self.node, &self.peer, within).await else {
+            return false;
+        };
+        let linked = overview.status.peers.into_iter().map(|it| (it.node, it.labels));
+        let all = linked.chain(overview.remote.into_iter().map(|it| (it.node, it.labels)));
+        let wanted = all.filter(|(_, labels)| labels.contains_key(SUBSCRIBES_LABEL));
+        let wanted: BTreeSet<NodeId> = wanted.map(|(node, _)| node).collect();
+        let count = wanted.len();
+        let subscribes = Filter::predicate(move |it| {
+            wanted.contains(it.node) && it.labels.contains_key(SUBSCRIBES_LABEL)
+        });
+        self.node.wait_for_peers(&subscribes, count, within).await.is_ok()
+    }
+
     /// Builds the error for a node that was not found in time, listing the nodes that did join.
     fn absent(&self, what: &str) -> Failure {
         let joined = self.node.peers().into_iter().map(|peer| peer.node.to_string());
-        let joined: Vec<_> = joined.collect();
+        let relayed = self.node.reachable().into_iter().map(|it| it.node.to_string());
+        let joined: Vec<_> = joined.chain(relayed).collect();
         let message = format!("{what}; joined within {:?}: {}", self.timeout, joined.join(", "));
         Failure::new(Exit::Unreachable, message)
             .next("see `zmesh peers` for names and labels, or increase --timeout")
@@ -277,7 +299,7 @@ async fn first_peer(
         let Some(reason) = reason else { continue };
         let is_replaced = match connect.access.token.as_ref().filter(|_| reason != KEY_NOT_ALLOWED)
         {
-            Some(token) => replacement(token, &address).await.is_some(),
+            Some(token) => member_to_dial(token, &address, &reason).await.is_some(),
             None => false,
         };
         if !is_replaced {
@@ -382,7 +404,16 @@ pub(crate) fn is_command(name: &str) -> bool {
 pub(crate) async fn joins(node: &Node, id: &NodeId, within: Duration) -> bool {
     let wanted = id.clone();
     let filter = Filter::predicate(move |candidate| *candidate.node == wanted);
-    node.wait_for_peers(&filter, 1, within).await.is_ok()
+    let responds = async {
+        node.wait_for_peers(&filter, 1, within).await.ok()?;
+        // A node that does not answer a dial may hang, which its relays notice much later.
+        let is_doubtful = |it: &FarView| it.node == *id && it.reason == RelayReason::NotConnected;
+        if node.reachable().iter().any(is_doubtful) {
+            status::overview(node, id, within).await.ok()?;
+        }
+        Some(())
+    };
+    tokio::time::timeout(within, responds).await.ok().flatten().is_some()
 }
 
 /// Requests the status of several nodes concurrently. Nodes that do not respond are omitted.

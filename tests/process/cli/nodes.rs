@@ -218,7 +218,7 @@ fn status_and_peers_describe_the_node() {
 
     // The command itself is a peer but is not listed.
     let peers = served.run(&["peers"]);
-    assert_eq!(peers, done(" NODE  ADDRESS  DIRECTION  QUEUED  IN FLIGHT  LABELS\n"));
+    assert_eq!(peers, done(" NODE  ADDRESS  DIRECTION  ROUTE  QUEUED  IN FLIGHT  LABELS\n"));
 }
 
 /// An isolated node reports which links are missing and why, both as text and as JSON.
@@ -228,7 +228,7 @@ fn missing_links_are_listed_with_their_cause() {
     let served = Served::start(&["--peer", "ipc://nobody,ipc://socket"]);
     let table = "\n NODE  NOT LINKED TO  CAUSE\n \
                  a     ipc://nobody   nothing is listening (connection refused)\n";
-    let peers = format!(" NODE  ADDRESS  DIRECTION  QUEUED  IN FLIGHT  LABELS\n{table}");
+    let peers = format!(" NODE  ADDRESS  DIRECTION  ROUTE  QUEUED  IN FLIGHT  LABELS\n{table}");
     assert_eq!(served.run(&["peers"]), done(&peers));
     let status = served.run(&["status"]).stdout;
     assert!(status.ends_with(table), "{status}");

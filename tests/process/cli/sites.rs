@@ -51,7 +51,12 @@ fn nodes_of_other_sites_are_found_and_listed() {
     assert_eq!(column(&statuses, "node"), everyone);
     assert_eq!(column(&statuses, "gateways"), json!([1, 0, 0]));
     assert_eq!(column(&statuses, "uplink")[1]["hub"], "a");
-    hub.run(&["publish", "news"]);
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let address = format!("ipc://{}/socket", hub.dir.path().display());
+        let node = zmesh::Node::builder("press").connect(address).gossip(false).start().unwrap();
+        let publish = async || node.publish("news", &()).via("a").await.ok();
+        zmesh_testkit::waiting::until("the hub publishes", publish).await;
+    });
     let status = hub.run(&["status"]).stdout;
     assert!(status.contains("a reaches in other sites: gateway, till\n"), "{status}");
     assert!(status.contains("a pub/sub: published 1,"), "{status}");

@@ -246,6 +246,13 @@ impl Directory {
         self.nodes.values().filter_map(|known| known.awaited).max().filter(|until| *until > now)
     }
 
+    /// Whether some node is slow to answer the first request for its list.
+    pub(super) fn is_incomplete(&self) -> bool {
+        self.nodes
+            .values()
+            .any(|known| known.awaited.is_some() && known.asking.is_first_in_flight())
+    }
+
     pub(super) fn is_served(&self, query: Query<'_>) -> bool {
         self.candidates(query).any(|(rank, _)| !rank.is_denied)
     }

@@ -151,6 +151,13 @@ impl Service {
         let policy = awaits_policy.then(|| now + FIRST_LISTS_WAIT);
         match state.directory.awaits_until(now).max(node.linking_until()).max(policy) {
             Some(until) => FoundServer::Later(until),
+            // That nobody serves the subject is not known yet.
+            None if chosen.is_none()
+                && query.tried.is_empty()
+                && state.directory.is_incomplete() =>
+            {
+                FoundServer::Later(now + EXCHANGE_TIMEOUT)
+            }
             None => chosen.map_or(FoundServer::Nobody, FoundServer::Server),
         }
     }

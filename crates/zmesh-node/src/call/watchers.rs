@@ -125,6 +125,11 @@ impl Exchange {
         }
     }
 
+    /// Whether a request is in flight, and none has failed before it.
+    pub(super) fn is_first_in_flight(&self) -> bool {
+        self.is_in_flight && self.retry_at == Time::ZERO
+    }
+
     /// Ends the delay after a failure.
     pub(super) fn retry_now(&mut self) {
         self.retry_at = Time::ZERO;

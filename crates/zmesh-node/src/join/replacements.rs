@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 use zmesh_protocol::join::{Contact, Token};
-use zmesh_transport::__private::look_up;
+use zmesh_transport::__private::{OTHER_KEY, look_up};
 
 use super::linked_members;
 use crate::link::dialer::DialerEvent;
@@ -19,9 +19,15 @@ use crate::transport::Address;
 const SEARCH_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The member at `address`, if it has another key than the address names.
-pub async fn replacement(token: &Token, address: &Address) -> Option<Contact> {
+pub(super) async fn replacement(token: &Token, address: &Address) -> Option<Contact> {
+    member_to_dial(token, address, "").await
+}
+
+/// The member to dial at `address` after its link has closed for this reason. Behind a load balancer
+/// that can be the same one again, since each connection may reach another.
+pub async fn member_to_dial(token: &Token, address: &Address, reason: &str) -> Option<Contact> {
     let (node, key) = look_up(address, token.cluster_key()?).await?;
-    (address.key() != Some(key))
+    (address.key() != Some(key) || reason == OTHER_KEY)
         .then(|| Contact { node, address: address.clone().with_key(Some(key)) })
 }
 
@@ -34,6 +40,12 @@ pub fn follow_replacements(node: &Node, token: &Token, seeds: Vec<Address>) {
 
 async fn follow(node: Node, token: Token, mut seeds: Vec<Address>, mut events: Events) {
     let (mut lookups, mut pending) = (JoinSet::new(), vec![false; seeds.len()]);
+    // An address that was given without a key is looked up immediately.
+    for (at, seed) in seeds.iter().enumerate().filter(|(_, it)| it.key() == token.cluster_key()) {
+        let (token, seed) = (token.clone(), seed.clone());
+        lookups.spawn(async move { (at, replacement(&token, &seed).await) });
+        pending[at] = true;
+    }
     loop {
         let refused = tokio::select! {
             biased;
@@ -44,17 +56,18 @@ async fn follow(node: Node, token: Token, mut seeds: Vec<Address>, mut events: E
                 }
                 continue;
             }
-            address = next_refusal(&mut events) => Some(address),
+            refusal = next_refusal(&mut events) => Some(refusal),
             () = tokio::time::sleep(SEARCH_INTERVAL) => None,
         };
         let is_suspect = |seed: &Address| match &refused {
-            Some(refused) => refused == seed,
+            Some((refused, _)) => refused == seed,
             None => linked_members(&node).is_empty(),
         };
         for (at, seed) in seeds.iter().enumerate().filter(|(_, seed)| is_suspect(seed)) {
             if !std::mem::replace(&mut pending[at], true) {
                 let (token, seed) = (token.clone(), seed.clone());
-                lookups.spawn(async move { (at, replacement(&token, &seed).await) });
+                let reason = refused.clone().map(|(_, reason)| reason).unwrap_or_default();
+                lookups.spawn(async move { (at, member_to_dial(&token, &seed, &reason).await) });
             }
         }
     }
@@ -70,11 +83,11 @@ fn replace(node: &Node, seed: &mut Address, member: Contact) {
     }
 }
 
-async fn next_refusal(events: &mut Events) -> Address {
+async fn next_refusal(events: &mut Events) -> (Address, String) {
     loop {
         match events.next().await {
-            Ok(Some(Event::Client { address, event: DialerEvent::Closed { .. } })) => {
-                return address;
+            Ok(Some(Event::Client { address, event: DialerEvent::Closed { reason } })) => {
+                return (address, reason);
             }
             Ok(None) => std::future::pending().await,
             Ok(Some(_)) | Err(_) => {}

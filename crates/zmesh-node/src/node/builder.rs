@@ -28,6 +28,7 @@ use crate::transport::libzmq::ZmqTransport;
 use crate::transport::native::NativeTransport;
 use crate::transport::{self, Address, InvalidAddress, Transport};
 
+mod listen;
 mod token;
 
 /// The upper bound of the payload limit: one message must fit into memory, and its length into 4
@@ -98,6 +99,7 @@ pub struct Builder {
     cluster: String,
     bind: Option<Result<Address, InvalidAddress>>,
     advertise: Option<Result<Address, InvalidAddress>>,
+    listens: bool,
     seeds: Vec<Result<Address, InvalidAddress>>,
     labels: Labels,
     heartbeat: Heartbeat,
@@ -130,6 +132,7 @@ impl Builder {
             cluster: "zmesh".to_owned(),
             bind: None,
             advertise: None,
+            listens: false,
             seeds: Vec::new(),
             labels: Labels::new(),
             heartbeat: Heartbeat::default(),
@@ -185,7 +188,7 @@ impl Builder {
     ///
     /// All nodes can be given the same list: each skips its own address, even under an alias.
     ///
-    /// A node that only dials, without [`bind`](Self::bind), is linked to the nodes that listen. It
+    /// A node that only dials is linked to the nodes that [listen](Self::listen). It
     /// reaches others like itself through one of those, which costs a further hop.
     /// [`Node::unlinked`] reports which addresses have no link, and why.
     pub fn connect(mut self, address: impl IntoAddress) -> Self {
@@ -382,7 +385,7 @@ impl Builder {
         };
         let allowed = self.allowed.clone().unwrap_or_default();
         transport.allow(Arc::new(allowed));
-        let address = self.listen(transport.as_mut())?;
+        let address = self.bind_listener(transport.as_mut())?;
         let mut identity = Identity::new(&self.cluster, node.clone(), incarnation);
         identity.address.clone_from(&address);
         identity.labels = std::mem::take(&mut self.labels);
@@ -528,7 +531,10 @@ impl Builder {
         self.transport_kind.unwrap_or_else(|| transport::Kind::for_addresses(addresses))
     }
 
-    fn listen(&mut self, transport: &mut dyn Transport) -> Result<Option<Address>, StartError> {
+    fn bind_listener(
+        &mut self,
+        transport: &mut dyn Transport,
+    ) -> Result<Option<Address>, StartError> {
         let Some(bind) = self.bind.take() else { return Ok(None) };
         let bound = transport.bind(&bind?)?;
         let advertised = match self.advertise.take().transpose()? {
@@ -560,6 +566,9 @@ impl Builder {
         self.queue = memory.fit(self.queue);
         let mut core = Core::new(clock.now(), self.settings(Arc::new(identity)), self.trust(), rng);
         core.charge_replies_to(memory.limited().cloned());
+        if self.listens {
+            core.hide_service();
+        }
         self.await_admission(clock.now(), &mut core);
         core
     }

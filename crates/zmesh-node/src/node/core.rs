@@ -10,18 +10,20 @@
 mod admission;
 mod authorization;
 mod digests;
-mod forward_wire;
-mod forwarding;
 mod incoming;
+mod legacy;
 mod loopback;
 mod message;
 mod names;
 mod outgoing;
 mod outside;
 mod recipients;
+mod refusal;
 mod relaying;
+mod routes;
 mod senders;
 mod state;
+mod tunnels;
 mod unlinked;
 mod wiring;
 
@@ -32,7 +34,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use zmesh_protocol::access::{Denied, Policy};
 
-pub(crate) use self::forward_wire::HOPS_MAX;
 pub(crate) use self::message::{
     CALL_SUBJECT, CANCEL_SUBJECT, FLOW_CONTROL_PREFIX, Inbound, Message, Reply, ReplyTo,
 };
@@ -50,6 +51,8 @@ use self::state::name_conflicts::NameConflicts;
 use self::state::outputs::OutputQueue;
 use self::state::principals::Principals;
 use self::state::requests::RequestTable;
+use self::state::unreached::Unreached;
+use self::tunnels::{Tunnels, tunnel_of};
 use super::error::{HandlerError, RequestError};
 use super::event::{Event, Source};
 use super::peers::Peers;
@@ -109,6 +112,8 @@ pub(crate) enum Output<T> {
     Resolve(T, Result<Reply, RequestError>),
     /// Check again whatever outlasts a message, under this policy and the current allow-list.
     RightsChanged(Arc<Policy>),
+    /// Cancel the requests that have arrived in a tunnel that is closed now.
+    TunnelClosed,
 }
 
 /// The maximum size of a system payload. System messages wrap application payloads, and need a
@@ -130,8 +135,10 @@ pub(crate) struct Core<T> {
     discovery: Discovery,
     gossip: Gossip,
     name_conflicts: NameConflicts,
+    unreached: Unreached,
     // Who is linked, and what is under way.
     links: Links,
+    tunnels: Tunnels,
     peers: Peers,
     requests: RequestTable<T>,
     outputs: OutputQueue<T>,
@@ -168,6 +175,8 @@ impl<T> Core<T> {
             gossip: Gossip::new(settings.gossip),
             name_conflicts: NameConflicts::new(settings.heartbeat.ghost_timeout),
             links: Links::new(identity.incarnation, settings.queue),
+            unreached: Unreached::default(),
+            tunnels: Tunnels::default(),
             peers: Peers::default(),
             requests: RequestTable::new(identity.node.clone(), settings.in_flight_max, rng.u32(..)),
             outputs: OutputQueue::new(),
@@ -244,6 +253,7 @@ impl<T> Core<T> {
         for request in self.requests.drain(&mut self.peers) {
             self.resolve(request.caller, Err(RequestError::Stopped));
         }
+        self.close_tunnels(now);
         let links: Vec<LinkId> = self.dialers.iter().map(|(link, _)| link).collect();
         for &link in &links {
             self.dialer_input(now, link, dialer::Input::Stop);
@@ -298,6 +308,8 @@ impl<T> Core<T> {
             self.drain_discovery(now);
         }
         self.compare_lists(now);
+        self.check_unreached(now);
+        self.check_tunnels(now);
     }
 
     /// When [`handle_timeout`](Self::handle_timeout) is next due.
@@ -307,7 +319,8 @@ impl<T> Core<T> {
         }
         let presence = earliest(self.listener.poll_timeout(), self.dialers.poll_timeout());
         let gossip = earliest(self.discovery.poll_timeout(), self.gossip.poll_timeout());
-        earliest(earliest(presence, gossip), self.requests.next_deadline())
+        let routes = earliest(self.unreached.poll_timeout(), self.tunnels.poll_timeout());
+        earliest(earliest(presence, gossip), earliest(routes, self.requests.next_deadline()))
     }
 
     /// Takes all effects by swapping in an empty queue, which avoids copying the large values.
@@ -322,8 +335,14 @@ impl<T> Core<T> {
     }
 
     /// The next frame for the transport. The caller reports the result with [`sent`](Self::sent).
-    pub(crate) fn poll_send(&mut self) -> Option<Outbound> {
-        self.links.next_frame()
+    pub(crate) fn poll_send(&mut self, now: Time) -> Option<Outbound> {
+        loop {
+            let outbound = self.links.next_frame(now)?;
+            match tunnel_of(outbound.route) {
+                Some(id) => self.carry(now, id, outbound),
+                None => return Some(outbound),
+            }
+        }
     }
 
     /// Records the result of sending a frame from [`poll_send`](Self::poll_send).
@@ -338,9 +357,10 @@ impl<T> Core<T> {
 
     /// Takes all queued frames as if the transport had accepted them.
     pub(crate) fn take_unsent(&mut self, now: Time) -> Vec<(Route, Bytes)> {
+        self.close_tunnels(now);
         self.links.all_writable();
         let mut frames = Vec::new();
-        while let Some(outbound) = self.poll_send() {
+        while let Some(outbound) = self.poll_send(now) {
             frames.push((outbound.route, outbound.frame.clone()));
             self.sent(now, outbound, Ok(()));
         }
@@ -349,7 +369,7 @@ impl<T> Core<T> {
 
     /// The number of application messages that the transport has not accepted yet.
     pub(crate) fn unsent_messages(&self) -> usize {
-        self.links.queues().application_messages()
+        self.links.queues().application_messages() + self.links.held().len()
     }
 
     /// Whether the shell has work to do immediately, apart from timers.
@@ -359,7 +379,7 @@ impl<T> Core<T> {
 
     /// Whether all queued messages were passed to the transport.
     pub(crate) fn is_drained(&self) -> bool {
-        self.links.is_drained()
+        self.links.is_drained() && self.tunnels.is_drained()
     }
 
     /// The maximum size of an application or system payload.

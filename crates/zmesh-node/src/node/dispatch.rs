@@ -6,6 +6,7 @@
 //! a [lane] and not in the driver.
 
 mod addressed;
+mod backpressure;
 mod dropped_ticks;
 mod handoff;
 mod job;
@@ -49,6 +50,9 @@ use crate::time::Time;
 const WATCH_INTERVAL: Duration = Duration::from_millis(250);
 /// Time between two warnings about the queue of one peer.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+
+/// A larger reply does not wait for the end of the turn, so that it can hold back the next request.
+const BATCHED_BYTES_MAX: usize = 16 << 10;
 
 /// A message that waits for its handler. The order of the fields is their drop order.
 struct QueuedJob {
@@ -327,6 +331,11 @@ impl Dispatcher {
     /// Starts the handler of a message that holds a slot in its queue.
     #[inline(always)]
     fn start(&mut self, order: Order, queue: &Arc<HandlerQueue<QueuedJob>>, job: HandlerJob) {
+        if backpressure::must_wait(&self.shared, &job) {
+            let message = QueuedJob::new(&self.shared, &self.payloads, job);
+            backpressure::pause(&self.shared, queue, message);
+            return queue.leave();
+        }
         let bytes = job.held_bytes();
         let (reply_to, is_system) = (job.reply_to, job.is_system());
         let subject = (order.queue == SHARED_QUEUE).then(|| job.call.peer.subject.clone());
@@ -335,10 +344,14 @@ impl Dispatcher {
         match future.poll(&self.shared, &mut Context::from_waker(Waker::noop())) {
             Poll::Ready((outcome, ended)) => {
                 self.ended = ended;
+                let is_large = outcome.as_ref().is_ok_and(|it| it.1.len() > BATCHED_BYTES_MAX);
                 if reply_to.request != RequestId::NONE || outcome.is_err() {
                     self.outcomes.push((reply_to, outcome));
                 }
                 queue.leave();
+                if is_large {
+                    Arc::clone(&self.shared).with(|core, now| self.answer(core, now));
+                }
             }
             Poll::Pending => {
                 if let Some(subject) = subject {
@@ -522,10 +535,10 @@ async fn complete(
     waiting
 }
 
-/// Starts the first message, from `first` on, that is neither expired nor cancelled.
+/// Starts the first message, from `first` on, that is not expired, cancelled or held back.
 fn start_next(
     shared: &Arc<Shared>,
-    queue: &HandlerQueue<QueuedJob>,
+    queue: &Arc<HandlerQueue<QueuedJob>>,
     first: QueuedJob,
 ) -> Option<StartedHandler> {
     let mut next = Some(first);
@@ -534,12 +547,15 @@ fn start_next(
         let expired = job.deadline.is_some_and(|deadline| deadline <= shared.clock.now());
         let cancelled = reply_to.request != RequestId::NONE
             && shared.unfinished.is_cancelled(reply_to.route, reply_to.request);
-        if !expired && !cancelled {
+        if expired || cancelled {
+            let outcome = expire(shared);
+            if !cancelled {
+                finish(shared, reply_to, outcome);
+            }
+        } else if backpressure::must_wait(shared, &job) {
+            backpressure::pause(shared, queue, QueuedJob { job, held, hold });
+        } else {
             return Some(StartedHandler { future: job.start(shared, None), reply_to, held, hold });
-        }
-        let outcome = expire(shared);
-        if !cancelled {
-            finish(shared, reply_to, outcome);
         }
         next = queue.pop();
     }

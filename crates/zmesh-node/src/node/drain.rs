@@ -23,7 +23,8 @@ const TRANSIT_GRACE: Duration = Duration::from_millis(50);
 /// How long a drain waits for the application to release its locks. A lock may be held for the life
 /// of the program, even by the caller of the drain, so this cannot be the whole limit.
 const GUARD_GRACE: Duration = Duration::from_secs(2);
-/// How long a stop waits for dropped locks and consumers to be released.
+/// How long a stop waits for dropped locks and consumers to be released, and for relayed messages to
+/// be acknowledged.
 const RELEASE_LIMIT: Duration = Duration::from_millis(800);
 
 impl Node {
@@ -127,8 +128,12 @@ impl Node {
     pub async fn stop(&self) {
         let stops = StopOnDrop(&self.handle.shared);
         let releases = self.handle.shared.lifecycle.tally(Item::Release);
-        if releases.count() > 0 {
-            let _late = tokio::time::timeout(RELEASE_LIMIT, releases.idle()).await;
+        let shared = &self.handle.shared;
+        if releases.count() > 0 || shared.read(Core::has_unsettled_tunnels) {
+            shared.with(Core::hurry_tunnels);
+            let settled = shared.until(|core, _| (!core.has_unsettled_tunnels()).then_some(()));
+            let both = async { tokio::join!(releases.idle(), settled) };
+            let _late = tokio::time::timeout(RELEASE_LIMIT, both).await;
         }
         drop(stops);
         let mut finished = self.handle.finished.clone();

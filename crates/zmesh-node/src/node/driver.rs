@@ -125,6 +125,9 @@ impl Driver {
         }
         busy |= !self.outputs.is_empty();
         self.perform();
+        if busy {
+            self.shared.moved();
+        }
         busy | self.flush()
     }
 
@@ -197,21 +200,26 @@ impl Driver {
                     self.dispatcher.policy = policy;
                     self.shared.rights_changed.send_replace(());
                 }
+                Output::TunnelClosed => self.cancel_unanswerable(),
             }
         }
         if is_any {
             let is_any_left = !self.outputs.is_empty();
             self.undelivered = is_any_left.then(|| self.shared.unfinished.hold_undelivered());
             self.dispatcher.hand_off();
-            self.shared.moved();
         }
+    }
+
+    /// Cancels the requests whose link has ended.
+    fn cancel_unanswerable(&self) {
+        let reaches = |route| self.shared.with(|core, _| core.reaches(route));
+        self.shared.unfinished.left(reaches);
+        self.shared.moved();
     }
 
     fn publish(&self, event: Event) {
         if let Event::PeerLeft { .. } | Event::Stopped = event {
-            let reaches = |route| self.shared.with(|core, _| core.reaches(route));
-            self.shared.unfinished.left(reaches);
-            self.shared.moved();
+            self.cancel_unanswerable();
         }
         // Having no subscriber is not an error.
         drop(self.shared.events.send(event));
@@ -227,12 +235,13 @@ impl Driver {
         self.dispatcher.answer(&mut state.core, now);
         let (mut sent, mut bytes) = (0, 0);
         while sent < SENDS_PER_TURN {
-            let Some(outbound) = state.core.poll_send() else { break };
+            let Some(outbound) = state.core.poll_send(now) else { break };
             let result = self.transport.send(outbound.route, &outbound.frame);
             sent += outbound.messages().max(1);
             bytes += outbound.frame.len();
             state.core.sent(now, outbound, result);
         }
+        self.shared.note_held_replies(&state.core);
         drop(state);
         if sent > 0 {
             self.transit.add(now, sent, bytes);
@@ -415,7 +424,8 @@ impl Drop for Driver {
                 | Output::AnswerLookups(..)
                 | Output::Deliver(_)
                 | Output::Dial { .. }
-                | Output::HangUp(_) => {}
+                | Output::HangUp(_)
+                | Output::TunnelClosed => {}
             }
         }
         self.close_blocking(unsent);

@@ -2,7 +2,7 @@
 //!
 //! Routing relies only on this table: a node is routable exactly while it is in the table. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::event::Direction;
@@ -21,8 +21,21 @@ pub(super) const CALLS_WORD: &str = "calls";
 pub(crate) const POLICY_WORD: &str = "policy";
 /// The word in the value of [`PUBLISH_LABEL`] that says that the node follows relays if it only dials.
 const RELAYS_WORD: &str = "relays";
+/// The word in the value of [`PUBLISH_LABEL`] that says that the node supports tunnels.
+const TUNNELS_WORD: &str = "tunnels";
+/// The label of a node that misses links in its site. It names the neighbours that should relay.
+pub(crate) const UNLINKED_LABEL: &str = "_publish.unlinked";
+/// The label that a relay adds to the route to a node that listens: `1` if its address is gossiped.
+pub(crate) const LISTENS_LABEL: &str = "_site.listens";
 /// The label of a node that offers routes between those that only dial.
 pub(crate) const RELAYS_LABEL: &str = "_site.relays";
+/// The label of a node whose routes all its neighbours follow: it links its site to others, or relays
+/// for a node that misses links.
+pub(crate) const LEADS_LABEL: &str = "_site.leads";
+/// The label of a relay with a subscriber to which it can offer no route.
+pub(crate) const LEGACY_LABEL: &str = "_site.legacy";
+/// The label of a node whose allow-list has refused a route within its site.
+pub(crate) const REFUSES_LABEL: &str = "_publish.refuses";
 /// The label of a node that follows relays although it listens. Keys of any role may announce it.
 pub(crate) const RELAYED_LABEL: &str = "_publish.relayed";
 /// The label that a relay adds to such a route: the identity that it has verified, if any.
@@ -40,20 +53,33 @@ pub(crate) const VISITOR_LABEL: &str = "_site.visitor";
 /// subscriptions when it joins.
 pub(crate) const SUBSCRIBES_LABEL: &str = "_publish.subscribes";
 
+/// Maximum number of relays on a route.
+pub(crate) const HOPS_MAX: u8 = 8;
+
 /// The value of [`PUBLISH_LABEL`].
 pub(super) fn publish_label(incarnation: Incarnation) -> String {
-    format!("{incarnation} {CALLS_WORD} {POLICY_WORD} {RELAYS_WORD}")
+    format!("{incarnation} {CALLS_WORD} {POLICY_WORD} {RELAYS_WORD} {TUNNELS_WORD}")
 }
 
 /// Whether the node with these labels follows relays if it only dials.
 pub(crate) fn follows_relays(labels: &Labels) -> bool {
-    labels.get(PUBLISH_LABEL).is_some_and(|value| value.split(' ').any(|it| it == RELAYS_WORD))
+    has_word(labels, RELAYS_WORD)
+}
+
+pub(crate) fn has_tunnels(labels: &Labels) -> bool {
+    has_word(labels, TUNNELS_WORD)
+}
+
+fn has_word(labels: &Labels, word: &str) -> bool {
+    labels.get(PUBLISH_LABEL).is_some_and(|value| value.split(' ').any(|it| it == word))
 }
 
 #[derive(Debug)]
 struct PeerEntry {
     upstream: Option<(LinkId, Incarnation)>,
     downstream: Option<(RoutingId, Incarnation)>,
+    /// Whether messages stay on the downstream link, although there is an upstream one.
+    keeps_downstream: bool,
     address: Option<Address>,
     labels: Labels,
     /// The incarnation that announced the labels.
@@ -70,6 +96,8 @@ pub(crate) struct Remote {
     pub(crate) incarnation: Incarnation,
     /// The number of relays, including `via`.
     pub(crate) hops: u8,
+    /// The relays of each route that can carry a tunnel, best first.
+    pub(crate) paths: Vec<Vec<NodeId>>,
     pub(crate) labels: Labels,
 }
 
@@ -111,6 +139,46 @@ pub struct FarView {
     pub labels: Labels,
     /// The number of our requests in flight to the node.
     pub in_flight: usize,
+    /// Why there is no direct link.
+    pub reason: RelayReason,
+}
+
+/// Why messages to a node are relayed.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, serde::Deserialize, serde::Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum RelayReason {
+    /// The node is in another site.
+    OtherSite,
+    /// The node does not [listen](super::Builder::listen), and has not dialed this one.
+    NotListening,
+    /// The node listens, but its identity is not discoverable, so nobody learns its address.
+    NotDiscoverable,
+    /// The node listens, but no connection to its address has come up.
+    #[serde(other)]
+    NotConnected,
+}
+
+impl RelayReason {
+    fn of(labels: &Labels) -> Self {
+        match labels.get(LISTENS_LABEL).map(String::as_str) {
+            _ if !labels.contains_key(IDENTITY_LABEL) => Self::OtherSite,
+            None => Self::NotListening,
+            Some("0") => Self::NotDiscoverable,
+            Some(_) => Self::NotConnected,
+        }
+    }
+}
+
+impl std::fmt::Display for RelayReason {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::OtherSite => "it is in another site",
+            Self::NotListening => "it does not listen",
+            Self::NotDiscoverable => "its identity is not discoverable",
+            Self::NotConnected => "its address cannot be dialed",
+        })
+    }
 }
 
 /// All routable nodes, linked or remote.
@@ -119,8 +187,8 @@ pub(crate) struct Peers {
     peers: BTreeMap<NodeId, PeerEntry>,
     /// The number of nodes with an indirect route, including those that also have a link.
     remote: usize,
-    /// Whether a relay has sent its routes.
-    has_relayed_routes: bool,
+    /// The neighbours that have sent their routes.
+    routes_from: BTreeSet<NodeId>,
     revision: u64,
 }
 
@@ -154,6 +222,7 @@ impl Peers {
     pub(crate) fn joined(&mut self, route: Route, info: PeerInfo) {
         let peer = self.peers.entry(info.node).or_insert_with(|| PeerEntry::new(info.incarnation));
         self.revision += 1;
+        peer.keeps_downstream = false;
         match route {
             Route::Downstream(routing_id) => {
                 peer.downstream = Some((routing_id, info.incarnation));
@@ -162,6 +231,14 @@ impl Peers {
         }
         peer.address = info.address.or_else(|| peer.address.take());
         (peer.labels, peer.labels_of) = (info.labels, info.incarnation);
+    }
+
+    /// Keeps the messages to a node on the link that it has dialed, after a second link has joined.
+    /// Otherwise they could overtake those in flight.
+    pub(crate) fn keep_downstream(&mut self, node: &NodeId) {
+        if let Some(peer) = self.peers.get_mut(node) {
+            peer.keeps_downstream = peer.upstream.map(|it| it.1) == peer.downstream.map(|it| it.1);
+        }
     }
 
     /// Removes a link that has left, and returns the peer's incarnation on that link.
@@ -176,6 +253,7 @@ impl Peers {
                 peer.upstream.take_if(|(known, _)| *known == link).map(|l| l.1)
             }
         };
+        peer.keeps_downstream &= peer.downstream.is_some();
         match (peer.is_linked(), &peer.remote) {
             (true, _) => {}
             (false, None) => drop(self.peers.remove(node)),
@@ -245,7 +323,18 @@ impl Peers {
             return Some((node, route, incarnation));
         }
         let remote = peer.remote.as_ref()?;
-        Some((node, self.peers.get(&remote.via)?.route()?, remote.incarnation))
+        let mut relays = [&remote.via].into_iter().chain(remote.paths.iter().map(|path| &path[0]));
+        Some((node, relays.find_map(|via| self.peers.get(via)?.route())?, remote.incarnation))
+    }
+
+    /// See [`Remote::paths`].
+    pub(crate) fn paths(&self, node: &NodeId) -> &[Vec<NodeId>] {
+        self.peers.get(node).and_then(|peer| peer.remote.as_ref()).map_or(&[], |it| &it.paths)
+    }
+
+    /// The id of a routable node.
+    pub(crate) fn id(&self, node: &str) -> Option<&NodeId> {
+        Some(self.peers.get_key_value(node)?.0)
     }
 
     /// Like [`route`](Self::route), unless new messages avoid the link.
@@ -291,17 +380,16 @@ impl Peers {
     /// The identity of a node of this site that is reached through a relay, as its label has it.
     pub(crate) fn relayed_identity(&self, node: &NodeId) -> Option<&str> {
         let peer = self.peers.get(node).filter(|peer| !peer.is_linked())?;
-        let remote = peer.remote.as_ref().filter(|remote| remote.hops == 1)?;
-        remote.labels.get(IDENTITY_LABEL).map(String::as_str)
+        peer.remote.as_ref()?.labels.get(IDENTITY_LABEL).map(String::as_str)
     }
 
-    pub(crate) fn has_relayed_routes(&self) -> bool {
-        self.has_relayed_routes
+    pub(crate) fn has_routes_from(&self, neighbour: &NodeId) -> bool {
+        self.routes_from.contains(neighbour)
     }
 
-    pub(crate) fn set_relayed_routes(&mut self, are_known: bool) {
-        self.revision += u64::from(self.has_relayed_routes != are_known);
-        self.has_relayed_routes = are_known;
+    pub(crate) fn set_routes_from(&mut self, neighbours: BTreeSet<NodeId>) {
+        self.revision += u64::from(self.routes_from != neighbours);
+        self.routes_from = neighbours;
     }
 
     /// Whether any node has an indirect route.
@@ -320,6 +408,7 @@ impl Peers {
                 via: remote.via.clone(),
                 hops: remote.hops,
                 labels: remote.labels.clone(),
+                reason: RelayReason::of(&remote.labels),
                 in_flight: peer.in_flight,
             })
         })
@@ -364,19 +453,6 @@ impl Peers {
     pub(crate) fn route(&self, node: &str) -> Option<(&NodeId, Route)> {
         let (node, peer) = self.peers.get_key_value(node)?;
         Some((node, peer.route()?))
-    }
-
-    /// The incarnation that has joined on exactly this route.
-    pub(crate) fn incarnation(&self, node: &NodeId, route: Route) -> Option<Incarnation> {
-        let peer = self.peers.get(node)?;
-        match route {
-            Route::Downstream(id) => {
-                peer.downstream.filter(|(known, _)| *known == id).map(|(_, inc)| inc)
-            }
-            Route::Upstream(link) => {
-                peer.upstream.filter(|(known, _)| *known == link).map(|(_, inc)| inc)
-            }
-        }
     }
 
     /// Nodes that match, linked or not, in the order of their ids.
@@ -453,6 +529,7 @@ impl PeerEntry {
         Self {
             upstream: None,
             downstream: None,
+            keeps_downstream: false,
             address: None,
             labels: Labels::new(),
             labels_of,
@@ -466,7 +543,8 @@ impl PeerEntry {
     }
 
     fn route(&self) -> Option<Route> {
-        let upstream = self.upstream.map(|(link, _)| Route::Upstream(link));
+        let upstream =
+            self.upstream.filter(|_| !self.keeps_downstream).map(|(link, _)| Route::Upstream(link));
         upstream.or_else(|| self.downstream.map(|(id, _)| Route::Downstream(id)))
     }
 

@@ -51,11 +51,11 @@ impl Principal {
         self.0.as_ref().map_or(0, |it| Arc::as_ptr(it).addr())
     }
 
-    /// The sender of a message from `identity`, which is `None` for a trusted node without a name.
-    pub(super) fn new(origin: MessageOrigin, identity: Option<Identity>, policy: &Policy) -> Self {
+    /// The sender of a message from `identities`, which is empty for a trusted node without a name.
+    pub(super) fn new(origin: MessageOrigin, identities: Vec<Identity>, policy: &Policy) -> Self {
         let (mut role, mut all) = (Role::Peer, Vec::new());
-        if let Some(identity) = identity {
-            role = identity.role();
+        for identity in identities {
+            role = role.min(identity.role());
             // An administrator could do anything that it says that somebody else asked for.
             all.extend((origin.behalf.is_none() || !identity.is_admin()).then_some(identity));
         }
@@ -130,6 +130,10 @@ impl Behalf {
 
     pub(super) fn first(&self) -> Option<&Identity> {
         self.0.identities.first()
+    }
+
+    pub(super) fn all(&self) -> &[Identity] {
+        &self.0.identities
     }
 
     pub(super) fn as_str(&self) -> &str {

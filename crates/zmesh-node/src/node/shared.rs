@@ -76,6 +76,8 @@ pub(crate) struct Shared {
     pub(crate) handler_errors: AtomicU64,
     /// The node is draining: it finishes its requests and accepts no new ones.
     pub(crate) refuses: AtomicBool,
+    /// A copy of [`Core::holds_replies`], which spares each request a lock.
+    pub(super) holds_replies: AtomicBool,
     moved: Notify,
     /// The number of tasks waiting for `moved`.
     waits: AtomicUsize,
@@ -134,6 +136,7 @@ impl Shared {
             handled: Histogram::default(),
             handler_errors: AtomicU64::new(0),
             refuses: AtomicBool::new(false),
+            holds_replies: AtomicBool::new(false),
             moved: Notify::new(),
             waits: AtomicUsize::new(0),
         }
@@ -247,8 +250,14 @@ impl Shared {
     pub(crate) fn with<R>(&self, call: impl FnOnce(&mut Core<Ticket>, Time) -> R) -> R {
         let mut state = self.lock();
         let result = call(&mut state.core, self.clock.now());
+        self.note_held_replies(&state.core);
         self.wake_if_due(state);
         result
+    }
+
+    #[inline]
+    pub(super) fn note_held_replies(&self, core: &Core<Ticket>) {
+        self.holds_replies.store(core.holds_replies(), Ordering::Relaxed);
     }
 
     fn wake_if_due(&self, mut state: MutexGuard<'_, State>) {

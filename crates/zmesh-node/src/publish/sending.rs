@@ -55,6 +55,11 @@ impl Publish {
         self
     }
 
+    /// Uses [`via`](Self::via) while some subscriber can only be reached that way.
+    pub(crate) fn via_legacy_relay(self) -> Self {
+        Service::of(&self.node).legacy_relay(&self.node).into_iter().fold(self, Self::via)
+    }
+
     /// Appends the message to a topic of the log before sending it, for subscribers with a
     /// [`History`](super::History). Those subscribers are not included in the returned count.
     pub fn keep(mut self, topic: &Topic) -> Self {

@@ -6,8 +6,8 @@
 //! Lock order: publisher, subscriber, node.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -88,6 +88,7 @@ struct LinkedNodes {
     own: OwnRights,
     /// Until when further nodes may become reachable through a relay.
     awaits_relay: Option<Time>,
+    legacy_relay: OnceLock<Option<NodeId>>,
 }
 
 impl Service {
@@ -311,6 +312,15 @@ impl Service {
         publishing.links.announced.get(peer).cloned()
     }
 
+    /// See [`legacy`](super::legacy).
+    pub(super) fn legacy_relay(&self, node: &Node) -> Option<NodeId> {
+        let mut publishing = self.publishing.lock();
+        if publishing.links.revision != Some(node.peers_revision()) {
+            self.refresh(node, self.clock.now(), &mut publishing);
+        }
+        publishing.links.legacy_relay.get_or_init(|| super::legacy::relay(node)).clone()
+    }
+
     /// Drops a message for the recipients that have not received it.
     pub(super) fn abandon(&self, offer: &mut OfferedMessage) {
         self.publishing.lock().table.abandon(offer);
@@ -429,6 +439,7 @@ impl LinkedNodes {
             current,
             own: node.own_rights(),
             awaits_relay: node.awaits_relay(),
+            legacy_relay: OnceLock::new(),
         };
         (links, restricted)
     }

@@ -24,6 +24,8 @@ pub(super) struct RelayCandidate<'a> {
     pub(super) node: &'a NodeId,
     /// Members are preferred, because every client can dial them.
     pub(super) is_member: bool,
+    /// A service listens for its own callers, and relays only if nothing else can.
+    pub(super) is_service: bool,
 }
 
 /// Whether `own` is one of the relays. Linked nodes agree on them.
@@ -31,8 +33,9 @@ pub(super) fn is_relay<'a>(
     own: RelayCandidate<'_>,
     others: impl Iterator<Item = RelayCandidate<'a>>,
 ) -> bool {
-    let rank = |it: RelayCandidate<'_>| (!it.is_member, sticky_weight(&[], it.node));
-    others.filter(|other| rank(*other) < rank(own)).count() < RELAYS
+    let rank = |it: RelayCandidate<'_>| (it.is_service, !it.is_member, sticky_weight(&[], it.node));
+    let better = Vec::from_iter(others.filter(|other| rank(*other) < rank(own)));
+    better.len() < RELAYS && better.iter().all(|other| other.is_service == own.is_service)
 }
 
 /// The label of a relay with these nodes. Naming a single one tells it that there is no other.
@@ -61,7 +64,13 @@ mod tests {
     #[test]
     fn few_nodes_relay_and_the_members_are_among_them() {
         let names = Vec::from_iter((0..50).map(|it| NodeId::new(&format!("n{it}")).unwrap()));
-        let all = || (0..).zip(&names).map(|(at, node)| RelayCandidate { node, is_member: at < 3 });
+        let all = || {
+            (0..).zip(&names).map(|(at, node)| RelayCandidate {
+                node,
+                is_member: at < 3,
+                is_service: false,
+            })
+        };
         let relays = Vec::from_iter(all().filter(|own| is_relay(*own, all())));
         assert_eq!((relays.len(), relays.iter().filter(|it| it.is_member).count()), (RELAYS, 3));
     }

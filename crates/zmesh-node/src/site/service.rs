@@ -18,7 +18,7 @@ use zmesh_protocol::replica::labels::MEMBERS_LABEL;
 
 use super::relays::{self, RelayCandidate};
 use super::scope::is_shared;
-use super::table::{Neighbour, RoutePage, RouteTable, Seen, SiteSide};
+use super::table::{Neighbour, RoutePage, RouteTable, Seen, SiteSide, is_hidden};
 use super::uplink::{Uplink, UplinkAction, UplinkView, Uplinks};
 use super::wire::{HUBS_MAX, JOIN, Join, JoinReply, LEAVE, NODES, Reason};
 use crate::codec::Malformed;
@@ -28,15 +28,14 @@ use crate::keys::Role;
 use crate::node::lifecycle::{Draining, Participant, Stage};
 use crate::node::route::Candidate;
 use crate::node::{
-    Call, Events, HandlerError, IDENTITY_LABEL, Node, RELAYED_LABEL, RELAYS_LABEL, RegisterError,
-    RequestError, SiteSettings, UPLINK_LABEL, VISITOR_LABEL, follows_relays, for_other_sites,
+    Call, Events, HandlerError, IDENTITY_LABEL, LEADS_LABEL, LEGACY_LABEL, LISTENS_LABEL, Node,
+    REFUSES_LABEL, RELAYED_LABEL, RELAYS_LABEL, RegisterError, RequestError, SUBSCRIBES_LABEL,
+    SiteSettings, UNLINKED_LABEL, UPLINK_LABEL, VISITOR_LABEL, follows_relays, for_other_sites,
 };
 use crate::protocol::system::{LABELS_MAX, Labels};
 use crate::time::{Clock, Time};
 use crate::transport::Address;
 
-/// The label of a node that links its site to others.
-const LEADS_LABEL: &str = "_site.leads";
 /// The label of a node that does not act as a hub.
 const NO_HUB_LABEL: &str = "_site.no-hub";
 /// How long a poll for changes is held open if there are none.
@@ -221,29 +220,10 @@ impl Service {
             node.set_remote(remote);
             self.changed.notify_waiters();
         }
-        let leads = state.table.leads_outside();
-        if !leads || node.labels().len() < LABELS_MAX {
-            node.set_system_label(LEADS_LABEL, leads.then(|| "1".to_owned()));
-        }
-        if self.address.is_some() {
-            let labels = node.labels();
-            let own =
-                RelayCandidate { node: &self.own, is_member: labels.contains_key(MEMBERS_LABEL) };
-            let others = state.linked.iter().filter(|link| link.may_relay);
-            let others =
-                others.map(|it| RelayCandidate { node: &it.node, is_member: it.is_member });
-            let relayed = state.linked.iter().filter(|link| link.is_relayed());
-            let label = relays::label(relayed.map(|link| &link.node));
-            let label = label.filter(|_| relays::is_relay(own, others));
-            if label.is_none() || labels.len() < LABELS_MAX || labels.contains_key(RELAYS_LABEL) {
-                node.set_system_label(RELAYS_LABEL, label);
-            }
-        }
-        let is_hidden = node.is_hidden_service();
-        if is_hidden && node.labels().len() < LABELS_MAX {
-            node.set_system_label(RELAYED_LABEL, Some("1".to_owned()));
-        }
-        if self.address.is_none() || is_hidden {
+        state.announce(node);
+        // A node with keys cannot tell whether others gossip its address.
+        let may_be_unlisted = node.keys().is_some() && !node.labels().contains_key(MEMBERS_LABEL);
+        if self.address.is_none() || node.is_hidden_service() || may_be_unlisted {
             state.choose_relays(node);
         }
         for (neighbour, incarnation) in state.take_unpolled() {
@@ -331,9 +311,7 @@ impl Service {
             };
             match page {
                 Ok(mut page) => {
-                    let all = page.nodes.len();
-                    page.nodes.retain(|(remote, _)| node.may_speak_for(&neighbour, remote));
-                    let forbidden = all - page.nodes.len();
+                    let forbidden = withdraw_forbidden(&node, &neighbour, &mut page);
                     let mut state = self.state.lock();
                     let too_many = state.table.offered(&neighbour, incarnation, seen, page);
                     self.propagate(&node, &mut state);
@@ -491,7 +469,15 @@ impl Participant for Service {
 impl SiteLink {
     /// Whether the peer is offered to the others that only dial.
     fn is_relayed(&self) -> bool {
-        !self.is_visitor && self.labels.contains_key(IDENTITY_LABEL)
+        !self.is_visitor && is_hidden(&self.labels)
+    }
+
+    /// Whether the peer subscribes, but publishers that only dial have neither a link nor a route.
+    fn is_unrouted_subscriber(&self) -> bool {
+        let is_dialed = self.labels.get(LISTENS_LABEL).is_some_and(|it| it == "1");
+        let is_reached =
+            (is_dialed || is_hidden(&self.labels)) && !self.labels.contains_key(REFUSES_LABEL);
+        self.labels.contains_key(SUBSCRIBES_LABEL) && !is_reached
     }
 }
 
@@ -499,10 +485,11 @@ impl State {
     /// Reads the current links from the node.
     fn read_links(&mut self, node: &Node) {
         let mut linked = Vec::new();
-        let seen = node.for_each_linked(|link, identity| {
+        let seen = node.for_each_linked(|link, added| {
             let mut labels = for_other_sites(link.labels);
-            let identity = identity.filter(|_| labels.len() < LABELS_MAX);
-            labels.extend(identity.map(|identity| (IDENTITY_LABEL.to_owned(), identity)));
+            if labels.len() + added.len() <= LABELS_MAX {
+                labels.extend(added);
+            }
             linked.push(SiteLink {
                 relays_others: link
                     .labels
@@ -527,6 +514,35 @@ impl State {
         };
         self.joined.retain(|node, behind| is_linked(node, behind.incarnation));
         self.linked = linked;
+    }
+
+    /// Sets the labels that say which routes this node offers and needs.
+    fn announce(&self, node: &Node) {
+        let labels = node.labels();
+        let set = |name, value: Option<String>| {
+            let fits = || labels.contains_key(name) || node.labels().len() < LABELS_MAX;
+            if labels.get(name) != value.as_ref() && fits() {
+                node.set_system_label(name, value);
+            }
+        };
+        let flag = |is_set: bool| is_set.then(|| "1".to_owned());
+        let inside = || self.linked.iter().filter(|it| it.uplink.is_none() && !it.wants_hub);
+        let mut asked = inside().filter_map(|link| link.labels.get(UNLINKED_LABEL));
+        let is_asked = asked.any(|names| names.split(' ').any(|it| it == node.id().as_str()));
+        set(LEADS_LABEL, flag(is_asked || self.table.leads_outside()));
+        let is_service = node.is_hidden_service();
+        set(RELAYED_LABEL, flag(is_service));
+        let is_member = labels.contains_key(MEMBERS_LABEL);
+        let others = inside().filter(|link| link.may_relay).map(|it| RelayCandidate {
+            node: &it.node,
+            is_member: it.is_member,
+            is_service: it.labels.contains_key(RELAYED_LABEL),
+        });
+        let own = RelayCandidate { node: node.id(), is_member, is_service };
+        let is_relay = node.address().is_some() && relays::is_relay(own, others);
+        let relayed = inside().filter(|link| link.is_relayed()).map(|link| &link.node);
+        set(RELAYS_LABEL, relays::label(relayed).filter(|_| is_relay));
+        set(LEGACY_LABEL, flag(is_relay && inside().any(SiteLink::is_unrouted_subscriber)));
     }
 
     /// Which site a linked node belongs to. `None` while one of the two nodes has dialed the other
@@ -568,12 +584,13 @@ impl State {
         relays.retain(|relay| linked.iter().any(|link| link.node == *relay));
         let offering = linked.iter().filter(|link| link.relays_others).map(|link| &link.node);
         relays::top_up(relays, node.id(), node.labels().contains_key(VISITOR_LABEL), offering);
-        let has_sent = |link: &SiteLink| {
+        let has_sent = |link: &&SiteLink| {
             let seen = self.table.seen(&link.node, link.incarnation);
-            self.relays.contains(&link.node)
-                && seen.is_some_and(|seen| seen.revision >= seen.began.max(1))
+            seen.is_some_and(|seen| seen.revision >= seen.began.max(1))
         };
-        node.set_relayed_routes(self.linked.iter().any(has_sent));
+        node.set_routes_from(
+            self.linked.iter().filter(has_sent).map(|it| it.node.clone()).collect(),
+        );
     }
 
     /// Returns the neighbours with routes for this node that are not polled yet, and marks them
@@ -625,6 +642,24 @@ impl UplinkView for NodeView<'_> {
         // Links to other sites have no address.
         self.linked.iter().any(|link| link.address.as_ref() == Some(address))
     }
+}
+
+/// Withdraws the routes that the allow-list does not let `neighbour` offer, and returns their number.
+fn withdraw_forbidden(node: &Node, neighbour: &NodeId, page: &mut RoutePage) -> usize {
+    let mut count = 0;
+    for (remote, offer) in &mut page.nodes {
+        let forbidden = offer.take_if(|it| {
+            !node.trusts_relay(neighbour, remote, it.labels.get(IDENTITY_LABEL).map(String::as_str))
+        });
+        let Some(forbidden) = forbidden.filter(|_| node.peer(remote.as_str()).is_none()) else {
+            continue;
+        };
+        count += 1;
+        if forbidden.labels.contains_key(IDENTITY_LABEL) && node.labels().len() < LABELS_MAX {
+            node.set_system_label(REFUSES_LABEL, Some("1".to_owned()));
+        }
+    }
+    count
 }
 
 /// Maps a handler error to a refusal: the hub does not support the join request, or does not permit

@@ -9,10 +9,8 @@
 //! neighbours in other sites ───┘   per node   └──> to this site: only remote nodes
 //! ```
 //!
-//! Nodes of one site are linked to each other, except those that only dial. These are offered each
-//! other, with the [`IDENTITY_LABEL`], and pass such routes on to nobody. Every
-//! change has a revision; a poll returns the changes since the revision that the requester saw
-//! last.
+//! Nodes of one site are usually linked to each other; [`offers`] has the exceptions. Every change
+//! has a revision; a poll returns the changes since the revision that the requester saw last.
 //!
 //! A route through a draining node is chosen last, and does not keep another uplink from being made.
 //!
@@ -20,21 +18,25 @@
 //!
 //! Invariant: no route passes through this node, or twice through another.
 
+mod offers;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+pub(super) use self::offers::is_hidden;
+use self::offers::{TUNNELS_LABEL, needs};
 use crate::id::{Incarnation, NodeId};
-use crate::node::{DRAINING_LABEL, HOPS_MAX, IDENTITY_LABEL, Remote};
+use crate::node::route::sticky_weight;
+use crate::node::{DRAINING_LABEL, HOPS_MAX, IDENTITY_LABEL, Remote, UNLINKED_LABEL};
 use crate::protocol::system::Labels;
 
 /// Maximum number of nodes that one neighbour may offer.
 pub(crate) const OFFERS_MAX: usize = 10_000;
+/// Maximum number of paths among which a tunnel chooses.
+const PATHS_MAX: usize = 9;
 /// Maximum number of tombstones of removed nodes. A requester that has not seen an evicted
 /// tombstone gets a full list.
 const TOMBSTONES_MAX: usize = 1_000;
-/// Maximum number of nodes in one response, and its approximate maximum size.
-const PAGE_NODES_MAX: usize = 1_000;
-const PAGE_BYTES_MAX: usize = 256 * 1024;
 
 /// Which site a neighbour belongs to.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -122,6 +124,8 @@ struct Offering {
     /// Offers that have not been repeated since the current full list started.
     stale: BTreeSet<NodeId>,
     seen: Seen,
+    /// The revision at which the neighbour began to need other routes.
+    needs_since: u64,
 }
 
 #[derive(Debug)]
@@ -175,10 +179,23 @@ impl RouteTable {
         for (node, neighbour) in linked {
             match self.neighbours.get_mut(&node) {
                 Some(known) if known.neighbour == neighbour => continue,
-                Some(known) => known.neighbour = neighbour,
+                Some(known) => {
+                    if needs(&known.neighbour.labels) != needs(&neighbour.labels) {
+                        self.revision += 1;
+                        known.needs_since = self.revision;
+                        self.remote_changed.insert(node.clone());
+                    }
+                    known.neighbour = neighbour;
+                }
                 None => {
                     let (offers, stale) = (BTreeMap::new(), BTreeSet::new());
-                    let offering = Offering { neighbour, offers, stale, seen: Seen::default() };
+                    let offering = Offering {
+                        neighbour,
+                        offers,
+                        stale,
+                        seen: Seen::default(),
+                        needs_since: 0,
+                    };
                     self.neighbours.insert(node.clone(), offering);
                 }
             }
@@ -259,6 +276,10 @@ impl RouteTable {
         linked.into_iter().chain(offered)
     }
 
+    fn is_outside(&self, neighbour: &NodeId) -> bool {
+        self.neighbours.get(neighbour).is_some_and(|it| it.neighbour.side == SiteSide::Outside)
+    }
+
     fn is_usable(&self, via: &NodeId, offer: &RouteOffer) -> bool {
         offer.path.len() < usize::from(HOPS_MAX)
             && !offer.path.contains(&self.own)
@@ -276,11 +297,8 @@ impl RouteTable {
         if !is_draining {
             self.draining.remove(node);
         } else if self.draining.insert(node.clone()) {
-            let passes = |it: &SiteRoute| it.via == *node || it.offer.path.contains(node);
-            let behind = self.nodes.iter().filter(|(_, it)| it.route.as_ref().is_some_and(passes));
-            Vec::from_iter(behind.map(|(node, _)| node.clone()))
-                .iter()
-                .for_each(|it| self.choose(it));
+            let remote = self.nodes.keys().filter(|it| !self.neighbours.contains_key(*it));
+            Vec::from_iter(remote.cloned()).iter().for_each(|it| self.choose(it));
         }
     }
 
@@ -306,6 +324,8 @@ impl RouteTable {
         let is_same = present == best.as_ref();
         self.note_duplicate(node, best.as_ref(), other.as_ref());
         if is_same {
+            // Its other paths may have changed.
+            self.remote_changed.extend(best.filter(|it| it.via != *node).map(|_| node.clone()));
             return;
         }
         let is_draining =
@@ -412,99 +432,63 @@ impl RouteTable {
         let changed = std::mem::take(&mut self.remote_changed).into_iter();
         let remote = changed.map(|node| {
             let route = self.nodes.get(&node).and_then(|known| known.route.as_ref());
-            let remote = route.filter(|route| route.via != node).map(|route| Remote {
-                via: route.via.clone(),
-                incarnation: route.offer.incarnation,
-                hops: u8::try_from(route.offer.path.len() + 1).unwrap_or(u8::MAX),
-                labels: Labels::clone(&route.offer.labels),
+            let remote = route.filter(|route| route.via != node).map(|route| {
+                let mut labels = Labels::clone(&route.offer.labels);
+                labels.remove(TUNNELS_LABEL);
+                Remote {
+                    via: route.via.clone(),
+                    incarnation: route.offer.incarnation,
+                    hops: u8::try_from(route.offer.path.len() + 1).unwrap_or(u8::MAX),
+                    paths: self.tunnel_paths(&node, &route.offer),
+                    labels,
+                }
             });
             (node, remote)
         });
         remote.collect()
     }
 
-    // ---- outgoing offers -------------------------------------------------------------------
-
-    /// The response to a neighbour's poll from `seen`; `None` if it is not linked.
-    pub(crate) fn page(&self, requester: &NodeId, seen: Seen) -> Option<RoutePage> {
-        let asking = &self.neighbours.get(requester)?.neighbour;
-        // Tombstones from before the current full list started are not needed, because that list
-        // already omits their nodes.
-        let has_missed = seen.revision.max(seen.began) < self.forgotten;
-        let is_full = seen.revision == 0 || seen.revision > self.revision || has_missed;
-        let since = if is_full { 0 } else { seen.revision };
-        let last = self.revision;
-        let mut page = RoutePage { is_full, revision: last, last, nodes: Vec::new() };
-        let mut bytes = 0;
-        for (revision, node) in self.changes.range(since + 1..) {
-            if page.nodes.len() >= PAGE_NODES_MAX || bytes > PAGE_BYTES_MAX {
-                page.revision = revision - 1;
-                break;
-            }
-            if node == requester {
-                continue;
-            }
-            let route = self.nodes.get(node).and_then(|known| known.route.as_ref());
-            let offer = route.and_then(|route| self.offer(requester, asking, node, route));
-            if is_full && offer.is_none() {
-                continue;
-            }
-            bytes += NODE_BYTES + offer.as_ref().map_or(0, RouteOffer::bytes);
-            page.nodes.push((node.clone(), offer));
+    /// The relays of the routes on which a tunnel reaches the same process as `chosen`. Each pair of
+    /// nodes ranks equal routes differently, which spreads the traffic.
+    fn tunnel_paths(&self, node: &NodeId, chosen: &RouteOffer) -> Vec<Vec<NodeId>> {
+        let routes = self.routes(node).filter(|it| {
+            it.carries_tunnels(node)
+                && it.offer.incarnation == chosen.incarnation
+                && it.offer.labels.get(IDENTITY_LABEL) == chosen.labels.get(IDENTITY_LABEL)
+        });
+        let mut paths = BTreeSet::from_iter(routes.map(|route| route.relays(node)));
+        // A relay offers only its best route, but a node that misses links names all its relays.
+        let named = chosen
+            .labels
+            .get(UNLINKED_LABEL)
+            .filter(|_| chosen.labels.contains_key(IDENTITY_LABEL));
+        let named =
+            named.iter().flat_map(|it| it.split(' ')).filter_map(|it| self.nodes.get_key_value(it));
+        for (last, _) in named.filter(|(_, known)| known.route.is_some()) {
+            let pairs = paths.iter().filter(|path| path.len() == 2 && path[0] != *last);
+            paths.extend(Vec::from_iter(pairs.map(|path| vec![path[0].clone(), last.clone()])));
         }
-        Some(page)
-    }
-
-    /// The offer of `node` to `requester`, if the requester can use it.
-    fn offer(
-        &self,
-        requester: &NodeId,
-        asking: &Neighbour,
-        node: &NodeId,
-        route: &SiteRoute,
-    ) -> Option<RouteOffer> {
-        let via = self.neighbours.get(&route.via)?;
-        let is_relayed = route.offer.labels.contains_key(IDENTITY_LABEL);
-        if is_relayed && route.via != *node {
-            return None;
-        }
-        if is_relayed && asking.labels.contains_key(IDENTITY_LABEL) {
-            return Some(route.offer.clone());
-        }
-        let crosses_sites =
-            asking.side == SiteSide::Outside || via.neighbour.side == SiteSide::Outside;
-        if route.via == *requester || !crosses_sites || route.offer.path.contains(requester) {
-            return None;
-        }
-        let relay = (route.via != *node).then(|| route.via.clone());
-        let path: Vec<NodeId> = relay.into_iter().chain(route.offer.path.iter().cloned()).collect();
-        let RouteOffer { incarnation, labels, .. } = &route.offer;
-        let is_near = path.len() < usize::from(HOPS_MAX);
-        let mut labels = Arc::clone(labels);
-        if is_relayed {
-            Arc::make_mut(&mut labels).remove(IDENTITY_LABEL);
-        }
-        is_near.then_some(RouteOffer { incarnation: *incarnation, path, labels })
+        let (mut paths, pair) = (Vec::from_iter(paths), format!("{} {node}", self.own));
+        paths.sort_by_cached_key(|path| {
+            let weights = Vec::from_iter(path.iter().map(|it| sticky_weight(pair.as_bytes(), it)));
+            (path.iter().any(|relay| self.draining.contains(relay)), path.len(), weights)
+        });
+        paths.truncate(PATHS_MAX);
+        paths
     }
 }
 
-impl RouteOffer {
-    fn bytes(&self) -> usize {
-        let labels = self.labels.iter().map(|(name, value)| name.len() + value.len() + 4);
-        self.path.len() * NODE_BYTES + labels.sum::<usize>()
+impl SiteRoute {
+    /// The nodes between this one and the destination.
+    fn relays(&self, node: &NodeId) -> Vec<NodeId> {
+        let first = Some(&self.via).filter(|via| *via != node);
+        first.into_iter().chain(&self.offer.path).cloned().collect()
     }
 }
-
-/// The approximate encoded size of a node name.
-const NODE_BYTES: usize = 24;
 
 /// The nodes on a route, including the destination.
 fn whole_path(node: &NodeId, route: &SiteRoute) -> Vec<NodeId> {
-    let mut path = Vec::new();
-    if route.via != *node {
-        path.push(route.via.clone());
-        path.extend(route.offer.path.iter().cloned());
-    }
+    let mut path = route.relays(node);
     path.push(node.clone());
     path
 }

@@ -162,8 +162,16 @@ fn collect(drops: &mut BTreeMap<String, u64>, name: &str, value: &serde_json::Va
 }
 
 fn remote_node(view: FarView) -> RemoteNode {
-    let FarView { node, incarnation, via, hops, labels, in_flight } = view;
-    RemoteNode { node, incarnation: incarnation.to_string(), via, hops, labels, in_flight }
+    let FarView { node, incarnation, via, hops, labels, in_flight, reason } = view;
+    RemoteNode {
+        node,
+        incarnation: incarnation.to_string(),
+        via,
+        hops,
+        labels,
+        in_flight,
+        reason: Some(reason),
+    }
 }
 
 impl From<PeerView> for Peer {

@@ -3,7 +3,8 @@
 //! One address is enough to find the whole mesh: peers gossip the nodes they are linked to, and
 //! every node dials every address that it learns. Addresses from the application (seeds) are dialed
 //! forever. Any other address is dropped once it has been both unreachable and absent from gossip
-//! for [`FORGET_AFTER`].
+//! for [`FORGET_AFTER`]. While no seed answers, the last lost links are the only way back into the
+//! mesh, so their addresses are kept.
 //!
 //! A node gossips only about nodes that it is linked to. So dead nodes disappear from the gossip
 //! after the ghost timeout (the timeout for a silent peer), and stale entries cannot circulate
@@ -28,6 +29,8 @@ use crate::transport::Address;
 pub const TARGETS_MAX: usize = 1_024;
 /// How long a gossiped address is kept while it is unreachable and absent from gossip.
 pub const FORGET_AFTER: Duration = Duration::from_secs(60);
+/// How many lost addresses are kept beyond that. One that answers leads to all others.
+const WAYS_BACK_MAX: usize = 16;
 /// The time between two gossip messages when nothing has changed.
 const GOSSIP_INTERVAL: Duration = Duration::from_secs(10);
 /// With many peers, the peers are split into at most this many parts, and each periodic gossip
@@ -180,6 +183,18 @@ impl Discovery {
         self.outside.contains(address)
     }
 
+    /// Whether the application has removed this address.
+    pub fn is_avoided(&self, address: &Address) -> bool {
+        self.avoided.contains(address)
+    }
+
+    /// Records that the node which has just left this address will not return.
+    pub fn said_goodbye(&mut self, address: &Address) {
+        if let Some(target) = self.targets.get_mut(address) {
+            target.lost = None;
+        }
+    }
+
     /// The gossip entry for a node that we are linked to.
     pub fn known(&self, node: &NodeId) -> Option<&KnownPeer> {
         self.entries.get(node)
@@ -299,7 +314,7 @@ impl Discovery {
                 self.hang_up_duplicates(now, &address, &peer.node);
                 let target = self.targets.entry(address).or_insert_with(|| DialTarget::new(now));
                 target.node = Some(peer.node.clone());
-                target.state = State::Linked;
+                (target.state, target.lost) = (State::Linked, None);
                 self.linked.entry(peer.node.clone()).or_default().up = true;
             }
             None => self.linked.entry(peer.node.clone()).or_default().down = true,
@@ -363,7 +378,7 @@ impl Discovery {
                 if let Some(target) = self.targets.get_mut(&address)
                     && target.state.is_linked()
                 {
-                    target.state = State::Dialed { since: now };
+                    (target.state, target.lost) = (State::Dialed { since: now }, Some(now));
                 }
                 let up = |target: &DialTarget| {
                     target.node.as_ref() == Some(node) && target.state.is_linked()
@@ -429,9 +444,22 @@ impl Discovery {
 
     fn forget(&mut self, now: Time) {
         let over = |target: &DialTarget| target.forget_at().is_some_and(|at| now >= at);
+        if self.targets.values().any(over) && self.is_stranded() {
+            let lost = self.targets.values_mut().filter(|it| it.lost.is_some() && !it.seed);
+            let mut lost = Vec::from_iter(lost.filter(|it| !it.is_reached(&self.linked)));
+            lost.sort_by_key(|target| target.lost);
+            lost.into_iter().rev().take(WAYS_BACK_MAX).for_each(|target| target.mentioned = now);
+        }
         let targets = self.targets.iter().filter(|(_, target)| over(target));
         let forgotten: Vec<_> = targets.map(|(address, _)| address.clone()).collect();
         forgotten.iter().for_each(|address| self.remove(address));
+    }
+
+    /// Whether no seed connects this node to the mesh.
+    fn is_stranded(&self) -> bool {
+        let mut seeds =
+            self.targets.iter().filter(|(at, it)| it.is_wanted() && !self.is_outside(at));
+        !seeds.any(|(_, seed)| seed.is_reached(&self.linked))
     }
 
     /// Dials what is due. Returns the time until which further gossiped addresses wait, unless a
@@ -609,6 +637,8 @@ struct DialTarget {
     /// The node at this address, learned from the handshake or else from gossip.
     node: Option<NodeId>,
     mentioned: Time,
+    /// When its link ended without a goodbye.
+    lost: Option<Time>,
     state: State,
 }
 
@@ -643,7 +673,13 @@ impl State {
 
 impl DialTarget {
     fn new(now: Time) -> Self {
-        Self { seed: false, node: None, mentioned: now, state: State::Waiting { dial_at: now } }
+        Self {
+            seed: false,
+            node: None,
+            mentioned: now,
+            lost: None,
+            state: State::Waiting { dial_at: now },
+        }
     }
 
     fn is_wanted(&self) -> bool {

@@ -16,7 +16,7 @@ use super::assembly::{Added, Assembly};
 use super::rate::Rate;
 use super::route_map::RouteMap;
 use super::tick_count::TickCount;
-use crate::id::{NodeId, RequestId};
+use crate::id::{Incarnation, NodeId, RequestId};
 use crate::protocol::envelope::Kind;
 use crate::protocol::frame;
 use crate::protocol::part::{PART_BYTES_MAX, Part};
@@ -25,6 +25,9 @@ use crate::transport::Route;
 
 /// Maximum number of system messages in one queue.
 const SYSTEM_MESSAGES_MAX: usize = 64;
+/// This many [light](Queued::is_light) messages count as one. With the default limits, small ones then
+/// fill the bytes of a queue at about the same time.
+const LIGHT_PER_MESSAGE: usize = 32;
 
 /// The limits for each send queue, and for all queues together.
 #[derive(Clone, Copy, Debug)]
@@ -45,7 +48,7 @@ pub struct Outbound {
 #[derive(Clone, Copy, Debug)]
 enum OutboundContent {
     /// One message, which is the whole frame and has been dequeued.
-    One { request: RequestId, kind: Kind },
+    One { request: RequestId, kind: Kind, is_light: bool },
     /// This many messages, which are still at the front of the queue.
     Many(usize),
     /// A part of the first message, up to offset `end`.
@@ -54,8 +57,8 @@ enum OutboundContent {
 
 impl Outbound {
     pub fn one(route: Route, queued: Queued) -> Self {
-        let Queued { message, request, kind } = queued;
-        Self { route, frame: message, content: OutboundContent::One { request, kind } }
+        let Queued { message, request, kind, is_light } = queued;
+        Self { route, frame: message, content: OutboundContent::One { request, kind, is_light } }
     }
 
     /// The number of envelopes that this frame completes.
@@ -76,12 +79,14 @@ pub struct Queued {
     /// immediately if the message cannot be sent.
     pub request: RequestId,
     pub kind: Kind,
+    /// Whether it counts as only a fraction of a message, because its bytes are the better limit.
+    pub is_light: bool,
 }
 
 impl Queued {
     /// A message that no caller is waiting for.
     pub fn new(message: Bytes, kind: Kind) -> Self {
-        Self { message, request: RequestId::NONE, kind }
+        Self { message, request: RequestId::NONE, kind, is_light: false }
     }
 
     /// Whether this is a system message, which is still sent after the peer has left.
@@ -99,12 +104,14 @@ impl Queued {
 pub struct SendQueue {
     /// The peer at the other end, once the handshake is done.
     pub peer: Option<NodeId>,
+    pub incarnation: Option<Incarnation>,
     /// Whether that peer understands messages with headers.
     pub supports_headers: bool,
     queue: VecDeque<Queued>,
     queued_bytes: usize,
     /// The number of queued system messages.
     queued_system: usize,
+    queued_light: usize,
     /// The transport is full for this route; wait until it reports that the route is writable.
     blocked: bool,
     /// Whether the link is in `SendQueues::ready`.
@@ -130,10 +137,12 @@ impl SendQueue {
     fn new() -> Self {
         Self {
             peer: None,
+            incarnation: None,
             supports_headers: false,
             queue: VecDeque::new(),
             queued_bytes: 0,
             queued_system: 0,
+            queued_light: 0,
             blocked: false,
             listed: false,
             supports_parts: false,
@@ -160,7 +169,7 @@ impl SendQueue {
         // An empty queue accepts any message; otherwise a message larger than the byte limit could
         // never be sent.
         self.queue.is_empty()
-            || (self.queue.len() < limits.messages_max
+            || (self.counted() < limits.messages_max
                 && self.queued_bytes + bytes <= limits.bytes_max)
     }
 
@@ -192,6 +201,11 @@ impl SendQueue {
         self.queue.len()
     }
 
+    /// The number of queued messages as their limit counts them.
+    pub fn counted(&self) -> usize {
+        self.queue.len() - self.queued_light + self.queued_light / LIGHT_PER_MESSAGE
+    }
+
     /// Takes the tick count when the peer leaves. Ticks that are still queued do not count as sent.
     pub fn end_tick_count(&mut self) -> TickCount {
         let mut tick_count = std::mem::take(&mut self.tick_count);
@@ -202,6 +216,7 @@ impl SendQueue {
 
     fn count(&mut self, queued: &Queued) {
         self.queued_bytes += queued.message.len();
+        self.queued_light += usize::from(queued.is_light);
         self.queued_system += usize::from(queued.is_system());
     }
 
@@ -213,8 +228,25 @@ impl SendQueue {
     fn pop(&mut self) -> Option<Queued> {
         let queued = self.queue.pop_front()?;
         self.queued_bytes -= queued.message.len();
+        self.queued_light -= usize::from(queued.is_light);
         self.queued_system -= usize::from(queued.is_system());
         Some(queued)
+    }
+
+    #[inline(always)]
+    fn next_frame(&mut self, route: Route, total_bytes: &mut usize) -> Option<Outbound> {
+        let count = self.shareable();
+        if count > 1 {
+            let frame = self.join(count);
+            return Some(Outbound { route, frame, content: OutboundContent::Many(count) });
+        }
+        if let Some(part) = self.part() {
+            let content = OutboundContent::Part { end: part.end(), is_last: part.is_last() };
+            return Some(Outbound { route, frame: part.encode(), content });
+        }
+        let queued = self.pop()?;
+        *total_bytes -= queued.message.len();
+        Some(Outbound::one(route, queued))
     }
 
     /// How many messages at the front of the queue fit into one frame.
@@ -338,24 +370,16 @@ impl SendQueues {
         while let Some(route) = self.ready.pop_front() {
             let Some(link) = self.queues.get_mut(route) else { continue };
             link.listed = false;
-            if link.blocked {
-                continue;
-            }
-            let count = link.shareable();
-            if count > 1 {
-                let frame = link.join(count);
-                return Some(Outbound { route, frame, content: OutboundContent::Many(count) });
-            }
-            if let Some(part) = link.part() {
-                let content = OutboundContent::Part { end: part.end(), is_last: part.is_last() };
-                return Some(Outbound { route, frame: part.encode(), content });
-            }
-            if let Some(queued) = link.pop() {
-                self.queued_bytes -= queued.message.len();
-                return Some(Outbound::one(route, queued));
+            if !link.blocked && !link.queue.is_empty() {
+                return link.next_frame(route, &mut self.queued_bytes);
             }
         }
         None
+    }
+
+    /// Like [`next_frame`](Self::next_frame), for one route, even if that is blocked.
+    pub fn frame_of(&mut self, route: Route) -> Option<Outbound> {
+        self.queues.get_mut(route)?.next_frame(route, &mut self.queued_bytes)
     }
 
     /// Records that the transport accepted a frame.
@@ -377,9 +401,9 @@ impl SendQueues {
     /// Records that the transport is full. The frame's messages stay at the front of the queue.
     pub fn blocked(&mut self, outbound: Outbound) {
         let Some(link) = self.queues.get_mut(outbound.route) else { return };
-        if let OutboundContent::One { request, kind } = outbound.content {
+        if let OutboundContent::One { request, kind, is_light } = outbound.content {
             self.queued_bytes += outbound.frame.len();
-            link.push_front(Queued { message: outbound.frame, request, kind });
+            link.push_front(Queued { message: outbound.frame, request, kind, is_light });
         }
         link.blocked = true;
     }
@@ -388,8 +412,8 @@ impl SendQueues {
     pub fn unsent(&mut self, outbound: Outbound) -> Vec<Queued> {
         let Outbound { route, frame, content } = outbound;
         let lost = match content {
-            OutboundContent::One { request, kind } => {
-                vec![Queued { message: frame, request, kind }]
+            OutboundContent::One { request, kind, is_light } => {
+                vec![Queued { message: frame, request, kind, is_light }]
             }
             OutboundContent::Many(count) => self.lose(route, count),
             OutboundContent::Part { .. } => self.lose(route, 1),

@@ -11,6 +11,8 @@ use super::{Address, BindError, listening};
 
 /// The whole reason of a link that has closed because the listener's allow-list lacks our key.
 pub const KEY_NOT_ALLOWED: &str = "the peer does not allow our key";
+/// Why a link is closed if another node listens at its address.
+pub const OTHER_KEY: &str = "the peer did not prove the key in the address";
 
 /// Finds out why an address was refused, by trying it once more. Returns `None` if the address was
 /// not the problem.

@@ -1,6 +1,7 @@
 //! `zmesh publish`: publishes one message to all subscribers of its subject.
 
 use serde_json::json;
+use zmesh::__private::via_legacy_relay;
 use zmesh::log::Log;
 use zmesh::publish::PublishError;
 
@@ -31,8 +32,7 @@ pub(crate) struct Args {
     connect: Connect,
 }
 
-/// Publishes the message through the first connected node, because this command has no direct link
-/// to subscribers without a listen address, such as other CLI commands.
+/// Publishes the message like any node, once the subscribers can be reached.
 pub(crate) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let value = match args.value.as_deref() {
         Some("-") => standard_input()?,
@@ -45,6 +45,9 @@ pub(crate) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     };
     let headers = args.headers.headers()?;
     let client = Client::connect(&args.connect).await?;
+    // Allow-list files may differ, so other nodes may refuse a key that the first one accepts.
+    let is_known_to_all = client.node.keys().is_none() || args.connect.access.token.is_some();
+    let reaches_all = is_known_to_all && client.reach_subscribers().await;
     let node = client.node.with_headers(headers);
     let message = match typed {
         Some(typed) => node.publish(&args.subject, &typed),
@@ -57,7 +60,8 @@ pub(crate) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         }
         None => message,
     };
-    let sent = message.via(&client.peer).await;
+    let sent =
+        if reaches_all { via_legacy_relay(message) } else { message.via(&client.peer) }.await;
     client.close().await;
     let sent = sent.map_err(failed)?;
     if context.out.is_json() {

@@ -64,7 +64,9 @@ impl RecipientArgs {
                 let (node, send) = (client.node.clone(), send.clone());
                 let left = move || left.saturating_sub(began.elapsed());
                 tasks.spawn(async move {
-                    let outcome = if place == NodePlace::DialOnly {
+                    let outcome = if place == NodePlace::DialOnly
+                        && !client::joins(&node, &id, left().min(client::RELAYED_WITHIN)).await
+                    {
                         Err(Missed::DialOnly)
                     } else if client::joins(&node, &id, left()).await {
                         let sending = send(id.clone(), left());

@@ -1,9 +1,9 @@
-//! `zmesh peers`: lists a node's peers, the nodes that it reaches in other sites, and its missing
+//! `zmesh peers`: lists a node's peers, the nodes that it reaches through others, and its missing
 //! links.
 
 use serde::Serialize;
 use zmesh::status::{self, Overview, Peer, RemoteNode};
-use zmesh::{Direction, Incarnation, NodeId, Unlinked};
+use zmesh::{Direction, Incarnation, NodeId, RelayReason, Unlinked};
 
 use super::unlinked;
 use crate::cli::connect::client::Client;
@@ -14,6 +14,8 @@ use crate::cli::{Connect, Context};
 /// Arguments of `zmesh peers`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
+    /// The node whose peers to list, such as a service [default: the connected node].
+    node: Option<NodeId>,
     #[command(flatten)]
     connect: Connect,
 }
@@ -23,7 +25,12 @@ pub(crate) struct Args {
 pub(crate) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let client = Client::connect(&args.connect).await?;
     let own = client.node.id().clone();
-    let overview = status::overview(&client.node, &client.peer, client.time_left()).await;
+    let overview = async {
+        let of = args.node.as_ref().unwrap_or(&client.peer);
+        client.joined(of).await?;
+        Ok::<_, Failure>(status::overview(&client.node, of, client.time_left()).await?)
+    };
+    let overview = overview.await;
     client.close().await;
     let Overview { mut status, unlinked, remote, .. } = overview?;
     status.peers.retain(|peer| peer.node != own);
@@ -59,14 +66,15 @@ struct Row {
 struct RemoteRoute {
     via: NodeId,
     hops: u8,
+    reason: Option<RelayReason>,
 }
 
 impl Row {
     fn remote(remote: RemoteNode) -> Self {
-        let RemoteNode { node, incarnation, via, hops, labels, in_flight, .. } = remote;
+        let RemoteNode { node, incarnation, via, hops, labels, in_flight, reason, .. } = remote;
         let (address, directions) = (None, Vec::new());
         let peer = Peer { node, incarnation, address, directions, labels, in_flight, queued: 0 };
-        Self { peer, unlinked: None, route: Some(RemoteRoute { via, hops }) }
+        Self { peer, unlinked: None, route: Some(RemoteRoute { via, hops, reason }) }
     }
 
     /// Builds the row for an address without a link. The peer fields get placeholder values,
@@ -87,7 +95,7 @@ impl Row {
 
 impl TableRow for Row {
     const COLUMNS: &'static [&'static str] =
-        &["node", "address", "direction", "queued", "in flight", "labels"];
+        &["node", "address", "direction", "route", "queued", "in flight", "labels"];
 
     fn cells(&self) -> Vec<String> {
         let peer = &self.peer;
@@ -102,6 +110,11 @@ impl TableRow for Row {
             self.route
                 .as_ref()
                 .map_or_else(|| directions.join("+"), |it| format!("via {}", it.via)),
+            match self.route.as_ref().map(|it| it.reason) {
+                None => "direct".to_owned(),
+                Some(None) => "relayed".to_owned(),
+                Some(Some(reason)) => format!("relayed: {reason}"),
+            },
             peer.queued.to_string(),
             peer.in_flight.to_string(),
             if labels.is_empty() { "-".to_owned() } else { labels.join(",") },

@@ -152,7 +152,10 @@ fn messaging_remarks(row: &Row) -> Vec<String> {
     }
     remarks.extend(row.sites.uplink.iter().map(|uplink| format!("{node} uplink: {uplink}")));
     let linked = row.status.peers.iter().filter(|peer| peer.is_in_other_site()).map(|it| &it.node);
-    let remote: Vec<_> = linked.chain(row.remote.iter().map(|it| &it.node)).cloned().collect();
+    let remote: Vec<_> = linked
+        .chain(row.remote.iter().filter(|it| it.is_in_other_site()).map(|it| &it.node))
+        .cloned()
+        .collect();
     if !remote.is_empty() {
         let (first, rest) = remote.split_at(remote.len().min(REMOTE_NAMES_MAX));
         let more =

@@ -51,16 +51,19 @@ impl Builder {
             self.keys = Some(keys.map_err(|error| StartError::Options(error.to_string()))?);
         }
         // An address without a key is looked up, as one whose member was replaced.
-        for seed in
-            self.seeds.iter_mut().flatten().filter(|it| it.key().is_none() && self.bind.is_none())
-        {
+        for seed in self.seeds.iter_mut().flatten().filter(|it| it.key().is_none()) {
             *seed = seed.clone().with_key(token.cluster_key());
         }
         self.seeds.extend(token.members().iter().map(|member| Ok(member.address.clone())));
+        let seeds = self.seeds.iter().flatten().cloned().collect();
         if self.bind.is_some() || self.allowed.is_some() {
+            // The allow-list has no key for such an address until it has been looked up.
+            let is_unknown =
+                |seed: &Address| seed.key().is_some() && seed.key() == token.cluster_key();
+            self.seeds.retain(|seed| !seed.as_ref().is_ok_and(is_unknown));
             self.allowed.get_or_insert_default().imply_all(&Contact::allow_list(token.members()));
         }
-        Ok(Some((token, is_temporary, self.seeds.iter().flatten().cloned().collect())))
+        Ok(Some((token, is_temporary, seeds)))
     }
 
     /// Prepares the core of a node with a token, before it gets any address.

@@ -48,6 +48,7 @@ impl<T> Core<T> {
         let Some(before) = before else { return };
         self.outputs.push(Output::Allow(self.allow_list()));
         self.update_discovery(now);
+        self.reroute_tunnels(now, None);
         for (route, node) in self.outdated(&before) {
             self.refuse(now, route, node, RefuseReason::Key, &Handshake::NONE);
         }

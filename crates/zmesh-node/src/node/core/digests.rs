@@ -89,6 +89,6 @@ impl<T> Core<T> {
 
     fn send_digest(&mut self, now: Time, route: Route, digest: GossipDigest) {
         let payload = digest.encode();
-        self.links.push_system(now, route, Kind::Peers, &payload, &self.peers, &mut self.counters);
+        self.links.push_system(now, route, Kind::Peers, &payload, &mut self.counters);
     }
 }

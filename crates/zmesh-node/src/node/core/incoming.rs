@@ -4,8 +4,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::forward_wire::{self, FORWARD_SUBJECT, RELAYED_SUBJECT, SPREAD_SUBJECT};
+use super::legacy::{FORWARD_SUBJECT, RELAYED_SUBJECT, SPREAD_SUBJECT};
+use super::message::TUNNEL_SUBJECT;
+use super::refusal::refused_by;
+use super::routes::SITE_PREFIX;
 use super::state::requests::OpenRequest;
+use super::tunnels::tunnel_of;
 use super::wiring::Handshake;
 use super::{CALL_SUBJECT, CANCEL_SUBJECT, Core, FLOW_CONTROL_PREFIX, Inbound, Output, Reply};
 use crate::error::ErrorCode;
@@ -128,6 +132,7 @@ impl<T> Core<T> {
                 self.accept_message(now, origin, envelope, headers, lateness);
             }
             Kind::Reply | Kind::Error => self.accept_reply(now, origin, envelope),
+            _ if tunnel_of(origin.route).is_some() => self.counters.reject("system_not_allowed"),
             Kind::Goodbye
             | Kind::Hello
             | Kind::HelloAgain
@@ -139,6 +144,10 @@ impl<T> Core<T> {
             | Kind::Welcome => {
                 origin.joined = None;
                 self.accept_system(now, origin.route, origin.key, &envelope);
+                // Only now is the handshake queued, which must precede any packet.
+                if matches!(envelope.kind, Kind::Hello | Kind::Welcome) {
+                    self.reroute_tunnels(now, None);
+                }
             }
         }
     }
@@ -204,7 +213,7 @@ impl<T> Core<T> {
 
     /// The incarnation that has joined on this route.
     pub(super) fn joined_as(&self, route: Route) -> Option<Incarnation> {
-        self.links.joined_as(route, &self.peers)
+        self.links.joined_as(route)
     }
 
     /// Whether this system message is valid on this route and from this incarnation.
@@ -283,6 +292,13 @@ impl<T> Core<T> {
         let Some(peer) = self.links.peer(route).cloned() else { return };
         let of_system = if envelope.subject.is_system() { envelope.subject.as_str() } else { "" };
         match of_system {
+            "" => {}
+            _ if tunnel_of(route).is_some() && of_system.starts_with(SITE_PREFIX) => {
+                return self.counters.reject("not_forwarded");
+            }
+            TUNNEL_SUBJECT if envelope.kind == Kind::Tick => {
+                return self.accept_packets(now, route, &envelope.payload, &headers);
+            }
             FORWARD_SUBJECT | RELAYED_SUBJECT => {
                 return self.accept_forwarded(now, route, &peer, envelope, headers, deadline);
             }
@@ -316,7 +332,7 @@ impl<T> Core<T> {
         let wraps =
             |subject: &str| subject.starts_with(FLOW_CONTROL_PREFIX) || subject == CALL_SUBJECT;
         let is_system = subject.is_system() && !wraps(subject.as_str());
-        if is_system && self.role(route) == Role::Peer {
+        if is_system && self.cached(route, None, None).role() == Role::Peer {
             return true;
         }
         self.links.take_rate(now, route, per_second)
@@ -363,7 +379,7 @@ impl<T> Core<T> {
             let message = String::from_utf8_lossy(&envelope.payload).into_owned();
             let answers = self.links.peer(route);
             let (peer, message) = match answers.filter(|answers| **answers != peer) {
-                Some(relay) => forward_wire::refused_by(relay, &message),
+                Some(relay) => refused_by(relay, &message),
                 None => (peer, message),
             };
             Err(RequestError::Handler { peer, code, message })
@@ -376,6 +392,7 @@ impl<T> Core<T> {
     /// Records activity: any valid envelope from a joined peer counts as a heartbeat.
     fn alive(&mut self, now: Time, route: Route) {
         match route {
+            _ if tunnel_of(route).is_some() => {}
             Route::Upstream(link) => self.dialer_input(now, link, dialer::Input::Alive),
             Route::Downstream(route) => self.listener.handle(now, listener::Input::Alive { route }),
         }

@@ -81,7 +81,7 @@ impl<T> Core<T> {
 
     /// Completes a loopback request with its response.
     pub(super) fn answer_itself(&mut self, response: OutgoingResponse<'_>) {
-        let OutgoingResponse { request, error, format, payload } = response;
+        let OutgoingResponse { request, error, format, payload, .. } = response;
         let request = self.requests.complete(request, LOOPBACK, &mut self.peers);
         let Some(OpenRequest { caller, peer, .. }) = request else { return };
         let result = match error {

@@ -20,6 +20,9 @@ pub(crate) const CANCEL_SUBJECT: &str = "_cancel";
 /// The subject of a request that wraps an addressed call.
 pub(crate) const CALL_SUBJECT: &str = "_call";
 
+/// The subject of the ticks that carry the packets of tunnels.
+pub(crate) const TUNNEL_SUBJECT: &str = "_site.tunnel";
+
 /// The subject prefix of a flow-controlled tick, which is sent as a request.
 pub(crate) const FLOW_CONTROL_PREFIX: &str = "_tick.";
 
@@ -42,7 +45,9 @@ pub(crate) struct Inbound {
 impl Inbound {
     /// Where to send the answer.
     pub(crate) fn reply_to(&self) -> ReplyTo {
-        ReplyTo { route: self.route, request: self.request, system: self.subject.is_system() }
+        let system = self.subject.is_system();
+        let is_paced = !system || self.subject.as_bytes() == CALL_SUBJECT.as_bytes();
+        ReplyTo { route: self.route, request: self.request, system, is_paced }
     }
 }
 
@@ -53,6 +58,8 @@ pub(crate) struct ReplyTo {
     pub(crate) request: RequestId,
     /// Whether it was a system request; system messages may be a little larger.
     pub(super) system: bool,
+    /// Whether such requests wait while replies are held for their link.
+    pub(super) is_paced: bool,
 }
 
 /// The reply of a handler on another node.
@@ -114,6 +121,24 @@ static NO_HEADERS: Headers = Headers::new();
 pub(crate) struct OutgoingResponse<'a> {
     pub(crate) request: RequestId,
     pub(crate) error: Option<ErrorCode>,
+    /// See [`ReplyTo`].
+    pub(crate) is_paced: bool,
     pub(crate) format: Format,
     pub(crate) payload: &'a [u8],
+}
+
+/// The send queue for a message, and its outer subject and payload if an earlier release forwards it.
+pub(super) struct FirstHop {
+    pub(super) peer: NodeId,
+    pub(super) route: Route,
+    pub(super) wrapped: Option<(&'static str, Bytes)>,
+}
+
+impl FirstHop {
+    pub(super) fn message<'a>(&'a self, message: Message<'a>) -> Message<'a> {
+        match &self.wrapped {
+            Some((subject, payload)) => message.wrapped(subject, payload),
+            None => message,
+        }
+    }
 }

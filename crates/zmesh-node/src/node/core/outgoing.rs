@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use super::forwarding::FirstHop;
-use super::message::{LOOPBACK, OutgoingResponse};
+use super::message::{FirstHop, LOOPBACK, OutgoingResponse};
 use super::state::requests::{OpenRequest, RequestOrigin};
 use super::{CANCEL_SUBJECT, Core, Message, Output, Reply, ReplyTo};
 use crate::error::ErrorCode;
@@ -33,7 +32,7 @@ impl<T> Core<T> {
         if self.is_itself(to) {
             return self.request_itself(now, message, timeout, ticket);
         }
-        let first_hop = match self.find_first_hop(to, message) {
+        let first_hop = match self.find_first_hop(now, to, message) {
             Ok(first_hop) => first_hop,
             Err(error) => {
                 self.note_absence(now, message, matches!(error, RequestError::NoPeer { .. }));
@@ -42,7 +41,7 @@ impl<T> Core<T> {
         };
         let (route, message) = (first_hop.route, first_hop.message(message));
         let request = self.start_request(now, route, first_hop.peer.clone(), timeout, ticket)?;
-        self.links.push_request(now, route, request, timeout, message, &self.peers);
+        self.links.push_request(now, route, request, timeout, message);
         Ok(request)
     }
 
@@ -72,14 +71,19 @@ impl<T> Core<T> {
         }
     }
 
-    fn find_first_hop(&self, to: &str, message: Message<'_>) -> Result<FirstHop, RequestError> {
+    fn find_first_hop(
+        &mut self,
+        now: Time,
+        to: &str,
+        message: Message<'_>,
+    ) -> Result<FirstHop, RequestError> {
         if self.stopped {
             return Err(RequestError::Stopped);
         }
         self.check(message).map_err(RequestError::Invalid)?;
         let no_peer = || RequestError::NoPeer { peer: to.to_owned() };
         let first_hop =
-            self.first_hop(to, message).map_err(RequestError::Invalid)?.ok_or_else(no_peer)?;
+            self.first_hop(now, to, message).map_err(RequestError::Invalid)?.ok_or_else(no_peer)?;
         if message.needs_headers && !self.supports_headers(first_hop.route) {
             return Err(RequestError::NoHeaders { peer: first_hop.peer });
         }
@@ -108,7 +112,7 @@ impl<T> Core<T> {
             return self.tick_itself(message);
         }
         self.check(message).map_err(TickError::Invalid)?;
-        let Some(first_hop) = self.first_hop(to, message).map_err(TickError::Invalid)? else {
+        let Some(first_hop) = self.first_hop(now, to, message).map_err(TickError::Invalid)? else {
             self.note_absence(now, message, true);
             return Err(TickError::NoPeer { peer: to.to_owned() });
         };
@@ -120,20 +124,24 @@ impl<T> Core<T> {
             self.counters.ticks_refused_full += 1;
             return Err(TickError::Full { peer: first_hop.peer });
         }
-        self.links.push_tick(now, first_hop.route, message, &self.peers);
+        self.links.push_tick(now, first_hop.route, message);
         Ok(())
     }
 
     /// Answers a request that was delivered.
     pub(crate) fn reply(&mut self, now: Time, to: ReplyTo, format: Format, payload: &[u8]) {
         let max = self.payload_bytes_max(to.system);
-        let ReplyTo { route, request, .. } = to;
+        let ReplyTo { route, request, is_paced, .. } = to;
         if payload.len() > max {
             // The handler has run, so `PayloadTooLarge`, which implies no effect, would be wrong.
             let message = format!("reply of {} bytes is over the limit of {max}", payload.len());
             return self.reply_error(now, route, request, ErrorCode::HandlerError, &message);
         }
-        self.answer(now, route, OutgoingResponse { request, error: None, format, payload });
+        self.answer(
+            now,
+            route,
+            OutgoingResponse { request, error: None, is_paced, format, payload },
+        );
     }
 
     /// Refuses a request that was delivered.
@@ -146,8 +154,13 @@ impl<T> Core<T> {
         message: &str,
     ) {
         let payload = truncate(message, ERROR_MESSAGE_BYTES_MAX).as_bytes();
-        let response =
-            OutgoingResponse { request, error: Some(code), format: Format::Raw, payload };
+        let response = OutgoingResponse {
+            request,
+            error: Some(code),
+            is_paced: false,
+            format: Format::Raw,
+            payload,
+        };
         self.answer(now, route, response);
     }
 
@@ -155,7 +168,24 @@ impl<T> Core<T> {
         if route == LOOPBACK {
             return self.answer_itself(response);
         }
-        self.links.push_response(now, route, response, &self.peers, &mut self.counters);
+        if self.links.push_response(now, route, response, &mut self.counters) {
+            return;
+        }
+        self.counters.replies_dropped_full += 1;
+        if response.is_paced {
+            let message = "the reply was discarded, because too many peers do not read theirs";
+            self.reply_error(now, route, response.request, ErrorCode::HandlerError, message);
+        }
+    }
+
+    /// Whether replies wait for space on any link.
+    #[inline]
+    pub(crate) fn holds_replies(&self) -> bool {
+        !self.links.held().is_empty()
+    }
+
+    pub(crate) fn holds_replies_for(&self, route: Route) -> bool {
+        self.links.held().contains(route)
     }
 
     /// Cancels a request and notifies the node that handles it. Builds that do not know the cancel
@@ -170,7 +200,7 @@ impl<T> Core<T> {
             // instead.
             drop(self.tick_itself(message));
         } else if self.links.has_capacity(route, message) {
-            self.links.push_tick(now, route, message, &self.peers);
+            self.links.push_tick(now, route, message);
         }
     }
 
@@ -201,17 +231,17 @@ impl<T> Core<T> {
         route == LOOPBACK || self.links.supports_headers(route)
     }
 
-    /// Whether a linked peer has queue capacity for a tick of `bytes` bytes, if `ticks` ticks of
-    /// that size are queued together.
+    /// Whether a peer has queue capacity for a tick of `bytes` bytes, if `ticks` ticks of that size
+    /// are queued together. A node behind a hub has none, so that its ticks are [spread](Self::spread).
     pub(crate) fn has_capacity_for_tick(&self, to: &str, bytes: usize, ticks: usize) -> bool {
-        let Ok(Some(first_hop)) = self.first_hop(to, Message::of_system("_", &[])) else {
+        let Some((peer, route)) = self.queue_to(to) else {
             return false;
         };
         // Doubling the size allows for the envelope headers.
-        self.links.has_capacity_for_all(first_hop.route, 2 * bytes * ticks)
+        self.links.has_capacity_for_all(route, 2 * bytes * ticks)
             && bytes <= self.payload_bytes_max(false)
             && !self.stopped
-            && !self.peers.has_remote()
+            && (self.peers.via(peer).is_none() || self.peers.relayed_identity(peer).is_some())
     }
 
     /// Queues a system message, or drops it if the peer is not reading and too many are queued.
@@ -223,7 +253,7 @@ impl<T> Core<T> {
             (System::Pong(ping), Some(ticks)) => System::Pong(Ping { ticks, ..*ping }).encode(),
             _ => message.encode(),
         };
-        self.links.push_system(now, route, kind, &payload, &self.peers, &mut self.counters);
+        self.links.push_system(now, route, kind, &payload, &mut self.counters);
     }
 
     /// Counts a message that could not be sent, and fails its request immediately.
@@ -235,6 +265,14 @@ impl<T> Core<T> {
         }
         if let Some(request) = self.requests.cancel(queued.request, &mut self.peers) {
             self.resolve(request.caller, Err(RequestError::NotConnected { peer: request.peer }));
+        }
+    }
+
+    /// Fails the requests that were sent on a lost link. Their effect is unknown.
+    pub(super) fn fail_requests(&mut self, route: Route, peer: &NodeId) {
+        for request in self.requests.fail_route(route, &mut self.peers) {
+            self.counters.requests_lost += 1;
+            self.resolve(request.caller, Err(RequestError::PeerLost { peer: peer.clone() }));
         }
     }
 

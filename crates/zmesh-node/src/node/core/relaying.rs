@@ -1,90 +1,210 @@
-//! What differs from forwarding between sites if both ends only dial, and the relay is linked to both.
+//! Checks the packets of [tunnels](super::tunnels), and passes those of other nodes on.
 //!
-//! Several processes may share an identity, under names of their own. So the relay does not vouch for
-//! a name. It sends the message on behalf of the identity that it has verified, as a port does.
+//! A packet names its whole path, so a relay keeps nothing, not even a route. It drops what does not
+//! fit into a queue, and the ends repeat that.
+//!
+//! Between sites, a relay vouches for the sender's name. Within a site, several processes may share
+//! an identity under names of their own. There it vouches for the identity instead, as a port does.
 
-use std::time::Duration;
+use bytes::Bytes;
+use zmesh_protocol::access::Identity;
 
-use super::Core;
+use super::message::TUNNEL_SUBJECT;
+use super::refusal::refusal;
+use super::tunnels::wire::{Packet, PacketKind};
+use super::{Core, Message};
 use crate::id::NodeId;
-use crate::node::event::unlinked::Unlinked;
-use crate::node::peers::{Linked, RELAYED_LABEL, RELAYS_LABEL, follows_relays};
-use crate::node::permissions::Behalf;
+use crate::keys::Role;
+use crate::node::permissions::{BEHALF_HEADER, Behalf, Principal};
 use crate::protocol::headers::Headers;
 use crate::time::Time;
 use crate::transport::Route;
 
-/// How long after a join the node's messages wait for the first routes of a relay.
-const ROUTES_WAIT: Duration = Duration::from_secs(1);
+/// Where a packet goes from this node.
+enum NextStep {
+    Deliver(NodeId, Principal),
+    /// On this link, and on behalf of these identities.
+    Forward(Route, Option<Behalf>),
+}
+
+/// Why it goes nowhere.
+type Bounce = (PacketKind, String);
 
 impl<T> Core<T> {
-    /// Until when a node that only dials waits for the nodes that its seed lists, and for the routes
-    /// of a linked relay.
-    pub(crate) fn awaits_relay(&self, now: Time) -> Option<Time> {
-        let identity = &self.settings.identity;
-        let listing = self.isolation.listing_until(now).filter(|_| identity.address.is_none());
-        let is_listing = || {
-            self.isolation.awaits_list
-                || self.discovery.has_unlinked_finds()
-                || self.unlinked(now).iter().any(Unlinked::is_untried)
+    /// Handles a tick with packets from the neighbour on `link`.
+    pub(super) fn accept_packets(
+        &mut self,
+        now: Time,
+        link: Route,
+        payload: &Bytes,
+        headers: &Headers,
+    ) {
+        let Ok((packets, tail)) = Packet::decode(payload.clone()) else {
+            return self.counters.reject("not_forwarded");
         };
-        if listing.is_some() && is_listing() {
-            return listing;
+        let is_single = packets.len() == 1;
+        let mut onward: Vec<(_, Vec<Packet>)> = Vec::new();
+        for mut packet in packets {
+            match self.next_step(link, &packet, headers) {
+                Ok(NextStep::Deliver(from, sender)) => {
+                    if !tail.is_empty() {
+                        packet.data = [&packet.data[..], &tail].concat().into();
+                    }
+                    self.packet_arrived(now, link, &from, &sender, packet);
+                }
+                Ok(NextStep::Forward(next, behalf)) if is_single => {
+                    self.forward(now, next, behalf.as_ref(), payload);
+                }
+                Ok(NextStep::Forward(next, behalf)) => {
+                    let to = (next, behalf);
+                    match onward.iter_mut().find(|it| it.0 == to) {
+                        Some((_, packets)) => packets.push(packet),
+                        None => onward.push((to, vec![packet])),
+                    }
+                }
+                Err((kind, text)) => {
+                    if kind == PacketKind::Refused {
+                        self.counters.reject("not_forwarded");
+                    }
+                    self.bounce(now, link, &packet, kind, &text);
+                }
+            }
         }
-        let until = self.isolation.last_joined() + ROUTES_WAIT;
-        if identity.address.is_some() || self.peers.has_relayed_routes() || until <= now {
-            return None;
+        for ((next, behalf), packets) in onward {
+            self.forward(now, next, behalf.as_ref(), &Packet::encode(&packets, &tail));
         }
-        let mut relays = self.peers.linked().filter_map(|(.., labels)| labels.get(RELAYS_LABEL));
-        relays.any(|relayed| relayed != identity.node.as_str()).then_some(until)
     }
 
-    /// Makes a client with a token use relays even if it listens.
-    pub(crate) fn hide_service(&mut self) {
-        self.authority.is_hidden_service = self.settings.identity.address.is_some();
-    }
-
-    pub(crate) fn is_hidden_service(&self) -> bool {
-        self.authority.is_hidden_service
-    }
-
-    pub(crate) fn set_relayed_routes(&mut self, are_known: bool) {
-        self.peers.set_relayed_routes(are_known);
-    }
-
-    /// The identity of a linked node as the value of a label, if it needs relays and follows them.
-    pub(crate) fn follower_identity(&self, link: &Linked<'_>) -> Option<String> {
-        let (_, route) = self.peers.route(link.node.as_str())?;
-        let may_be_hidden = link.address.is_none() || link.labels.contains_key(RELAYED_LABEL);
-        if !may_be_hidden || !follows_relays(link.labels) {
-            return None;
+    fn forward(&mut self, now: Time, link: Route, behalf: Option<&Behalf>, payload: &[u8]) {
+        let headers = behalf.map_or_else(|| Ok(Headers::new()), |it| it.add_to(&Headers::new()));
+        let Ok(headers) = &headers else { return self.counters.reject("not_forwarded") };
+        let tick = Message { headers, ..Message::of_system(TUNNEL_SUBJECT, payload) };
+        if self.links.has_capacity(link, tick) {
+            self.links.push_packets(now, link, tick);
+        } else {
+            self.counters.reject("relay_full");
         }
-        let sender = self.sender(route, None, &mut Headers::new());
-        (!self.is_outside(route)).then(|| sender.identities().map_or("", Behalf::as_str).to_owned())
     }
 
-    /// The headers with which a message from `inbound` is relayed on behalf of its sender. `None`
-    /// if it is forwarded under its sender's name.
-    pub(super) fn relayed_headers(
+    /// Reports to the sender of a packet why it ends here. Nobody reports on a report.
+    pub(super) fn bounce(
+        &mut self,
+        now: Time,
+        link: Route,
+        packet: &Packet,
+        kind: PacketKind,
+        text: &str,
+    ) {
+        if packet.kind == PacketKind::Data {
+            let text = refusal(&self.settings.identity.node, text);
+            self.send_signal(now, Some(link), packet.returned(kind, text.into()));
+        }
+    }
+
+    fn next_step(
+        &self,
+        link: Route,
+        packet: &Packet,
+        headers: &Headers,
+    ) -> Result<NextStep, Bounce> {
+        let own = &self.settings.identity;
+        let position = packet.path.position(&own.node, packet.is_to_dialer);
+        let (position, neighbour) = position.zip(self.links.peer(link)).ok_or_else(malformed)?;
+        if position.previous != Some(neighbour.as_str()) || packet.is_local && self.is_outside(link)
+        {
+            return Err(malformed());
+        }
+        let is_first = position.from == neighbour.as_str();
+        let from = if is_first { neighbour.clone() } else { self.node_id(position.from)? };
+        let behalf = headers.get(BEHALF_HEADER).filter(|_| packet.is_local && !is_first);
+        // A report is from a relay, and carries no message.
+        let is_report = !matches!(packet.kind, PacketKind::Close | PacketKind::Data);
+        if !(self.trusts_relay(neighbour, &from, behalf)
+            || is_report && self.role(link) == Role::Peer)
+        {
+            return Err((PacketKind::Refused, format!("{neighbour} may not speak for {from}")));
+        }
+        let sender =
+            self.cached(link, Some(&from).filter(|_| !packet.is_local && !is_first), behalf);
+        match position.next {
+            None if packet.to.incarnation == own.incarnation => Ok(NextStep::Deliver(from, sender)),
+            None => Err((PacketKind::Gone, format!("{} has restarted", own.node))),
+            Some(next) => {
+                let next = self.next_link(link, &from, next, position.to, packet)?;
+                Ok(NextStep::Forward(
+                    next,
+                    sender.identities().filter(|_| packet.is_local).cloned(),
+                ))
+            }
+        }
+    }
+
+    /// The link to `next`, if a packet may go there from this link and node.
+    fn next_link(
         &self,
         inbound: Route,
         from: &NodeId,
-        to: &NodeId,
-        headers: &Headers,
-    ) -> Option<Headers> {
-        if self.authority.is_open() {
-            return None;
-        }
-        let (_, outbound) = self.peers.route(to.as_str())?;
-        let is_near = self.links.peer(inbound) == Some(from)
-            && !self.is_outside(inbound)
-            && !self.is_outside(outbound)
-            && self.peers.labels_ref(to).is_some_and(follows_relays);
-        let mut headers = is_near.then(|| headers.clone())?;
-        let sender = self.sender(inbound, None, &mut headers);
-        match sender.identities() {
-            Some(behalf) => behalf.add_to(&headers).ok(),
-            None => Some(headers),
-        }
+        next: &str,
+        to: &str,
+        packet: &Packet,
+    ) -> Result<Route, Bounce> {
+        let is_last = next == to;
+        let is_meant = |link| !is_last || self.joined_as(link) == Some(packet.to.incarnation);
+        let Some((next, link)) = self.peers.route(next).filter(|it| is_meant(it.1)) else {
+            let kind = if is_last { PacketKind::Gone } else { PacketKind::Broken };
+            return Err((kind, format!("{to} is not reachable from here")));
+        };
+        let may_speak = if packet.is_local {
+            !self.is_outside(link) && (is_last || self.role(link) == Role::Peer)
+        } else {
+            let to = self.node_id(to)?;
+            let mut ends = [(inbound, from), (link, &to)].into_iter();
+            if let Some((_, node)) = ends.find(|(link, node)| !self.vouches_for(*link, node)) {
+                let text = format!("{node} must use the name of its identity to reach other sites");
+                return Err((PacketKind::Refused, text));
+            }
+            self.may_speak_for(next, &to)
+        };
+        may_speak
+            .then_some(link)
+            .ok_or_else(|| (PacketKind::Refused, format!("{next} may not speak for {to}")))
     }
+
+    /// Allocates only for a name that this node does not know.
+    fn node_id(&self, name: &str) -> Result<NodeId, Bounce> {
+        self.peers.id(name).cloned().or_else(|| NodeId::new(name).ok()).ok_or_else(malformed)
+    }
+
+    /// Whether a linked node may relay messages from and to a name.
+    pub(super) fn may_speak_for(&self, neighbour: &NodeId, from: &NodeId) -> bool {
+        neighbour == from
+            || self.authority.trust().may_speak_for(neighbour, from)
+            || self.authority.trusts_all_members() && self.has_peer_role(neighbour)
+    }
+
+    /// Like [`may_speak_for`](Self::may_speak_for), but a node with the peer role may also vouch for
+    /// an `identity` that this node would accept on a link.
+    pub(crate) fn trusts_relay(
+        &self,
+        neighbour: &NodeId,
+        node: &NodeId,
+        identity: Option<&str>,
+    ) -> bool {
+        // No member can pose as another in Raft.
+        let is_accepted = |it: Identity| {
+            (it.role() != Role::Peer || it.name() == node && !self.is_member())
+                && self.authority.accepts(&it)
+        };
+        self.may_speak_for(neighbour, node)
+            || self.has_peer_role(neighbour)
+                && identity.and_then(|it| it.parse().ok()).is_some_and(is_accepted)
+    }
+
+    pub(crate) fn has_peer_role(&self, neighbour: &NodeId) -> bool {
+        self.peers.route(neighbour.as_str()).is_some_and(|(_, link)| self.role(link) == Role::Peer)
+    }
+}
+
+fn malformed() -> Bounce {
+    (PacketKind::Refused, "malformed, see docs/internals/routes.md".to_owned())
 }

@@ -8,11 +8,14 @@ use std::sync::Arc;
 use zmesh_protocol::access::{Denied, Identity, Policy, Verb};
 
 use super::message::LOOPBACK;
+use super::tunnels::tunnel_of;
 use super::{Core, Message};
 use crate::id::NodeId;
 use crate::keys::{PublicKey, Role};
 use crate::node::error::InvalidMessage;
-use crate::node::permissions::{BEHALF_HEADER, Behalf, MessageOrigin, OwnRights, Principal};
+use crate::node::permissions::{
+    BEHALF_HEADER, Behalf, MessageOrigin, OwnRights, Principal, current, unknown,
+};
 use crate::protocol::headers::Headers;
 use crate::time::Time;
 use crate::transport::Route;
@@ -72,7 +75,7 @@ impl<T> Core<T> {
         match current.origin().zip(sender.identity()) {
             Some((origin, former)) if current.role() == Role::Revoked && behalf.is_none() => {
                 let revoked = Identity::new(former.name().clone(), Role::Revoked);
-                Principal::new(origin.clone(), Some(revoked), self.authority.policy())
+                Principal::new(origin.clone(), vec![revoked], self.authority.policy())
             }
             Some(_) | None => current,
         }
@@ -105,7 +108,12 @@ impl<T> Core<T> {
     }
 
     #[inline]
-    fn cached(&self, route: Route, remote: Option<&NodeId>, behalf: Option<&str>) -> Principal {
+    pub(super) fn cached(
+        &self,
+        route: Route,
+        remote: Option<&NodeId>,
+        behalf: Option<&str>,
+    ) -> Principal {
         if behalf.is_none() && self.is_unnamed(route) {
             Principal::default()
         } else {
@@ -119,11 +127,16 @@ impl<T> Core<T> {
     }
 
     fn look_up(&self, route: Route, remote: Option<&NodeId>, behalf: Option<&str>) -> Principal {
-        let identify = || {
-            if self.is_unnamed(route) {
-                return None;
+        let identify = || match tunnel_of(route).map(|id| self.tunnels.identities(id)) {
+            _ if self.is_unnamed(route) => Vec::new(),
+            Some(Some(vouched)) => {
+                let vouched = vouched.iter().flat_map(Behalf::all);
+                vouched.map(|it| current(it, self.authority.policy())).collect()
             }
-            self.authority.identify(self.key(route), self.role(route), remote)
+            Some(None) => vec![unknown(Role::Revoked)],
+            None => {
+                Vec::from_iter(self.authority.identify(self.key(route), self.role(route), remote))
+            }
         };
         self.principals.look_up(
             route,

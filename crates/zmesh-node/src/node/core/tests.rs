@@ -20,8 +20,8 @@ use crate::protocol::system::{Greeting, Ping, RefuseReason, System};
 
 mod admission;
 mod authorization;
-mod forwarding;
 mod growth;
+mod legacy;
 mod names;
 mod requests;
 mod violations;
@@ -62,7 +62,7 @@ fn dialed_side_checks_every_two_seconds_and_times_out_after_ten() {
     world.cut(0, 1);
     let wakes = world.run_to(9.999);
     let checks: Vec<u64> = wakes.iter().map(|at| at.since_start().as_secs()).collect();
-    assert_eq!(checks, [0, 2, 4, 6, 8], "0 is discovery, which has nothing to gossip");
+    assert_eq!(checks, [0, 1, 2, 4, 6, 8], "0 and 1 are gossip, which has nothing to do");
     assert_eq!(world.peers(1), ["a"], "timed out early");
     assert!(world.take_events(1).is_empty());
     world.run_to(10.0);
@@ -493,8 +493,8 @@ fn stop_sends_goodbye_to_thousands() {
         let message = violations::system_frame(incarnation, &hello);
         core.handle_transport(now, transport::Event::Message { route, sender: None, message });
     }
-    while core.poll_send().is_some() {}
+    while core.poll_send(Time::ZERO).is_some() {}
     core.stop(now);
-    let goodbyes = std::iter::from_fn(|| core.poll_send()).count();
+    let goodbyes = std::iter::from_fn(|| core.poll_send(Time::ZERO)).count();
     assert_eq!(goodbyes, peers);
 }

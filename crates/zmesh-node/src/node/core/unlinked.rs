@@ -37,7 +37,7 @@ impl<T> Core<T> {
 
     /// Until when the node's first links may still be coming up; `None` if that time is over.
     pub(crate) fn linking_until(&self, now: Time) -> Option<Time> {
-        self.isolation.linking_until(now, &self.discovery)
+        self.isolation.linking_until(now, &self.discovery).or_else(|| self.awaits_unreached(now))
     }
 
     pub(crate) fn started(&self) -> Time {

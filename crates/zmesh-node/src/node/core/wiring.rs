@@ -8,8 +8,8 @@ use crate::link::dialer::{self, Dialer, DialerEvent};
 use crate::link::discovery;
 use crate::link::greeting::{LeaveReason, PeerInfo};
 use crate::link::listener::{self, ListenerEvent};
-use crate::node::error::RequestError;
 use crate::node::event::{Event, Source};
+use crate::node::peers::RELAYED_LABEL;
 use crate::protocol::system::{self, KnownPeers, RefuseReason, System};
 use crate::time::Time;
 use crate::transport::{Address, LinkId, Route, RoutingId};
@@ -237,6 +237,7 @@ impl<T> Core<T> {
 
     fn gossip_received(&mut self, now: Time, known: KnownPeers) {
         self.compare_names(now, &known);
+        self.note_unreached(now, &known);
         self.discovery.handle(now, discovery::Input::Heard(known));
         self.drain_discovery(now);
     }
@@ -285,7 +286,13 @@ impl<T> Core<T> {
         hang_ups.into_iter().for_each(|effect| self.discovery_output(now, effect));
         self.listener.began(&info.node, info.incarnation);
         self.links.join(route, info.clone(), features, &mut self.peers);
+        if matches!(route, Route::Upstream(_))
+            && (self.is_hidden_service() || info.labels.contains_key(RELAYED_LABEL))
+        {
+            self.peers.keep_downstream(&info.node);
+        }
         self.isolation.joined(now);
+        self.unreached.link_changed(now, &info.node);
         if features & system::DIGESTS_FEATURE != 0 && !self.is_outside(route) {
             self.partner_joined(now, route, &info.node);
         } else {
@@ -313,7 +320,7 @@ impl<T> Core<T> {
     }
 
     fn left(&mut self, now: Time, route: Route, reason: LeaveReason) {
-        let departure = self.links.leave(route, reason, &mut self.peers);
+        let departure = self.links.leave(now, route, reason, &mut self.peers);
         let Some(LeftPeer { peer, incarnation, unsent }) = departure else { return };
         if let Route::Downstream(route) = route {
             self.authority.forget_key(route);
@@ -327,16 +334,16 @@ impl<T> Core<T> {
                 self.unsent(&queued);
             }
         }
-        // Requests that were still queued have failed above without effect. The rest were sent, so
-        // their effect is unknown, and no reply can arrive.
-        for request in self.requests.fail_route(route, &mut self.peers) {
-            self.counters.requests_lost += 1;
-            self.resolve(request.caller, Err(RequestError::PeerLost { peer: peer.clone() }));
-        }
+        self.fail_requests(route, &peer);
+        self.reroute_tunnels(now, None);
+        self.unreached.link_changed(now, &peer);
         self.cancel_forwarded_from(now, route);
         self.event(Event::PeerLeft { peer: peer.clone(), incarnation, direction, reason });
         if self.peers.route(peer.as_str()).is_none() {
             self.gossip.left(&peer);
+            if reason != LeaveReason::Goodbye && !self.is_member() {
+                self.gossip.repair_soon(now);
+            }
         }
         match (self.peers.route(peer.as_str()), self.peers.via(&peer).cloned()) {
             (Some(_), _) => {}
@@ -347,7 +354,10 @@ impl<T> Core<T> {
             }
         }
         let dialed = self.dialed_address(route);
-        self.discovery.handle(now, discovery::Input::Left { dialed, node: peer });
+        self.discovery.handle(now, discovery::Input::Left { dialed: dialed.clone(), node: peer });
+        if let (Some(address), LeaveReason::Goodbye) = (dialed, reason) {
+            self.discovery.said_goodbye(&address);
+        }
         self.drain_discovery(now);
     }
 }

@@ -103,6 +103,10 @@ struct State<J> {
     senders: BTreeMap<NodeId, PeerQueue<J>>,
     /// The senders in round-robin order.
     turns: VecDeque<NodeId>,
+    /// The senders that get no turn, with the messages that they have put back.
+    paused: BTreeMap<NodeId, Vec<J>>,
+    /// Such messages of senders that were resumed. They are first.
+    resumed: VecDeque<J>,
     is_watched: bool,
 }
 
@@ -148,6 +152,8 @@ impl<J> HandlerQueue<J> {
             last_started: Subject::default(),
             senders: BTreeMap::new(),
             turns: VecDeque::new(),
+            paused: BTreeMap::new(),
+            resumed: VecDeque::new(),
             is_watched: false,
         };
         Self { limits, state: Mutex::new(state) }
@@ -157,7 +163,7 @@ impl<J> HandlerQueue<J> {
     /// queued.
     pub(crate) fn enter(&self) -> bool {
         let mut state = self.state.lock();
-        let enters = state.running < self.limits.running_max;
+        let enters = state.running < self.limits.running_max && state.paused.is_empty();
         state.running += usize::from(enters);
         enters
     }
@@ -173,7 +179,8 @@ impl<J> HandlerQueue<J> {
     }
 
     pub(crate) fn is_busy(&self) -> bool {
-        self.state.lock().running > 0
+        let state = self.state.lock();
+        state.running > 0 || !state.paused.is_empty()
     }
 
     /// Whether a further message of `sender` would be refused.
@@ -190,14 +197,15 @@ impl<J> HandlerQueue<J> {
     /// may have released the last busy slot since, and nothing would then pop the message.
     pub(crate) fn push(&self, sender: &NodeId, message: QueuedMessage<J>) -> Pushed<J> {
         let mut state = self.state.lock();
-        if state.running < self.limits.running_max {
+        let is_paused = state.paused.contains_key(sender);
+        if state.running < self.limits.running_max && !is_paused {
             state.running += 1;
             return Pushed::Entered(message.job);
         }
         let State { senders, turns, .. } = &mut *state;
         if !senders.contains_key(sender) {
             senders.insert(sender.clone(), PeerQueue::new());
-            turns.push_back(sender.clone());
+            turns.extend((!is_paused).then(|| sender.clone()));
         }
         let Some(of_sender) = senders.get_mut(sender) else { return Pushed::Kept };
         let pushed = of_sender.push(message, self.limits);
@@ -211,22 +219,30 @@ impl<J> HandlerQueue<J> {
     /// Passes a finished handler's slot to the next message, or releases it if the queue is empty.
     pub(crate) fn pop(&self) -> Option<J> {
         let mut state = self.state.lock();
-        let next = state.turns.pop_front().and_then(|sender| {
-            let of_sender = state.senders.get_mut(&sender)?;
-            let next = of_sender.pop();
-            if of_sender.waiting.is_empty() {
-                drop(state.senders.remove(&sender));
-            } else {
-                state.turns.push_back(sender);
-            }
-            next
-        });
-        let Some(next) = next else {
-            state.running -= 1;
-            return None;
-        };
-        state.last_started = next.subject;
-        Some(next.job)
+        let next = state.pop();
+        state.running -= usize::from(next.is_none());
+        next
+    }
+
+    /// Puts back a message that holds a slot, and gives its sender no turn until it is
+    /// [resumed](Self::resume). Returns false if the sender was paused already.
+    pub(crate) fn pause(&self, sender: &NodeId, job: J) -> bool {
+        let mut state = self.state.lock();
+        state.turns.retain(|turn| turn != sender);
+        let jobs = state.paused.entry(sender.clone()).or_default();
+        jobs.push(job);
+        jobs.len() == 1
+    }
+
+    /// Ends a pause. Returns the messages that have got the free slots.
+    pub(crate) fn resume(&self, sender: &NodeId) -> Vec<J> {
+        let state = &mut *self.state.lock();
+        state.resumed.extend(state.paused.remove(sender).into_iter().flatten());
+        state.turns.extend(state.senders.contains_key(sender).then(|| sender.clone()));
+        let free = self.limits.running_max - state.running;
+        let started = Vec::from_iter(std::iter::from_fn(|| state.pop()).take(free));
+        state.running += started.len();
+        started
     }
 
     /// Whether the caller should start to [watch](Self::held_up) for blocked messages.
@@ -251,6 +267,25 @@ impl<J> HandlerQueue<J> {
         let mut state = self.state.lock();
         state.is_watched = !state.senders.is_empty();
         state.is_watched
+    }
+}
+
+impl<J> State<J> {
+    #[inline]
+    fn pop(&mut self) -> Option<J> {
+        if !self.resumed.is_empty() {
+            return self.resumed.pop_front();
+        }
+        let sender = self.turns.pop_front()?;
+        let of_sender = self.senders.get_mut(&sender)?;
+        let next = of_sender.pop()?;
+        if of_sender.waiting.is_empty() {
+            drop(self.senders.remove(&sender));
+        } else {
+            self.turns.push_back(sender);
+        }
+        self.last_started = next.subject;
+        Some(next.job)
     }
 }
 

@@ -1,5 +1,7 @@
 //! The [`Node`] methods for remote nodes, which are reached without a direct link.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 
 use crate::id::NodeId;
@@ -8,20 +10,21 @@ use crate::node::peers::{FarView, Linked, Remote, RequiredLabel};
 use crate::node::{Node, TickError};
 use crate::protocol::envelope::Subject;
 use crate::protocol::headers::Headers;
+use crate::protocol::system::Labels;
 use crate::time::Time;
 use crate::transport::Address;
 
 impl Node {
-    /// The nodes of other sites that this node reaches through a hub, in the order of their ids.
+    /// The nodes that this node reaches through a relay or a hub, and why, in the order of their ids.
     /// All sending methods reach them just like [`peers`](Self::peers).
     pub fn reachable(&self) -> Vec<FarView> {
-        self.handle.shared.with(|core, _| core.peers().remote().collect())
+        self.handle.shared.with(|core, _| core.reachable())
     }
 
     /// Updates the routes to remote nodes.
     pub(crate) fn set_remote(&self, changes: Vec<(NodeId, Option<Remote>)>) {
         if !changes.is_empty() {
-            self.handle.shared.with(|core, _| core.set_remote(changes));
+            self.handle.shared.with(|core, now| core.set_remote(now, changes));
         }
     }
 
@@ -58,8 +61,17 @@ impl Node {
     }
 
     /// Whether the allow-list permits `linked` to relay for `node`.
-    pub(crate) fn may_speak_for(&self, linked: &NodeId, node: &NodeId) -> bool {
-        self.handle.shared.with(|core, _| core.may_speak_for(linked, node))
+    pub(crate) fn trusts_relay(
+        &self,
+        linked: &NodeId,
+        node: &NodeId,
+        identity: Option<&str>,
+    ) -> bool {
+        self.handle.shared.with(|core, _| core.trusts_relay(linked, node, identity))
+    }
+
+    pub(crate) fn has_peer_role(&self, linked: &NodeId) -> bool {
+        self.handle.shared.read(|core| core.has_peer_role(linked))
     }
 
     /// Whether any node is reached through a relay.
@@ -82,15 +94,15 @@ impl Node {
         self.handle.shared.read(|core| core.is_hidden_service())
     }
 
-    pub(crate) fn set_relayed_routes(&self, are_known: bool) {
-        self.handle.shared.with(|core, _| core.set_relayed_routes(are_known));
+    pub(crate) fn set_routes_from(&self, neighbours: BTreeSet<NodeId>) {
+        self.handle.shared.with(|core, _| core.set_routes_from(neighbours));
     }
 
-    /// Calls `see` for each linked node, with its identity if it follows relays. Returns the
+    /// Calls `see` for each linked node, with the labels that a relay adds. Returns the
     /// [revision](Self::peers_revision) at which they were seen. `see` must not call the node.
-    pub(crate) fn for_each_linked(&self, mut see: impl FnMut(Linked<'_>, Option<String>)) -> u64 {
+    pub(crate) fn for_each_linked(&self, mut see: impl FnMut(Linked<'_>, Labels)) -> u64 {
         self.handle.shared.with(|core, _| {
-            core.neighbours().for_each(|link| see(link, core.follower_identity(&link)));
+            core.neighbours().for_each(|link| see(link, core.relay_labels(&link)));
             core.peers().revision()
         })
     }

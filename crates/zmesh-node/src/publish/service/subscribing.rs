@@ -56,16 +56,20 @@ impl Subscribing {
 }
 
 impl Service {
+    /// Lowers the bytes by which publishers wait, since what they have sent is kept whatever the budget.
+    pub(in crate::publish) fn blocking_window(node: &Node, bytes: usize) -> usize {
+        let budget = node.memory().limited();
+        budget.map_or(bytes, |it| bytes.min(it.largest(Priority::Subscription) / BLOCKED_FEEDS))
+    }
+
     /// Adds a subscription, and returns its id.
     pub(in crate::publish) fn subscribe(
         self: &Arc<Self>,
         node: &Node,
         mut options: Options,
     ) -> Result<u64, SubscribeError> {
-        if let (OnSlow::Block(_), Some(budget)) = (options.on_slow, node.memory().limited()) {
-            // Publishers wait by this limit, and what they have sent is kept whatever the budget.
-            let bytes_max = budget.largest(Priority::Subscription) / BLOCKED_FEEDS;
-            options.bytes_max = options.bytes_max.min(bytes_max);
+        if let OnSlow::Block(_) = options.on_slow {
+            options.bytes_max = Self::blocking_window(node, options.bytes_max);
         }
         // Without this label, publishers that join later may publish before they know the
         // subscriptions.

@@ -84,9 +84,15 @@ impl Subscriber {
         for (node, &LinkedNode { incarnation, .. }) in linked {
             self.publishers.entry(node.clone()).or_insert_with(|| {
                 let before = self.departed.records.remove(&incarnation);
+                // A relay may still offer a publisher that has sent its final counts.
+                let has_finished =
+                    before.as_ref().is_some_and(|(.., it)| it.has_finished && it.epoch.is_some());
                 let (confirmed, epoch) =
                     before.map_or((self.established, None), |(.., it)| (it.confirmed, it.epoch));
-                RemotePublisher::new(incarnation, confirmed, epoch)
+                RemotePublisher {
+                    has_finished,
+                    ..RemotePublisher::new(incarnation, confirmed, epoch)
+                }
             });
         }
     }

@@ -17,6 +17,8 @@ use crate::time::Time;
 
 /// How long a service that has left stays listed.
 const LEFT_KEPT: Duration = Duration::from_secs(3_600);
+/// The most relayed peers that are kept for one node. All of them would be the square of the mesh.
+const RELAYED_MAX: usize = 20;
 /// The maximum number of such services.
 const LEFT_MAX: usize = 256;
 /// The maximum length of each list that is kept of a report.
@@ -226,7 +228,11 @@ impl RosterNode {
 /// Removes from the report of `node` what grows with the size of the mesh, and any other name.
 fn trimmed(mut report: Overview, node: &NodeId) -> Overview {
     report.status.node = node.clone();
-    (report.status.peers, report.remote) = (Vec::new(), Vec::new());
+    report.status.peers = Vec::new();
+    report.remote.retain(|it| !it.is_in_other_site());
+    report.remote.truncate(RELAYED_MAX);
+    report.remote.shrink_to_fit();
+    report.remote.iter_mut().for_each(|it| it.labels.clear());
     report.status.drops.retain(|_, count| *count > 0);
     report.status.log.truncate(usize::from(crate::log::GROUPS_MAX));
     report.served.truncate(ROWS_MAX);

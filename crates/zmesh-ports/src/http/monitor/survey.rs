@@ -45,23 +45,23 @@ impl Surveyor {
         peers.retain(|peer| !peer.labels.contains_key(VISITOR_LABEL));
         peers.sort_by_key(|peer| (!peer.labels.contains_key(MEMBER_LABEL), peer.address.is_none()));
         let (mut queries, mut found) = (JoinSet::new(), Vec::new());
-        for peer in peers {
-            let via = peer.is_in_other_site().then(|| peer.node.clone());
+        let linked = peers
+            .into_iter()
+            .map(|it| (it.is_in_other_site().then(|| it.node.clone()), it.node, it.labels));
+        let remote = own
+            .remote
+            .iter()
+            .cloned()
+            .map(|it| (it.is_in_other_site().then_some(it.via), it.node, it.labels));
+        for (via, node, labels) in linked.chain(remote) {
             let is_asked = via.is_none() && queries.len() < ASKED_MAX;
-            let sighting =
-                Sighting { node: peer.node, labels: peer.labels, via, answer: Answer::Unavailable };
+            let sighting = Sighting { node, labels, via, answer: Answer::Unavailable };
             if is_asked {
                 queries.spawn(ask(self.node.clone(), sighting));
             } else {
                 found.push(sighting)
             }
         }
-        found.extend(own.remote.iter().map(|it| Sighting {
-            node: it.node.clone(),
-            labels: it.labels.clone(),
-            via: Some(it.via.clone()),
-            answer: Answer::Unavailable,
-        }));
         found.truncate(LISTED_MAX - queries.len());
         found.extend(queries.join_all().await);
         let (node, labels) = (own.status.node.clone(), own.status.labels.clone());

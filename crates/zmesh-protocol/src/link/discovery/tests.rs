@@ -185,7 +185,7 @@ fn gossiped_addresses_expire_and_seeds_do_not() {
 }
 
 /// A link that is up is kept even if its node is never mentioned. Its address is kept for a minute
-/// after the link goes down.
+/// after its node has said goodbye.
 #[test]
 fn gossiped_address_is_kept_for_a_minute_after_its_link_ends() {
     let mut node = discovery();
@@ -195,6 +195,7 @@ fn gossiped_address_is_kept_for_a_minute_after_its_link_ends() {
     let gossip = run(&mut node, 500.0);
     assert!(gossip.iter().all(|(_, output)| output == "tell a"), "{gossip:?}");
     leave_up(&mut node, 500.0, "a", "a");
+    node.said_goodbye(&"inproc://a".parse().unwrap());
     let hung_up: Vec<_> =
         run(&mut node, 1_000.0).into_iter().filter(|(_, o)| o.starts_with("hang")).collect();
     assert_eq!(hung_up, [(secs(560.0), "hang up inproc://a".to_owned())]);

@@ -36,7 +36,7 @@ use super::readiness::{Key, WatchedSocket, retry_on_intr};
 use super::receive::{ReceiveResult, SocketReader};
 use super::{Step, now};
 use crate::keys::{KeyPair, PublicKey};
-use crate::transport::cause::KEY_NOT_ALLOWED;
+use crate::transport::cause::{KEY_NOT_ALLOWED, OTHER_KEY};
 use crate::transport::wakers::KeyWaker;
 use crate::transport::{
     Address, Event, HANDSHAKE_CLOSES_MAX, LinkId, Options, Route, RoutingId, SendError, resolving,
@@ -483,7 +483,7 @@ impl ZmqLink {
 
     fn wrong_peer(&self) -> Step {
         self.closed(match self.keys {
-            Some(_) => "the peer did not prove the key in the address",
+            Some(_) => OTHER_KEY,
             None => "the peer uses another protocol, or requires a key: HOST:PORT#KEY",
         })
     }

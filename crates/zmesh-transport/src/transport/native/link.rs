@@ -16,7 +16,7 @@ use zmesh_base::backoff::ExponentialBackoff;
 use super::connection::LossReason;
 use super::socket::{NO_INPROC, PeerStream};
 use crate::keys::{KeyPair, PublicKey};
-use crate::transport::cause::KEY_NOT_ALLOWED;
+use crate::transport::cause::{KEY_NOT_ALLOWED, OTHER_KEY};
 use crate::transport::zmtp::WireError;
 use crate::transport::zmtp::curve::{Broken, CurveSession};
 use crate::transport::{Address, HANDSHAKE_CLOSES_MAX, RoutingId, resolving};
@@ -212,7 +212,7 @@ pub(super) fn permanent_failure(
     handshake_closes: u32,
 ) -> Option<&'static str> {
     let wrong_peer = if encrypted {
-        "the peer did not prove the key in the address"
+        OTHER_KEY
     } else {
         "the peer uses another protocol, or requires a key: HOST:PORT#KEY"
     };

@@ -34,7 +34,7 @@ pub(crate) struct Authority {
     own: Arc<AllowList>,
     /// The members that this node knows from its join token.
     introduced: AllowList,
-    /// Whether this node listens as a client with a token. Only the members are sure to know it.
+    /// Whether this node listens as a service. Only the nodes that it dials are sure to reach it.
     pub(crate) is_hidden_service: bool,
     /// Whether this node admits newcomers.
     accepts_applications: bool,
@@ -76,6 +76,11 @@ impl Authority {
 
     pub(crate) fn introduce(&mut self, members: &AllowList) {
         self.introduced.imply_all(members);
+    }
+
+    /// A service with a token trusts the members alike, whether or not it listens.
+    pub(crate) fn trusts_all_members(&self) -> bool {
+        self.is_hidden_service && self.introduced.iter().next().is_some()
     }
 
     pub(crate) fn accept_applications(&mut self) {
@@ -218,6 +223,15 @@ impl Authority {
     pub(crate) fn may_be(&self, key: Option<&PublicKey>, node: &NodeId) -> bool {
         let gossiped = key.and_then(|key| self.discoverable.get(key));
         gossiped.is_none_or(|name| name == node) && self.trust.may_be(key, node)
+    }
+
+    /// Whether an identity could connect with its role.
+    pub(crate) fn accepts(&self, identity: &Identity) -> bool {
+        let is_meant = |it: &Allowed| it.node == *identity.name();
+        let listed = self.own.iter().filter(|(key, it)| is_meant(it) && self.own.is_explicit(key));
+        let stored = || self.policy.identity(identity.name().as_str()).map(|it| it.role());
+        listed.map(|(_, it)| it.role).max().or_else(stored)
+            >= Some(identity.role().max(Role::Client))
     }
 
     pub(crate) fn owner(&self, key: &PublicKey) -> Option<Identity> {

@@ -24,6 +24,8 @@ const REPAIR_INTERVAL: Duration = Duration::from_secs(12);
 /// The same for a node that dials only its seeds. Its list always differs from those of its peers,
 /// which only show it whether two processes have one name.
 const SEEDS_ONLY_INTERVAL: Duration = Duration::from_secs(60);
+/// How long others may take to notice that a node is gone.
+const LOSS_WAIT: Duration = Duration::from_millis(1_500);
 /// The least time between two lists for one peer.
 const LIST_GAP: Duration = Duration::from_millis(50);
 
@@ -86,6 +88,11 @@ impl Gossip {
                 self.next.as_ref().map_or_else(|| (now + DEBOUNCE).max(self.not_before), |it| it.1);
             self.next = Some((peer.clone(), at));
         }
+    }
+
+    /// Compares soon after a lost link, to learn whether others still have one to that node.
+    pub(crate) fn repair_soon(&mut self, now: Time) {
+        self.repair_at = self.repair_at.map(|at| at.min(now + LOSS_WAIT));
     }
 
     /// Whether a peer may be sent the list now.

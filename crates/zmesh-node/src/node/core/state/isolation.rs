@@ -48,6 +48,11 @@ impl Isolation {
         self.first_joined.map(|first| first + GOSSIP_WITHIN).filter(|until| now < *until)
     }
 
+    /// Until when the links and routes that follow from the first link may be waited for.
+    pub(crate) fn starting_until(&self, now: Time) -> Option<Time> {
+        self.first_joined.map(|first| first + LINKED_WITHIN).filter(|until| now < *until)
+    }
+
     pub(crate) fn last_joined(&self) -> Time {
         self.joined
     }

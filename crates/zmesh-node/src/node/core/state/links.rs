@@ -2,7 +2,8 @@
 //!
 //! Every outgoing envelope is numbered and encoded here.
 //!
-//! Pure. Invariant: a link names a peer exactly while the peer table lists that link for the peer.
+//! Pure. Invariant: a link names a peer exactly while the peer table lists that link for the peer,
+//! or it is an open tunnel.
 
 use std::collections::VecDeque;
 use std::num::NonZeroU32;
@@ -10,6 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::held_replies::HeldReplies;
 use crate::error::ErrorCode;
 use crate::id::{Incarnation, NodeId, RequestId};
 use crate::link::assembly::Added;
@@ -17,10 +19,10 @@ use crate::link::greeting::{LeaveReason, PeerInfo};
 use crate::link::send_queue::{Outbound, QueueLimits, Queued, SendQueue, SendQueues};
 use crate::link::tick_count::TickCounts;
 use crate::memory::{Budget, Priority, SMALL_BYTES_MAX};
-use crate::node::core::message::{Message, OutgoingResponse};
+use crate::node::core::message::{Message, OutgoingResponse, TUNNEL_SUBJECT};
 use crate::node::event::Direction;
 use crate::node::memory::HEADROOM_BYTES;
-use crate::node::peers::Peers;
+use crate::node::peers::{PUBLISH_LABEL, Peers};
 use crate::node::status::Counters;
 use crate::protocol::envelope::{Envelope, Format, Kind, Outgoing};
 use crate::protocol::part::{PARTS_LABEL, Part};
@@ -41,6 +43,7 @@ pub(crate) struct Links {
     from: Incarnation,
     limits: QueueLimits,
     queues: SendQueues,
+    held: HeldReplies,
     /// Responses to routes that have not joined: refusals and `HelloAgain`.
     strays: VecDeque<(Route, Queued)>,
     /// The counts of peers that have left, which resume if they return.
@@ -64,6 +67,7 @@ impl Links {
             from,
             limits,
             queues: SendQueues::default(),
+            held: HeldReplies::default(),
             strays: VecDeque::new(),
             tick_counts: TickCounts::default(),
             reply_budget: None,
@@ -82,12 +86,24 @@ impl Links {
 
     /// Removes a link, and returns its queued messages.
     pub(crate) fn close(&mut self, route: Route) -> VecDeque<Queued> {
-        self.queues.close(route)
+        let mut unsent = self.queues.close(route);
+        unsent
+            .extend(self.held.remove(route).iter().map(|_| Queued::new(Bytes::new(), Kind::Reply)));
+        unsent
     }
 
     /// Resets a dialed link that lost its connection, and returns its queued messages.
     pub(crate) fn reset(&mut self, route: Route) -> VecDeque<Queued> {
-        self.queues.reset(route)
+        let unsent = self.close(route);
+        self.open(route);
+        unsent
+    }
+
+    /// Opens the link of a tunnel. Parts keep its segments small.
+    pub(crate) fn open_tunnel(&mut self, route: Route, peer: NodeId, incarnation: Incarnation) {
+        let link = self.queues.open(route);
+        (link.peer, link.incarnation) = (Some(peer), Some(incarnation));
+        (link.supports_headers, link.supports_parts) = (true, true);
     }
 
     /// Records that a peer has joined with a handshake that had these feature bits.
@@ -95,7 +111,7 @@ impl Links {
         let key = (info.node.clone(), direction(route));
         let link = self.queues.open(route);
         link.tick_count = self.tick_counts.take(&key, info.incarnation);
-        link.peer = Some(key.0);
+        (link.peer, link.incarnation) = (Some(key.0), Some(info.incarnation));
         link.supports_parts = info.labels.contains_key(PARTS_LABEL);
         link.supports_headers = features & HEADERS_FEATURE != 0;
         peers.joined(route, info);
@@ -104,20 +120,25 @@ impl Links {
     /// Records that the peer on a route has left; `None` if none had joined.
     pub(crate) fn leave(
         &mut self,
+        now: Time,
         route: Route,
         reason: LeaveReason,
         peers: &mut Peers,
     ) -> Option<LeftPeer> {
+        if reason == LeaveReason::Stopped {
+            self.release_all(now, route);
+        }
         let link = self.queues.link(route)?;
         let peer = link.peer.take()?;
+        link.incarnation = None;
         let incarnation = peers.left(&peer, route);
         self.tick_counts.keep((peer.clone(), direction(route)), incarnation, link.end_tick_count());
         let unsent = match (reason, route) {
             // On a local stop, keep the queue: messages that were already accepted are still sent,
             // followed by the goodbye.
             (LeaveReason::Stopped, _) => VecDeque::new(),
-            (_, Route::Downstream(_)) => self.queues.close(route),
-            (_, Route::Upstream(_)) => self.queues.reset(route),
+            (_, Route::Downstream(_)) => self.close(route),
+            (_, Route::Upstream(_)) => self.reset(route),
         };
         Some(LeftPeer { peer, incarnation, unsent })
     }
@@ -136,8 +157,19 @@ impl Links {
         let Some(link) = self.queues.link(route) else { return Duration::ZERO };
         link.heard = now;
         counters.lost_on_links += u64::from(link.note_sequence(envelope.sequence));
-        link.tick_count.received += u64::from(envelope.kind == Kind::Tick);
+        link.tick_count.received += u64::from(
+            envelope.kind == Kind::Tick && envelope.subject.as_bytes() != TUNNEL_SUBJECT.as_bytes(),
+        );
         link.lateness(now, envelope.sent_ms)
+    }
+
+    /// Records a packet of a tunnel, which may have opened its window. Its time counts as a sample,
+    /// so that even the first request is known to be late.
+    pub(crate) fn tunnel_heard(&mut self, now: Time, route: Route, sent_ms: u32) {
+        if let Some(link) = self.queues.link(route) {
+            link.lateness(now, sent_ms);
+        }
+        self.queues.writable(route);
     }
 
     /// Adds a part to the envelope that is arriving, which may have up to `bytes_max` bytes.
@@ -184,69 +216,128 @@ impl Links {
         request: RequestId,
         timeout: Duration,
         message: Message<'_>,
-        peers: &Peers,
     ) {
         let outgoing = self.envelope(now, Kind::Request, message);
-        self.push(
-            route,
-            Outgoing { request, time_left: Some(timeout), ..outgoing },
-            message,
-            peers,
-        );
+        self.push(route, Outgoing { request, time_left: Some(timeout), ..outgoing }, message);
     }
 
     /// Queues a tick. The caller has checked [`has_capacity`](Self::has_capacity).
     #[inline]
-    pub(crate) fn push_tick(&mut self, now: Time, route: Route, tick: Message<'_>, peers: &Peers) {
-        self.push(route, self.envelope(now, Kind::Tick, tick), tick, peers);
+    pub(crate) fn push_tick(&mut self, now: Time, route: Route, tick: Message<'_>) {
+        self.push(route, self.envelope(now, Kind::Tick, tick), tick);
+    }
+
+    /// Queues a tick with packets. Their loss is repaired, so it is not counted like that of a tick.
+    pub(crate) fn push_packets(&mut self, now: Time, route: Route, tick: Message<'_>) {
+        if let Some(message) = self.encode_tick(now, route, tick) {
+            self.queues.push(route, Queued::new(message, Kind::Reply));
+        }
+    }
+
+    /// Encodes a tick as the next envelope of a link, without queueing it.
+    pub(crate) fn encode_tick(
+        &mut self,
+        now: Time,
+        route: Route,
+        tick: Message<'_>,
+    ) -> Option<Bytes> {
+        self.encode(route, self.envelope(now, Kind::Tick, tick), tick)
     }
 
     #[inline]
-    fn push(&mut self, route: Route, mut outgoing: Outgoing<'_>, of: Message<'_>, peers: &Peers) {
-        let Some(link) = self.queues.link(route) else { return };
-        let to = link.peer.as_ref().and_then(|peer| peers.incarnation(peer, route));
-        outgoing.to = to.unwrap_or(Incarnation::UNKNOWN);
-        outgoing.sequence = link.next_sequence();
+    fn push(&mut self, route: Route, outgoing: Outgoing<'_>, of: Message<'_>) {
         let (request, kind) = (outgoing.request, outgoing.kind);
-        let message = if link.supports_headers {
+        if let Some(message) = self.encode(route, outgoing, of) {
+            // A publisher that waits for one node delays all its subscribers.
+            let is_light = kind == Kind::Tick && of.system && of.subject.starts_with(PUBLISH_LABEL);
+            self.queues.push(route, Queued { message, request, kind, is_light });
+        }
+    }
+
+    #[inline(always)]
+    fn encode(
+        &mut self,
+        route: Route,
+        mut outgoing: Outgoing<'_>,
+        of: Message<'_>,
+    ) -> Option<Bytes> {
+        let link = self.queues.link(route)?;
+        outgoing.to = link.incarnation.unwrap_or(Incarnation::UNKNOWN);
+        outgoing.sequence = link.next_sequence();
+        Some(if link.supports_headers {
             outgoing.encode_with(of.headers)
         } else {
             outgoing.encode()
-        };
-        self.queues.push(route, Queued { message, request, kind });
+        })
     }
 
-    /// Queues the response to a request, or counts it as dropped if there is no capacity.
+    /// Queues or holds the response to a request, and returns whether it did.
     #[inline]
     pub(crate) fn push_response(
         &mut self,
         now: Time,
         route: Route,
         response: OutgoingResponse<'_>,
-        peers: &Peers,
         counters: &mut Counters,
-    ) {
-        let OutgoingResponse { request, error, format, payload } = response;
-        let joined = self.joined_as(route, peers);
-        if joined.is_some() && !self.queues.has_capacity(route, payload.len(), self.limits) {
-            counters.replies_dropped_full += 1;
-            return;
+    ) -> bool {
+        if self.joined_as(route).is_none() {
+            let stray = self.encode_response(now, route, response);
+            self.push_stray(route, stray, counters);
+        } else if self.queues.has_capacity(route, response.payload.len(), self.limits)
+            && !(response.is_paced && self.held.contains(route))
+        {
+            self.queue_response(now, route, response);
+        } else {
+            return self.held.push(route, response, self.limits.total_bytes_max);
         }
+        true
+    }
+
+    /// Queues the held responses for which there is space. Each may exceed the limit of its link,
+    /// so that small messages cannot keep a large one out.
+    #[cold]
+    fn release(&mut self, now: Time) {
+        let limits = self.limits;
+        let wider =
+            |bytes| QueueLimits { bytes_max: limits.bytes_max.saturating_add(bytes), ..limits };
+        while let Some((route, reply)) =
+            self.held.pop(|route, bytes| self.queues.has_capacity(route, bytes, wider(bytes)))
+        {
+            self.queue_response(now, route, reply.response());
+        }
+    }
+
+    /// Queues all held responses of a link that is about to close.
+    pub(crate) fn release_all(&mut self, now: Time, route: Route) {
+        for reply in self.held.remove(route) {
+            self.queue_response(now, route, reply.response());
+        }
+    }
+
+    #[inline]
+    fn queue_response(&mut self, now: Time, route: Route, response: OutgoingResponse<'_>) {
+        let queued = self.encode_response(now, route, response);
+        self.queues.push(route, queued);
+    }
+
+    #[inline]
+    fn encode_response(
+        &mut self,
+        now: Time,
+        route: Route,
+        response: OutgoingResponse<'_>,
+    ) -> Queued {
+        let OutgoingResponse { request, error, format, payload, .. } = response;
         let kind = if error.is_some() { Kind::Error } else { Kind::Reply };
         let outgoing = Outgoing {
             format,
             code: error.map_or(0, ErrorCode::number),
             sequence: self.queues.link(route).map_or(0, SendQueue::next_sequence),
             request,
-            to: joined.unwrap_or(Incarnation::UNKNOWN),
+            to: self.joined_as(route).unwrap_or(Incarnation::UNKNOWN),
             ..self.envelope(now, kind, Message::of_system("", payload))
         };
-        let queued = Queued::new(self.charged(outgoing.encode()), kind);
-        if joined.is_some() {
-            self.queues.push(route, queued);
-        } else {
-            self.push_stray(route, queued, counters);
-        }
+        Queued::new(self.charged(outgoing.encode()), kind)
     }
 
     /// Queues a system message, or drops it if the peer is not reading and too many are queued.
@@ -256,12 +347,11 @@ impl Links {
         route: Route,
         kind: Kind,
         payload: &[u8],
-        peers: &Peers,
         counters: &mut Counters,
     ) {
         let outgoing = Outgoing {
             format: Format::default(),
-            to: self.joined_as(route, peers).unwrap_or(Incarnation::UNKNOWN),
+            to: self.joined_as(route).unwrap_or(Incarnation::UNKNOWN),
             ..self.envelope(now, kind, Message::of_system("", payload))
         };
         match self.queues.link(route) {
@@ -316,11 +406,19 @@ impl Links {
 
     /// The next frame for the transport. The caller reports the result with [`sent`](Self::sent).
     #[inline]
-    pub(crate) fn next_frame(&mut self) -> Option<Outbound> {
+    pub(crate) fn next_frame(&mut self, now: Time) -> Option<Outbound> {
+        if !self.held.is_empty() {
+            self.release(now);
+        }
         if let Some((route, message)) = self.strays.pop_front() {
             return Some(Outbound::one(route, message));
         }
         self.queues.next_frame()
+    }
+
+    /// The next frame of one link, even if that is blocked.
+    pub(crate) fn frame_of(&mut self, route: Route) -> Option<Outbound> {
+        self.queues.frame_of(route)
     }
 
     /// Records the result of sending a frame, and returns the messages that can never be sent.
@@ -359,13 +457,29 @@ impl Links {
     }
 
     pub(crate) fn is_drained(&self) -> bool {
-        self.strays.is_empty() && self.queues.is_drained()
+        self.strays.is_empty() && self.held.is_empty() && self.queues.is_drained()
     }
 
     // ---- queries ---------------------------------------------------------------------------
 
     pub(crate) fn queues(&self) -> &SendQueues {
         &self.queues
+    }
+
+    #[inline]
+    pub(crate) fn held(&self) -> &HeldReplies {
+        &self.held
+    }
+
+    pub(crate) fn has_queued(&self, route: Route) -> bool {
+        self.queues.peek(route).is_some_and(|link| link.queued() > 0)
+    }
+
+    /// Whether a link takes a packet without a segment. The queues that wait for it may be what
+    /// fills the byte limits, so those do not apply.
+    pub(crate) fn takes_signal(&self, route: Route) -> bool {
+        let max = self.limits.messages_max.saturating_add(STRAY_SENDS_MAX);
+        self.queues.peek(route).is_some_and(|link| link.counted() < max)
     }
 
     pub(crate) fn is_open(&self, route: Route) -> bool {
@@ -380,8 +494,8 @@ impl Links {
 
     /// The incarnation that has joined on this route.
     #[inline]
-    pub(crate) fn joined_as(&self, route: Route, peers: &Peers) -> Option<Incarnation> {
-        peers.incarnation(self.peer(route)?, route)
+    pub(crate) fn joined_as(&self, route: Route) -> Option<Incarnation> {
+        self.queues.peek(route)?.incarnation
     }
 
     pub(crate) fn supports_headers(&self, route: Route) -> bool {
@@ -420,7 +534,7 @@ pub(crate) fn direction(route: Route) -> Direction {
 
 /// Milliseconds on our clock. The value wraps after 49 days, like the 32-bit field on the wire.
 #[inline]
-fn millis(now: Time) -> u32 {
+pub(crate) fn millis(now: Time) -> u32 {
     let millis = now.since_start().as_millis() & u128::from(u32::MAX);
     u32::try_from(millis).expect("masked to 32 bits")
 }

@@ -89,6 +89,11 @@ impl Principals {
         self.allowed.contains(slot, subject.as_bytes(), is_recipient)
     }
 
+    /// Outdates what is cached about the sender on a route.
+    pub(crate) fn forget(&mut self, route: Route) {
+        self.cache.get_mut().nodes.remove(&(route, None));
+    }
+
     pub(crate) fn own(&self) -> &OwnRights {
         &self.own
     }
@@ -102,7 +107,7 @@ impl Principals {
         behalf: Option<&str>,
         peers: &Peers,
         policy: &Policy,
-        identify: impl Fn() -> Option<Identity>,
+        identify: impl Fn() -> Vec<Identity>,
     ) -> Principal {
         let cache = &mut *self.cache.borrow_mut();
         if cache.revision != peers.revision() || cache.len >= CACHED_MAX {

@@ -3,7 +3,7 @@
 //! Pure. Invariant: a request counts towards its peer's load, and towards the limits of forwarding,
 //! exactly while it is in the table.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::id::{NodeId, RequestId};
@@ -171,6 +171,11 @@ impl<T> RequestTable<T> {
     /// The route on which a request was sent.
     pub(crate) fn route(&self, id: RequestId) -> Option<Route> {
         self.requests.route(id)
+    }
+
+    /// The routes on which a reply is awaited.
+    pub(crate) fn routes(&self) -> BTreeSet<Route> {
+        self.requests.iter().filter_map(|(id, ..)| self.route(id)).collect()
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Time> {

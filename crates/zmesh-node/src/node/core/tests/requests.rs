@@ -54,9 +54,9 @@ fn headers_are_sent_only_to_peers_that_understand_them() {
         let route = Route::Downstream(RoutingId::new(Incarnation(666), u64::from(is_released)));
         let message = transport::Event::Message { route, sender: None, message: hello };
         core.handle_transport(now, message);
-        while core.poll_send().is_some() {}
+        while core.poll_send(Time::ZERO).is_some() {}
         core.tick(now, node, with(false)).unwrap();
-        let sent = core.poll_send().unwrap().frame;
+        let sent = core.poll_send(Time::ZERO).unwrap().frame;
         let limits = Limits::default();
         let (envelope, sent) = Envelope::decode_with_headers(sent, &limits).unwrap();
         assert_eq!((envelope.subject.as_str(), sent == headers), ("a.b", !is_released));
@@ -65,7 +65,7 @@ fn headers_are_sent_only_to_peers_that_understand_them() {
         assert_eq!(needed, if is_released { Err(refused) } else { Ok(()) });
         let needed = core.request(now, node, with(true), Duration::from_secs(1), 7);
         assert_eq!(needed.is_err(), is_released);
-        while core.poll_send().is_some() {}
+        while core.poll_send(Time::ZERO).is_some() {}
     }
 }
 
@@ -180,7 +180,7 @@ fn expired_request_is_refused_as_such() {
     );
     let delivered = std::iter::from_fn(|| core.poll_output());
     assert_eq!(delivered.filter(|o| matches!(o, Output::Deliver(_))).count(), 1);
-    let answer = violations::decode(&core.poll_send().expect("an answer").frame);
+    let answer = violations::decode(&core.poll_send(Time::ZERO).expect("an answer").frame);
     assert_eq!((answer.kind, answer.code), (Kind::Error, ErrorCode::Expired.number()));
 }
 
@@ -266,10 +266,10 @@ fn peer_over_the_rate_limit_is_refused_and_others_are_served() {
     assert_eq!(refused(&world), 5, "the peer is served a second later");
 }
 
-/// A peer sends ten thousand requests and reads no reply: the replies are dropped and counted, its
+/// A peer sends ten thousand requests and reads no reply: the replies are held, its
 /// queue stays within the limit, and other peers are served.
 #[test]
-fn replies_to_a_requester_that_does_not_read_are_dropped() {
+fn replies_to_a_requester_that_does_not_read_are_held() {
     let mut world = World::pair();
     world.add(dial_only);
     world.connect(2, 1);
@@ -286,11 +286,14 @@ fn replies_to_a_requester_that_does_not_read_are_dropped() {
     let asked = world.nodes[1].deliveries.len() as u64;
     let waiting = world.nodes[1].core.queues().peek(world.route(1, 0)).unwrap().queued() as u64;
     assert_eq!(waiting, 100, "the limit");
-    assert_eq!(world.counters(1).replies_dropped_full, asked - waiting);
+    assert_eq!(world.nodes[1].core.unsent_messages() as u64, asked);
     world.nodes[1].full = false;
     world.request(2, 1, 5.0, 1).expect("sent");
     world.settle();
     assert!(matches!(world.nodes[2].resolved[..], [(1, Ok(_))]), "another peer is served");
+    world.unblock(1);
+    world.settle();
+    assert_eq!(world.nodes[0].resolved.iter().filter(|it| it.1.is_ok()).count() as u64, asked);
 }
 
 #[test]

@@ -56,7 +56,7 @@ fn answers(world: &mut World, node: usize, route: Route, frame: Bytes) -> Vec<En
     let now = world.now;
     let core = &mut world.nodes[node].core;
     core.handle_transport(now, transport::Event::Message { route, sender: None, message: frame });
-    let sent = std::iter::from_fn(|| core.poll_send());
+    let sent = std::iter::from_fn(|| core.poll_send(Time::ZERO));
     sent.map(|outbound| decode(&outbound.frame)).collect()
 }
 
@@ -276,7 +276,7 @@ fn responses_to_unjoined_peers_have_a_limit() {
         world.nodes[0].core.handle_transport(now, event);
     }
     let core = &mut world.nodes[0].core;
-    let answers = std::iter::from_fn(|| core.poll_send()).count();
+    let answers = std::iter::from_fn(|| core.poll_send(Time::ZERO)).count();
     assert_eq!(answers, STRAY_SENDS_MAX);
     assert!(core.counters().dropped_full >= 10_000 - STRAY_SENDS_MAX as u64);
 }

@@ -262,7 +262,7 @@ impl World {
                     let (code, message) = (error.code, error.message);
                     sim.core.reply_error(self.now, to.route, to.request, code, &message);
                 }
-                Output::Denied(_) | Output::RightsChanged(_) => {}
+                Output::Denied(_) | Output::RightsChanged(_) | Output::TunnelClosed => {}
                 Output::Dial { link, address, routing_id, .. } => {
                     sim.dials.push(Dial { link, address, routing_id, connections: 0 });
                 }
@@ -279,7 +279,7 @@ impl World {
 
     fn flush(&mut self, node: usize) -> bool {
         let mut busy = false;
-        while let Some(outbound) = self.nodes[node].core.poll_send() {
+        while let Some(outbound) = self.nodes[node].core.poll_send(self.now) {
             let result = if self.nodes[node].full {
                 Err(SendError::Full)
             } else {

@@ -6,7 +6,7 @@ import { count, duration, latency, rate, size } from "../format.js";
 import { badge, card, chips, code, empty, facts, heading, nodeLink, table } from "../parts.js";
 import { warningList } from "./alerts.js";
 import { presence, replicasOf, reportOf } from "./members.js";
-import { labelsOf } from "./services.js";
+import { labelsOf, relayTable } from "./services.js";
 
 /** The meaning of each cause of loss, and its remedy. */
 const CAUSES = {
@@ -54,6 +54,7 @@ export function node(app, { name = "" }) {
         ] : [])),
       it.is_member && card("Replicas", null, replicaTable(replicasOf(it))),
       it.status?.unlinked.length > 0 && card("Missing links", null, unlinkedTable(it.status.unlinked)),
+      it.status && card("Relayed peers", null, relayTable(it)),
       it.status && card("Lost messages", null, lossTable(it)),
     ];
   };

@@ -15,6 +15,27 @@ const withSubjects = (node) => ({ ...node, served: node.status?.served ?? [] });
 
 export const servicesOf = (app) => app.mesh.nodes.filter((it) => !it.is_member && !it.via).map(withSubjects);
 
+const REASONS = {
+  not_listening: "It does not listen. Start it with ZMESH_LISTEN=true.",
+  not_discoverable: "Its identity is not discoverable. Give it a token that was created with --discoverable.",
+  not_connected: "Its address cannot be dialed. Check NAT and firewalls.",
+};
+
+function routes({ status }) {
+  if (!status) return quiet("unknown");
+  return status.remote?.length ? "some through relays" : "all directly";
+}
+
+/** Lists the nodes of its site that a node reaches without a link. */
+export function relayTable({ status }) {
+  return table(status?.remote ?? [], (it) => it.node, [
+    ["Peer", (it) => nodeLink(it.node)],
+    ["Through", (it) => nodeLink(it.via)],
+    ["Relays", (it) => count(it.hops), "number"],
+    ["Why", (it) => REASONS[it.reason] ?? quiet("unknown"), "wrap"],
+  ], "All its peers in this site are direct.");
+}
+
 export function serviceTable(services) {
   const subjects = ({ served }) => [
     chips(served.slice(0, SUBJECTS_SHOWN)),
@@ -23,6 +44,7 @@ export function serviceTable(services) {
   return table(services, (it) => it.node, [
     ["Service", (it) => nodeLink(it.node)],
     ["State", presence],
+    ["Reaches", routes],
     ["Labels", (it) => chips(labelsOf(it)), "wrap"],
     ["Serves", subjects, "wrap"],
     ["Requests", (it) => rate(it.figures.requests), "number"],

@@ -1,9 +1,9 @@
-//! Tests of forwarding: `b` has dialed `a` and `c`, which are not linked to each other.
+//! Tests of forwarding without tunnels: `b` has dialed `a` and `c`, which are not linked to each other.
 
 use super::*;
 use crate::error::{Effect, ErrorCode};
-use crate::node::core::forward_wire::{FORWARD_SUBJECT, HOPS_MAX, Header};
-use crate::node::peers::Remote;
+use crate::node::core::legacy::wire::{FORWARD_SUBJECT, Header};
+use crate::node::peers::{HOPS_MAX, Remote};
 
 fn chain() -> World {
     let mut world = World::default();
@@ -15,8 +15,9 @@ fn chain() -> World {
     world.settle();
     for (node, remote) in [(0, 2), (2, 0)] {
         let incarnation = world.nodes[remote].core.identity().incarnation;
-        let first_hop = Remote { via: name(1), incarnation, hops: 1, labels: Labels::new() };
-        world.nodes[node].core.set_remote(vec![(name(remote), Some(first_hop))]);
+        let first_hop =
+            Remote { via: name(1), incarnation, hops: 1, paths: Vec::new(), labels: Labels::new() };
+        world.nodes[node].core.set_remote(world.now, vec![(name(remote), Some(first_hop))]);
     }
     world
 }

@@ -1,99 +1,36 @@
-//! Messages to and from remote nodes, and messages that this node forwards for others.
+//! Forwarding for routes on which a node of an earlier release, without tunnels, is an end or a relay.
 //!
-//! The `site` module chooses the routes and sets them with [`Core::set_remote`]. A relay tracks a
-//! forwarded request like one of its own: the request fails on its deadline, a lost link or a full
-//! queue, and the caller learns whether it may have had an effect.
+//! A relay tracks a forwarded request like one of its own: the request fails on its deadline, a lost
+//! link or a full queue, and the caller learns whether it may have had an effect.
+
+pub(super) mod wire;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::forward_wire::{
-    self, FORWARD_SUBJECT, Forward, HOPS_MAX, Header, RELAYED_SUBJECT, SPREAD_SUBJECT, Spread,
-    SpreadTarget,
-};
-use super::senders::without_behalf;
+pub(super) use self::wire::{FORWARD_SUBJECT, RELAYED_SUBJECT, SPREAD_SUBJECT};
+use self::wire::{Forward, Header, Spread, SpreadTarget};
+use super::message::FirstHop;
+use super::refusal::refusal;
 use super::state::requests::{OpenRequest, RequestOrigin};
 use super::{Core, Inbound, Message, Output, ReplyTo};
 use crate::error::{Effect, ErrorCode};
 use crate::id::{NodeId, RequestId};
-use crate::keys::Role;
 use crate::node::error::{HandlerError, InvalidMessage, RequestError};
-use crate::node::event::Event;
-use crate::node::peers::{Remote, RemoteChange};
+use crate::node::peers::{HOPS_MAX, follows_relays};
 use crate::protocol::envelope::{Envelope, Format, Kind, Subject};
 use crate::protocol::headers::Headers;
 use crate::time::Time;
 use crate::transport::Route;
 
-/// The first hop of a message, and its wrapped payload if the destination is remote.
-pub(super) struct FirstHop {
-    pub(super) peer: NodeId,
-    pub(super) route: Route,
-    wrapped: Option<Bytes>,
-}
-
-impl FirstHop {
-    pub(super) fn message<'a>(&'a self, message: Message<'a>) -> Message<'a> {
-        match &self.wrapped {
-            Some(payload) => message.wrapped(FORWARD_SUBJECT, payload),
-            None => message,
-        }
-    }
-}
-
 impl<T> Core<T> {
-    /// Updates the routes to remote nodes; `None` removes a route.
-    pub(crate) fn set_remote(&mut self, changes: Vec<(NodeId, Option<Remote>)>) {
-        if self.authority.policy().is_enforced() {
-            // The identity of a remote node depends on the neighbour that speaks for it.
-            self.peers.revise();
-        }
-        for (node, remote) in changes {
-            if self.is_itself(node.as_str()) {
-                continue;
-            }
-            let via = remote.as_ref().map(|remote| remote.via.clone());
-            let event = match self.peers.set_remote(&node, remote) {
-                RemoteChange::None => continue,
-                RemoteChange::Appeared { labels } => {
-                    let Some(via) = via else { continue };
-                    Event::NodeReachable { node, via, labels }
-                }
-                RemoteChange::Relabeled { labels } => Event::PeerLabels { peer: node, labels },
-                RemoteChange::Vanished => {
-                    self.chooser.forget(&node);
-                    Event::NodeUnreachable { node }
-                }
-            };
-            self.event(event);
-        }
-    }
-
-    /// The first hop to the node with this name; `None` if there is no route.
-    #[inline(always)]
-    pub(super) fn first_hop(
+    pub(super) fn legacy_first_hop(
         &self,
         to: &str,
         message: Message<'_>,
     ) -> Result<Option<FirstHop>, InvalidMessage> {
-        if let Some((peer, route)) = self.peers.direct(to) {
-            return Ok(Some(FirstHop { peer: peer.clone(), route, wrapped: None }));
-        }
-        self.first_hop_to_remote(to, message)
-    }
-
-    fn first_hop_to_remote(
-        &self,
-        to: &str,
-        message: Message<'_>,
-    ) -> Result<Option<FirstHop>, InvalidMessage> {
-        // These requests concern the link itself, even if that is surplus.
-        let link = self.peers.route(to).filter(|_| message.subject.starts_with(SITE_PREFIX));
-        if let Some((peer, route)) = link {
-            return Ok(Some(FirstHop { peer: peer.clone(), route, wrapped: None }));
-        }
         let Some((to, route, incarnation)) = self.peers.first_hop(to) else { return Ok(None) };
         if !self.leads_to(to) {
             return Ok(None);
@@ -105,7 +42,7 @@ impl<T> Core<T> {
         if bytes > max {
             return Err(InvalidMessage::TooLarge { bytes, max });
         }
-        Ok(Some(FirstHop { peer: to.clone(), route, wrapped: Some(payload) }))
+        Ok(Some(FirstHop { peer: to.clone(), route, wrapped: Some((FORWARD_SUBJECT, payload)) }))
     }
 
     /// Handles a forwarded message: delivers it locally or forwards it further.
@@ -118,7 +55,7 @@ impl<T> Core<T> {
         mut headers: Headers,
         deadline: Option<Time>,
     ) {
-        let to = ReplyTo { route, request: envelope.request, system: true };
+        let to = ReplyTo { route, request: envelope.request, system: true, is_paced: false };
         let (kind, format) = (envelope.kind, envelope.format);
         let is_on_behalf = envelope.subject.as_str() == RELAYED_SUBJECT;
         let Ok(forward) = Forward::decode(envelope.payload) else {
@@ -209,7 +146,7 @@ impl<T> Core<T> {
             return Err((ErrorCode::Busy, format!("the send queue for {name} is full")));
         }
         if kind == Kind::Tick {
-            self.links.push_tick(now, route, message, &self.peers);
+            self.links.push_tick(now, route, message);
             return Ok(());
         }
         if !self.requests.may_forward_from(to.route) {
@@ -221,14 +158,14 @@ impl<T> Core<T> {
         let started = self.requests.start(now, route, request, &mut self.peers);
         let busy = |peer| (ErrorCode::Busy, RequestError::Full { peer }.to_string());
         let request = started.map_err(|full| busy(full.peer))?;
-        self.links.push_request(now, route, request, timeout, message, &self.peers);
+        self.links.push_request(now, route, request, timeout, message);
         Ok(())
     }
 
     /// Sends a system tick to several nodes. Each payload is a per-node head followed by the shared
     /// `tail`. Nodes behind the same neighbour share one message. Returns the nodes whose queue is
     /// full.
-    pub(crate) fn spread(
+    pub(super) fn spread_legacy(
         &mut self,
         now: Time,
         subject: &Subject,
@@ -244,10 +181,7 @@ impl<T> Core<T> {
         let from = self.settings.identity.node.clone();
         let (subject, tail) = (subject.clone(), tail.clone());
         let spread = Spread { hops: HOPS_MAX, from, subject, to, tail };
-        let stripped = without_behalf(headers);
-        let full = self.send_spread(now, None, spread, stripped.as_ref().unwrap_or(headers));
-        self.counters.ticks_refused_full += full.len() as u64;
-        full
+        self.send_spread(now, None, spread, headers)
     }
 
     fn send_spread(
@@ -280,9 +214,6 @@ impl<T> Core<T> {
             let (from, subject, tail) = (from.clone(), subject.clone(), tail.clone());
             let part = Spread { hops, from, subject, to, tail };
             let (subject, payload) = match &part.to[..] {
-                [only] if inbound.is_none() && self.peers.direct(only.node.as_str()).is_some() => {
-                    (part.subject.as_str(), part.payload(only))
-                }
                 [only] => {
                     let (incarnation, to, subject) =
                         (only.incarnation, &only.node, part.subject.as_str());
@@ -296,7 +227,7 @@ impl<T> Core<T> {
                 full.extend(part.to.iter().map(|receiver| receiver.node.clone()));
                 continue;
             }
-            self.links.push_tick(now, route, message, &self.peers);
+            self.links.push_tick(now, route, message);
         }
         full
     }
@@ -349,7 +280,7 @@ impl<T> Core<T> {
             let (payload, SpreadTarget { node: to, incarnation, .. }) =
                 (spread.payload(&receiver), receiver);
             let forward = Forward { hops: spread.hops, incarnation, from, to, subject, payload };
-            let to = ReplyTo { route, request: RequestId::NONE, system: true };
+            let to = ReplyTo { route, request: RequestId::NONE, system: true, is_paced: false };
             let message = Message { headers, ..Message::of_system(FORWARD_SUBJECT, &[]) };
             if self.relay(now, to, Kind::Tick, message, &forward, None).is_err() {
                 self.counters.reject("not_forwarded");
@@ -378,7 +309,7 @@ impl<T> Core<T> {
         }
         let is_relay = forward.is_some_and(|forward| !self.is_itself(forward.to.as_str()));
         if is_relay {
-            let message = forward_wire::refusal(&self.settings.identity.node, message);
+            let message = refusal(&self.settings.identity.node, message);
             self.reply_error(now, to.route, to.request, code, &message);
         } else {
             self.reply_error(now, to.route, to.request, code, message)
@@ -389,14 +320,14 @@ impl<T> Core<T> {
     pub(super) fn forwarding_error(&self, error: RequestError) -> HandlerError {
         let own = &self.settings.identity.node;
         if let RequestError::Handler { peer, code, message } = &error {
-            return HandlerError::new(*code, forward_wire::refusal(peer, message));
+            return HandlerError::new(*code, refusal(peer, message));
         }
         let code = match (error.effect(), error.code().effect()) {
             // The error's own code would wrongly imply that the request had no effect.
             (Effect::Unknown, Effect::None) => ErrorCode::PeerLost,
             _ => error.code(),
         };
-        HandlerError::new(code, forward_wire::refusal(own, &error.to_string()))
+        HandlerError::new(code, refusal(own, &error.to_string()))
     }
 
     /// Cancels the forwarded requests that arrived on a lost link.
@@ -416,14 +347,29 @@ impl<T> Core<T> {
         here.is_some()
     }
 
-    /// Whether a linked node may relay messages from and to another node.
-    pub(crate) fn may_speak_for(&self, neighbour: &NodeId, from: &NodeId) -> bool {
-        // A service with a token trusts the members alike, whether or not it listens.
-        let is_member = |(_, route)| self.role(route) == Role::Peer;
-        neighbour == from
-            || self.authority.trust().may_speak_for(neighbour, from)
-            || self.is_hidden_service()
-                && self.peers.route(neighbour.as_str()).is_some_and(is_member)
+    /// The headers with which a message from `inbound` is relayed on behalf of its sender. `None`
+    /// if it is forwarded under its sender's name.
+    fn relayed_headers(
+        &self,
+        inbound: Route,
+        from: &NodeId,
+        to: &NodeId,
+        headers: &Headers,
+    ) -> Option<Headers> {
+        if self.authority.is_open() {
+            return None;
+        }
+        let (_, outbound) = self.peers.route(to.as_str())?;
+        let is_near = self.links.peer(inbound) == Some(from)
+            && !self.is_outside(inbound)
+            && !self.is_outside(outbound)
+            && self.peers.labels_ref(to).is_some_and(follows_relays);
+        let mut headers = is_near.then(|| headers.clone())?;
+        let sender = self.sender(inbound, None, &mut headers);
+        match sender.identities() {
+            Some(behalf) => behalf.add_to(&headers).ok(),
+            None => Some(headers),
+        }
     }
 
     /// Whether `node` is linked directly, or the current allow-list still permits its relay to
@@ -434,7 +380,5 @@ impl<T> Core<T> {
     }
 }
 
-/// What the subjects of the site protocol start with.
-const SITE_PREFIX: &str = "_site.";
 /// The timeout of a forwarded request that has no deadline.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(60);

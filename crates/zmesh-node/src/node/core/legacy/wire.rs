@@ -17,8 +17,6 @@ pub(crate) const FORWARD_SUBJECT: &str = "_site.forward";
 pub(crate) const RELAYED_SUBJECT: &str = "_site.relayed";
 /// The subject of a tick for several nodes, which crosses each inter-site link once.
 pub(crate) const SPREAD_SUBJECT: &str = "_site.spread";
-/// Maximum number of relays, so that a message in a routing loop is eventually dropped.
-pub(crate) const HOPS_MAX: u8 = 8;
 
 /// A forwarded message.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -140,19 +138,6 @@ impl Spread {
 const RECEIVER_BYTES: usize = 1 + 8 + 4;
 const SPREAD_BYTES: usize = 1 + 65 + 256 + 4;
 
-/// Encodes an error message that a relay returns, prefixed with the node that refused.
-pub(crate) fn refusal(by: &NodeId, message: &str) -> String {
-    format!("{by}\n{message}")
-}
-
-/// Splits a relayed error into the refusing node and the message. If the text has no node prefix,
-/// the refusing node is `responder`.
-pub(crate) fn refused_by(responder: &NodeId, text: &str) -> (NodeId, String) {
-    let named = text.split_once('\n').and_then(|(by, rest)| Some((NodeId::new(by).ok()?, rest)));
-    let (by, message) = named.unwrap_or_else(|| (responder.clone(), text));
-    (by, message.to_owned())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -175,7 +160,7 @@ mod tests {
         let whole = forward().header().encode(&forward().payload);
         let hex: String = whole.iter().map(|byte| format!("{byte:02x}")).collect();
         let row = format!("| `forward` | `{hex}` |");
-        let document = include_str!("../../../../../docs/internals/sites.md");
+        let document = include_str!("../../../../../../docs/internals/sites.md");
         assert!(document.contains(&row), "docs/internals/sites.md lacks {row}");
         assert_eq!(Forward::decode(whole.clone()), Ok(forward()));
         // The payload is the remainder, so only the header can be truncated.
@@ -197,19 +182,12 @@ mod tests {
         let whole = spread.encode();
         let hex: String = whole.iter().map(|byte| format!("{byte:02x}")).collect();
         let row = format!("| `spread` | `{hex}` |");
-        let document = include_str!("../../../../../docs/internals/sites.md");
+        let document = include_str!("../../../../../../docs/internals/sites.md");
         assert!(document.contains(&row), "docs/internals/sites.md lacks {row}");
         assert_eq!(Spread::decode(whole.clone()), Ok(spread.clone()));
         for end in 0..whole.len() - spread.tail.len() {
             assert_eq!(Spread::decode(whole.slice(..end)), Err(Malformed), "{end} bytes");
         }
         assert_eq!(spread.payload(&spread.to[1])[..], b"\x02\xa2hi"[..]);
-    }
-
-    #[test]
-    fn errors_name_the_refusing_node() {
-        let (hub, bob): (NodeId, NodeId) = ("hub".parse().unwrap(), "bob".parse().unwrap());
-        assert_eq!(refused_by(&hub, &refusal(&bob, "no\nway")), (bob, "no\nway".to_owned()));
-        assert_eq!(refused_by(&hub, "no prefix"), (hub, "no prefix".to_owned()));
     }
 }

@@ -1,0 +1,58 @@
+//! Shell: Chooses the address of a service that listens without being given one.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, ToSocketAddrs, UdpSocket};
+
+use super::Builder;
+use crate::transport::Address;
+
+impl Builder {
+    /// Makes a service listen, so that its callers reach it in one hop [default: no].
+    ///
+    /// Unless it has a [`bind`](Self::bind) address, the node takes a free port of the interface that
+    /// leads to the nodes it dials. Callers use a relay while they cannot dial that, and
+    /// [`Node::reachable`](crate::node::Node::reachable) tells them why. In a secure cluster, they
+    /// learn the address only if the identity of the node's [token](Self::join_token) is discoverable.
+    ///
+    /// The start resolves the host names of those nodes. If none can be resolved, or no interface
+    /// leads there, the node logs a warning and only dials.
+    pub fn listen(mut self, listens: bool) -> Self {
+        self.listens = listens;
+        self
+    }
+
+    /// Sets the address to bind, if the node has to choose it.
+    pub(crate) fn choose_address(&mut self) {
+        if !self.listens || self.bind.is_some() {
+            return;
+        }
+        let members = self.token.iter().flat_map(|it| it.members()).map(|it| &it.address);
+        let seeds = Vec::from_iter(self.seeds.iter().flatten().chain(members));
+        let remote = seeds.iter().filter(|seed| !seed.is_local()).find_map(|it| source_ip(it));
+        let is_local = seeds.is_empty() || seeds.iter().any(|seed| seed.is_local());
+        match remote.or_else(|| is_local.then_some(Ipv4Addr::LOCALHOST.into())) {
+            Some(ip) => self.bind = Some(Ok(Address::tcp(ip.to_string(), 0))),
+            None => tracing::warn!(
+                "found no interface that leads to the mesh: this node does not listen, and its \
+                 messages are relayed; restart it, or give it an address to bind"
+            ),
+        }
+    }
+}
+
+/// The local address of a connection to `seed`. Connecting a UDP socket sends nothing.
+fn source_ip(seed: &Address) -> Option<IpAddr> {
+    let Address::Tcp { host, port, .. } = seed else { return None };
+    (&**host, *port).to_socket_addrs().ok()?.find_map(|target| {
+        let any = if target.is_ipv4() {
+            IpAddr::V4(Ipv4Addr::UNSPECIFIED)
+        } else {
+            Ipv6Addr::UNSPECIFIED.into()
+        };
+        let socket = UdpSocket::bind((any, 0)).ok()?;
+        socket.connect(target).ok()?;
+        // Others could not dial a link-local address without its zone.
+        let is_link_local =
+            |ip: &IpAddr| matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
+        Some(socket.local_addr().ok()?.ip()).filter(|ip| !is_link_local(ip))
+    })
+}

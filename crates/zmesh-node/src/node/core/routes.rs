@@ -1,0 +1,235 @@
+//! How a message reaches its node: on a link, in a tunnel, or as earlier releases forward it.
+//!
+//! The `site` module learns the routes from relays and hubs, and sets them with
+//! [`Core::set_remote`]. This file also decides when a node needs them.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use zmesh_protocol::replica::labels::MEMBERS_LABEL;
+
+use super::message::FirstHop;
+use super::{Core, Message};
+use crate::id::NodeId;
+use crate::node::error::InvalidMessage;
+use crate::node::event::Event;
+use crate::node::event::unlinked::Unlinked;
+use crate::node::peers::{
+    FarView, IDENTITY_LABEL, LEADS_LABEL, LISTENS_LABEL, Linked, RELAYED_LABEL, RELAYS_LABEL,
+    Remote, RemoteChange, UNLINKED_LABEL, follows_relays, has_tunnels,
+};
+use crate::node::permissions::Behalf;
+use crate::node::route::sticky_weight;
+use crate::protocol::system::{KnownPeers, LABELS_MAX, Labels};
+use crate::time::Time;
+use crate::transport::Route;
+
+/// How long after a join the node's messages wait for the first routes of a relay.
+const ROUTES_WAIT: Duration = Duration::from_secs(1);
+/// How many neighbours a node with missing links asks to relay.
+const RELAYS_ASKED: usize = 3;
+/// What the subjects of the site protocol start with.
+pub(super) const SITE_PREFIX: &str = "_site.";
+
+impl<T> Core<T> {
+    /// Updates the routes to remote nodes; `None` removes a route.
+    pub(crate) fn set_remote(&mut self, now: Time, changes: Vec<(NodeId, Option<Remote>)>) {
+        if self.authority.policy().is_enforced() {
+            // The identity of a remote node depends on the neighbour that speaks for it.
+            self.peers.revise();
+        }
+        for (node, remote) in changes {
+            if self.is_itself(node.as_str()) {
+                continue;
+            }
+            let via = remote.as_ref().map(|remote| remote.via.clone());
+            let change = self.peers.set_remote(&node, remote);
+            self.reroute_tunnels(now, Some(&node));
+            let event = match change {
+                RemoteChange::None => continue,
+                RemoteChange::Appeared { labels } => {
+                    let Some(via) = via else { continue };
+                    Event::NodeReachable { node, via, labels }
+                }
+                RemoteChange::Relabeled { labels } => Event::PeerLabels { peer: node, labels },
+                RemoteChange::Vanished => {
+                    self.chooser.forget(&node);
+                    Event::NodeUnreachable { node }
+                }
+            };
+            self.event(event);
+        }
+    }
+
+    /// The remote nodes, each with the path that its messages take now.
+    pub(crate) fn reachable(&self) -> Vec<FarView> {
+        let current = |mut view: FarView| {
+            if let Some((link, relays)) = self.tunnels.current_path(&view.node)
+                && let Some(via) = self.links.peer(link)
+            {
+                (view.via, view.hops) = (via.clone(), u8::try_from(relays).unwrap_or(u8::MAX));
+            }
+            view
+        };
+        self.peers.remote().map(current).collect()
+    }
+
+    /// The first hop to the node with this name; `None` if there is no route.
+    #[inline(always)]
+    pub(super) fn first_hop(
+        &mut self,
+        now: Time,
+        to: &str,
+        message: Message<'_>,
+    ) -> Result<Option<FirstHop>, InvalidMessage> {
+        if let Some((peer, route)) = self.peers.direct(to) {
+            return Ok(Some(FirstHop { peer: peer.clone(), route, wrapped: None }));
+        }
+        self.first_hop_to_remote(now, to, message)
+    }
+
+    fn first_hop_to_remote(
+        &mut self,
+        now: Time,
+        to: &str,
+        message: Message<'_>,
+    ) -> Result<Option<FirstHop>, InvalidMessage> {
+        // These requests concern the link itself, even if that is surplus.
+        let is_for_link = message.subject.starts_with(SITE_PREFIX);
+        let found = if is_for_link { self.peers.route(to) } else { self.link_or_tunnel(now, to) };
+        match found {
+            Some((peer, route)) => Ok(Some(FirstHop { peer: peer.clone(), route, wrapped: None })),
+            None if is_for_link => Ok(None),
+            None => self.legacy_first_hop(to, message),
+        }
+    }
+
+    /// Like [`queue_to`](Self::queue_to), but dials a tunnel if there is none.
+    pub(super) fn link_or_tunnel(&mut self, now: Time, to: &str) -> Option<(&NodeId, Route)> {
+        if self.queue_to(to).is_none() {
+            self.dial_tunnel(now, to);
+        }
+        self.queue_to(to)
+    }
+
+    /// The link or the tunnel that takes the messages to a node.
+    pub(super) fn queue_to(&self, to: &str) -> Option<(&NodeId, Route)> {
+        self.peers.direct(to).or_else(|| self.tunnels.route(to))
+    }
+
+    // ---- the need for relays ---------------------------------------------------------------
+
+    /// Whether this node has replicas. Members need links to each other, and other nodes ask for
+    /// their own routes, so a member never does.
+    pub(super) fn is_member(&self) -> bool {
+        self.settings.identity.labels.contains_key(MEMBERS_LABEL)
+    }
+
+    /// Records the nodes in gossip that this one may dial, and has no link to.
+    pub(super) fn note_unreached(&mut self, now: Time, known: &KnownPeers) {
+        for peer in &known.peers {
+            let is_reached = self.is_itself(peer.node.as_str())
+                || self.peers.route(peer.node.as_str()).is_some();
+            let may_dial = || {
+                self.authority.is_open() || self.authority.trust().may_dial(&peer.address).is_ok()
+            };
+            if !is_reached
+                && !self.is_member()
+                && may_dial()
+                && !self.discovery.is_avoided(&peer.address)
+            {
+                self.unreached.listed(now, &peer.node);
+            }
+        }
+    }
+
+    /// Announces which neighbours should relay for this node, while it misses links. All nodes rank
+    /// them alike, so that few relay.
+    pub(super) fn check_unreached(&mut self, now: Time) {
+        let is_routed = |node: &NodeId| self.peers.via(node).is_some();
+        let needs = self.unreached.poll(now, self.isolation.last_joined(), is_routed);
+        let Some(needs_relays) = needs.map(|needs| needs && !self.is_member()) else { return };
+        let able = self.peers.linked().filter(|(node, _, labels)| {
+            has_tunnels(labels) && self.peers.address(node).is_some() && self.has_peer_role(node)
+        });
+        let mut able = Vec::from_iter(able);
+        able.sort_by_key(|(node, _, labels)| {
+            let is_service = labels.contains_key(RELAYED_LABEL);
+            (!labels.contains_key(MEMBERS_LABEL), is_service, sticky_weight(&[], node))
+        });
+        let names = Vec::from_iter(able.iter().take(RELAYS_ASKED).map(|(node, ..)| node.as_str()));
+        let mut labels = self.settings.identity.labels.clone();
+        labels.remove(UNLINKED_LABEL);
+        if needs_relays && labels.len() < LABELS_MAX {
+            labels.insert(UNLINKED_LABEL.to_owned(), names.join(" "));
+        }
+        if labels != self.settings.identity.labels {
+            self.set_labels(now, labels);
+        }
+    }
+
+    /// Until when a node that has just started waits for a link or a route to those that its seed lists.
+    pub(super) fn awaits_unreached(&self, now: Time) -> Option<Time> {
+        let is_any = || self.unreached.nodes().any(|node| self.peers.via(node).is_none());
+        self.isolation.starting_until(now).filter(|_| is_any())
+    }
+
+    /// Until when a node that uses relays waits for the nodes that its seed lists, and for the routes
+    /// of a linked relay.
+    pub(crate) fn awaits_relay(&self, now: Time) -> Option<Time> {
+        let identity = &self.settings.identity;
+        if identity.address.is_some() && !self.is_hidden_service() {
+            return None;
+        }
+        let is_listing = || {
+            self.isolation.awaits_list
+                || self.discovery.has_unlinked_finds()
+                || self.unlinked(now).iter().any(Unlinked::is_untried)
+        };
+        let listing = self.isolation.listing_until(now).filter(|_| is_listing());
+        let with = |label| self.peers.linked().filter(move |it| it.2.contains_key(label));
+        let misses_routes = || with(LEADS_LABEL).any(|it| !self.peers.has_routes_from(it.0));
+        let starting = self.isolation.starting_until(now);
+        if listing.or_else(|| self.awaits_unreached(now)).is_some()
+            || starting.is_some() && misses_routes()
+        {
+            return starting;
+        }
+        let until = starting.max(Some(self.isolation.last_joined() + ROUTES_WAIT))?;
+        let has_routes =
+            until <= now || with(RELAYS_LABEL).any(|it| self.peers.has_routes_from(it.0));
+        let is_offered =
+            || with(RELAYS_LABEL).any(|it| it.2[RELAYS_LABEL] != identity.node.as_str());
+        (!has_routes && is_offered()).then_some(until)
+    }
+
+    /// Makes a service use relays even if it listens.
+    pub(crate) fn hide_service(&mut self) {
+        self.authority.is_hidden_service = self.settings.identity.address.is_some();
+    }
+
+    pub(crate) fn is_hidden_service(&self) -> bool {
+        self.authority.is_hidden_service
+    }
+
+    pub(crate) fn set_routes_from(&mut self, neighbours: BTreeSet<NodeId>) {
+        self.peers.set_routes_from(neighbours);
+    }
+
+    /// The labels that a relay adds to the route to a linked node of its site.
+    pub(crate) fn relay_labels(&self, link: &Linked<'_>) -> Labels {
+        let mut labels = Labels::new();
+        let route = self.peers.route(link.node.as_str()).filter(|it| !self.is_outside(it.1));
+        let Some((_, route)) = route else { return labels };
+        if link.address.is_some() {
+            let is_gossiped = self.discovery.known(link.node).is_some();
+            labels.insert(LISTENS_LABEL.to_owned(), u8::from(is_gossiped).to_string());
+        }
+        if follows_relays(link.labels) {
+            let sender = self.cached(route, None, None);
+            let identity = sender.identities().map_or("", Behalf::as_str);
+            labels.insert(IDENTITY_LABEL.to_owned(), identity.to_owned());
+        }
+        labels
+    }
+}

@@ -1,0 +1,69 @@
+//! The nodes that gossip lists, but to which no link comes up: behind NAT, a firewall or a load
+//! balancer. While there are any, the node asks relays for routes.
+//!
+//! Pure: time enters as `now`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::id::NodeId;
+use crate::link::discovery::TARGETS_MAX;
+use crate::time::{Time, earliest};
+
+/// How long a dial may take, and how long at most while other links keep coming up.
+const DIAL_WAIT: Duration = Duration::from_millis(600);
+const DIAL_WAIT_MAX: Duration = Duration::from_secs(5);
+/// A node that neither gossip nor a relay has named for this long is gone. Lists can be a minute apart.
+const GONE_AFTER: Duration = Duration::from_secs(90);
+
+#[derive(Debug, Default)]
+pub(crate) struct Unreached {
+    /// When each was first named, and when last.
+    nodes: BTreeMap<NodeId, (Time, Time)>,
+    needs_relays: bool,
+    check_at: Option<Time>,
+}
+
+impl Unreached {
+    pub(crate) fn listed(&mut self, now: Time, node: &NodeId) {
+        if self.nodes.len() < TARGETS_MAX {
+            self.nodes.entry(node.clone()).or_insert((now, now)).1 = now;
+            self.check_at = earliest(self.check_at, Some(now + DIAL_WAIT));
+        }
+    }
+
+    /// Records that a link to `node` has come up or ended.
+    pub(crate) fn link_changed(&mut self, now: Time, node: &NodeId) {
+        self.nodes.remove(node);
+        if self.needs_relays {
+            self.check_at = Some(now);
+        }
+    }
+
+    pub(crate) fn nodes(&self) -> impl Iterator<Item = &NodeId> {
+        self.nodes.keys()
+    }
+
+    /// If a check is due, returns whether the node needs relays.
+    pub(crate) fn poll(
+        &mut self,
+        now: Time,
+        last_joined: Time,
+        is_routed: impl Fn(&NodeId) -> bool,
+    ) -> Option<bool> {
+        self.check_at.take_if(|due| *due <= now)?;
+        self.nodes.retain(|node, (_, last)| {
+            *last = if is_routed(node) { now } else { *last };
+            now < *last + GONE_AFTER
+        });
+        let first = self.nodes.values().map(|(first, _)| *first).min();
+        let due = first.map(|it| (it.max(last_joined) + DIAL_WAIT).min(it + DIAL_WAIT_MAX));
+        self.needs_relays = due.is_some_and(|due| self.needs_relays || due <= now);
+        self.check_at = if self.needs_relays { Some(now + GONE_AFTER / 3) } else { due };
+        Some(self.needs_relays)
+    }
+
+    pub(crate) fn poll_timeout(&self) -> Option<Time> {
+        self.check_at
+    }
+}

@@ -1,0 +1,268 @@
+//! Tunnels: links to nodes that are reached through relays.
+//!
+//! A tunnel has a [`Route`] and a send queue like any link, and carries the same frames. So
+//! requests, ticks, deadlines and limits need no second implementation. Its two ends number and
+//! acknowledge the frames, and a [relay](super::relaying) only passes packets on. When a relay
+//! fails, the dialer chooses another path and both ends repeat what was lost.
+//!
+//! A node sends its requests and ticks in the tunnel that it has dialed, and replies in the tunnel
+//! of the request. This file opens, moves and closes tunnels.
+
+mod receiving;
+mod sending;
+mod table;
+mod window;
+pub(super) mod wire;
+
+use bytes::Bytes;
+use zmesh_protocol::access::Identity;
+
+use self::table::{IDLE_CHECK_INTERVAL, TUNNEL_BIT, Tunnel, TunnelUpkeep, route_of};
+pub(super) use self::table::{Tunnels, tunnel_of};
+use self::wire::{Endpoint, Packet, PacketKind, Path};
+use super::{Core, Output};
+use crate::id::{Incarnation, NodeId};
+use crate::node::error::RequestError;
+use crate::protocol::envelope::Envelope;
+use crate::protocol::frame::Envelopes;
+use crate::time::Time;
+use crate::transport::Route;
+
+/// What is known about the unacknowledged messages of a tunnel that ends.
+enum TunnelEnd {
+    /// They may have arrived.
+    Lost,
+    /// They have not.
+    Closed,
+    /// They may have arrived, and the unsent requests fail with this error.
+    Refused(RequestError),
+}
+
+impl<T> Core<T> {
+    /// Dials a tunnel to a remote node, unless it has one or no path supports it.
+    pub(super) fn dial_tunnel(&mut self, now: Time, to: &str) {
+        let Some((peer, _, incarnation)) = self.peers.first_hop(to) else { return };
+        let (peer, paths) = (peer.clone(), self.paths_to(peer, incarnation));
+        let Some(path) = paths.first().filter(|_| !self.tunnels.dialed.contains_key(to)) else {
+            return;
+        };
+        let (path, ends) = (path.clone(), [self.new_endpoint(), Endpoint { incarnation, id: 0 }]);
+        let is_local = self.peers.relayed_identity(&peer).is_some();
+        let owner = self.offered_owner(&peer);
+        let tunnel =
+            Tunnel { is_local, owner, paths, ..Tunnel::new(now, peer, ends, path.clone()) };
+        let id = self.add_tunnel(now, tunnel);
+        self.move_tunnel(now, id, path);
+    }
+
+    fn new_endpoint(&mut self) -> Endpoint {
+        Endpoint { incarnation: self.settings.identity.incarnation, id: self.rng.u64(TUNNEL_BIT..) }
+    }
+
+    fn add_tunnel(&mut self, now: Time, tunnel: Tunnel) -> u64 {
+        let id = tunnel.own.id;
+        self.links.open_tunnel(route_of(id), tunnel.peer.clone(), tunnel.other.incarnation);
+        self.tunnels.insert(tunnel);
+        self.tunnels.check_soon(now);
+        id
+    }
+
+    /// The usable paths to one incarnation of a node, best first.
+    fn paths_to(&self, peer: &NodeId, incarnation: Incarnation) -> Vec<Path> {
+        let path = |relays: &[NodeId]| Path::new(&self.settings.identity.node, relays, peer);
+        if self.peers.first_hop(peer.as_str()).is_none_or(|(.., it)| it != incarnation) {
+            return Vec::new();
+        }
+        if self.peers.direct(peer.as_str()).is_some() {
+            return vec![path(&[])];
+        }
+        let identity = self.peers.relayed_identity(peer);
+        let is_usable = |relays: &&Vec<NodeId>| {
+            self.peers.route(relays[0].as_str()).is_some()
+                && self.trusts_relay(&relays[0], peer, identity)
+        };
+        self.peers.paths(peer).iter().filter(is_usable).map(|relays| path(relays)).collect()
+    }
+
+    /// The identity of the process that has this name now. That of a dialed node may not be known
+    /// yet, but a member has vouched for its address.
+    fn offered_owner(&self, peer: &NodeId) -> Option<NodeId> {
+        let identity: Identity = match self.peers.direct(peer.as_str()) {
+            Some((_, Route::Upstream(_))) => return None,
+            Some((_, route)) => self.cached(route, None, None).identity()?.clone(),
+            None => self.peers.relayed_identity(peer)?.parse().ok()?,
+        };
+        Some(identity.name().clone())
+    }
+
+    /// The link on which this node's packets start along a path.
+    fn link_of(&self, path: &Path, is_dialed: bool) -> Option<Route> {
+        let next = path.position(&self.settings.identity.node, !is_dialed)?.next?;
+        Some(self.peers.route(next)?.1)
+    }
+
+    /// Adapts the tunnels to a change of the links, the routes or the allow-list. `node` names the
+    /// only node that has changed.
+    pub(super) fn reroute_tunnels(&mut self, now: Time, node: Option<&NodeId>) {
+        let is_affected = |it: &&Tunnel| node.is_none_or(|node| it.peer == *node);
+        let affected = self.tunnels.all.values().filter(is_affected).map(|it| it.own.id);
+        for id in Vec::from_iter(affected) {
+            self.reroute(now, id);
+        }
+    }
+
+    fn reroute(&mut self, now: Time, id: u64) {
+        let Some(tunnel) = self.tunnels.all.get(&id) else { return };
+        let (peer, incarnation) = (&tunnel.peer, tunnel.other.incarnation);
+        let (paths, link) =
+            (self.paths_to(peer, incarnation), self.link_of(&tunnel.path, tunnel.is_dialed));
+        let is_replaced = self.peers.first_hop(peer.as_str()).is_some_and(|it| it.2 != incarnation)
+            || tunnel.owner.clone().zip(self.offered_owner(peer)).is_some_and(|it| it.0 != it.1);
+        // A tunnel that has moved to a direct link shares its fate.
+        let is_cut = link.is_none() && tunnel.path.relays() == 0;
+        if is_cut || tunnel.is_dialed && (is_replaced || paths.is_empty() && !tunnel.is_open()) {
+            return self.close_tunnel(now, id);
+        }
+        let Some(tunnel) = self.tunnels.all.get_mut(&id) else { return };
+        let is_new = paths.first() != tunnel.paths.first();
+        let is_relinked = std::mem::replace(&mut tunnel.link, link) != link;
+        let moves = tunnel.is_dialed && (is_new || !paths.contains(&tunnel.path));
+        let best = paths.first().filter(|_| moves).cloned();
+        tunnel.is_detached |= link.is_none();
+        // The time to find another route starts now, however long a relay has hung.
+        tunnel.asked.take_if(|_| is_new && paths.is_empty());
+        tunnel.paths = paths;
+        match best {
+            Some(path) => self.move_tunnel(now, id, path),
+            // The answer shows whether the other end is gone, or only a relay.
+            None if is_relinked || is_new && tunnel.paths.is_empty() => self.probe(now, id),
+            None => {}
+        }
+    }
+
+    /// Makes a dialed tunnel use another path.
+    fn move_tunnel(&mut self, now: Time, id: u64, path: Path) {
+        let (link, is_direct) = (self.link_of(&path, true), path.relays() == 0);
+        let Some(tunnel) = self.tunnels.all.get_mut(&id) else { return };
+        (tunnel.path, tunnel.link, tunnel.epoch) = (path, link, tunnel.epoch + 1);
+        (tunnel.asked, tunnel.is_detached) = (None, false);
+        if is_direct {
+            // Later messages take the link itself, and must not overtake these.
+            tunnel.window.go_back();
+            self.flush_tunnel(now, id);
+        }
+        self.probe(now, id);
+    }
+
+    /// Probes the tunnels that wait, and closes those that are idle or lost.
+    pub(super) fn check_tunnels(&mut self, now: Time) {
+        if self.tunnels.check_at.take_if(|due| *due <= now).is_none() || self.tunnels.all.is_empty()
+        {
+            return;
+        }
+        self.tunnels.check_at = Some(now + IDLE_CHECK_INTERVAL);
+        let awaited = self.requests.routes();
+        for id in self.tunnels.ids() {
+            let is_busy = awaited.contains(&route_of(id)) || self.links.has_queued(route_of(id));
+            match self.tunnels.all[&id].upkeep(now, is_busy, self.ghost_timeout()) {
+                TunnelUpkeep::Nothing => {}
+                TunnelUpkeep::Wait => self.tunnels.check_soon(now),
+                TunnelUpkeep::Probe => self.probe(now, id),
+                TunnelUpkeep::Close => self.close_tunnel(now, id),
+            }
+        }
+    }
+
+    /// Asks for the outstanding acknowledgements, because the node is about to stop.
+    pub(crate) fn hurry_tunnels(&mut self, now: Time) {
+        for id in self.tunnels.ids() {
+            if self.is_unsettled(id)
+                && let Some(tunnel) = self.tunnels.all.get_mut(&id)
+            {
+                tunnel.is_hurried = true;
+                self.probe(now, id);
+            }
+        }
+    }
+
+    /// Whether a reachable node has yet to acknowledge a message.
+    pub(crate) fn has_unsettled_tunnels(&self) -> bool {
+        self.tunnels.all.keys().any(|id| self.is_unsettled(*id))
+    }
+
+    fn is_unsettled(&self, id: u64) -> bool {
+        let tunnel = &self.tunnels.all[&id];
+        !tunnel.paths.is_empty()
+            && (!tunnel.window.is_empty() || self.links.has_queued(route_of(id)))
+    }
+
+    /// Sends what is left in all tunnels, and closes them. Nothing can be repeated afterwards, so
+    /// the unacknowledged segments take a second path too.
+    pub(super) fn close_tunnels(&mut self, now: Time) {
+        for id in self.tunnels.ids() {
+            let tunnel = &self.tunnels.all[&id];
+            let may_repeat = tunnel.is_open() && self.is_unsettled(id);
+            let mut others = tunnel.paths.iter().map(|it| (it.clone(), self.link_of(it, true)));
+            let other = others.find(|it| may_repeat && tunnel.is_dialed && it.1 != tunnel.link);
+            for (path, link) in [(tunnel.path.clone(), tunnel.link)].into_iter().chain(other) {
+                if let Some(tunnel) = self.tunnels.all.get_mut(&id).filter(|_| may_repeat) {
+                    (tunnel.path, tunnel.link) = (path, link);
+                    tunnel.window.go_back();
+                }
+                self.flush_tunnel(now, id);
+                self.say_close(now, id);
+            }
+            let is_unanswered =
+                |it: &Tunnel| it.is_hurried && it.asked.is_some() || it.link.is_none();
+            if let Some(Tunnel { peer, window, .. }) = self.tunnels.remove(id).filter(is_unanswered)
+                && !window.is_empty()
+            {
+                let messages: usize =
+                    window.into_unacknowledged().iter().map(|it| it.messages).sum();
+                self.counters.dropped_not_connected += messages as u64;
+                tracing::warn!(%peer, messages, "stopping without an acknowledgement: relayed messages may be lost");
+            }
+            self.links.close(route_of(id));
+        }
+    }
+
+    fn close_tunnel(&mut self, now: Time, id: u64) {
+        self.say_close(now, id);
+        self.end_tunnel(id, &TunnelEnd::Lost);
+    }
+
+    fn say_close(&mut self, now: Time, id: u64) {
+        let Some(tunnel) = self.tunnels.all.get(&id) else { return };
+        let packet = tunnel.packet(now, tunnel.window.progress(false), Bytes::new());
+        self.send_packet(now, tunnel.link, Packet { kind: PacketKind::Close, ..packet });
+    }
+
+    /// Forgets a tunnel, fails its requests and counts its other messages.
+    fn end_tunnel(&mut self, id: u64, ending: &TunnelEnd) {
+        let Some(Tunnel { peer, window, .. }) = self.tunnels.remove(id) else { return };
+        tracing::debug!(%peer, "tunnel closed");
+        let mut unsent = Vec::from_iter(self.links.close(route_of(id)).iter().map(|it| it.request));
+        let mut dropped = unsent.len();
+        for segment in window.into_unacknowledged() {
+            dropped += segment.messages;
+            let mut envelopes = Envelopes::new(segment.frame);
+            while let (TunnelEnd::Closed, Some(envelope)) = (ending, envelopes.next()) {
+                unsent.extend(Envelope::partial_request_id(&envelope));
+            }
+        }
+        for request in unsent {
+            let Some(request) = self.requests.cancel(request, &mut self.peers) else { continue };
+            dropped -= 1;
+            let error = match ending {
+                TunnelEnd::Refused(error) => error.clone(),
+                TunnelEnd::Closed | TunnelEnd::Lost => {
+                    RequestError::NotConnected { peer: request.peer }
+                }
+            };
+            self.resolve(request.caller, Err(error));
+        }
+        self.counters.dropped_not_connected += dropped as u64;
+        self.fail_requests(route_of(id), &peer);
+        self.outputs.push(Output::TunnelClosed);
+    }
+}

@@ -1,0 +1,310 @@
+//! The messaging guarantees on every kind of route, with the direct link as the oracle.
+//!
+//! `ZMESH_SEEDS` sets the number of seeds, and `ZMESH_SEED` selects one.
+
+mod guarantees;
+mod machine;
+mod world;
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::sleep;
+use zmesh::{HandlerError, Peer};
+
+use self::guarantees::{Observed, observe};
+use self::machine::address;
+use self::world::{QUEUE_BYTES, RelayFault, RouteKind, World};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+static DIRECT: LazyLock<Observed> = LazyLock::new(|| run(0, RouteKind::Direct, RelayFault::Killed));
+
+fn simulate<T>(future: impl Future<Output = T>) -> T {
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    runtime.enable_time().start_paused(true).build().unwrap().block_on(future)
+}
+
+fn run(seed: u64, kind: RouteKind, fault: RelayFault) -> Observed {
+    simulate(async {
+        let world = World::new(seed, kind).await;
+        observe(&world, world.disturb(fault)).await
+    })
+}
+
+fn seeds() -> std::ops::Range<u64> {
+    let number = |name| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
+    let default = if std::env::var_os("ZMESH_FULL").is_some() { 10 } else { 1 };
+    number("ZMESH_SEED")
+        .map_or_else(|| 0..number("ZMESH_SEEDS").unwrap_or(default), |it| it..it + 1)
+}
+
+fn differences<'a>(seen: &'a [String], direct: &'a [String]) -> impl Iterator<Item = &'a String> {
+    seen.iter().filter(|row| !direct.contains(row))
+}
+
+fn equals_the_direct_link(kind: RouteKind) {
+    use RelayFault::{Draining, Healthy, Hung, Killed, Lagging};
+    let mut wrong = Vec::new();
+    for (seed, fault) in
+        seeds().flat_map(|it| [Healthy, Draining, Killed, Hung, Lagging].map(|of| (it, of)))
+    {
+        let seen = run(seed, kind, fault);
+        // Two sites have one uplink at a time.
+        let has_outage = kind == RouteKind::Sites && matches!(fault, Killed | Hung);
+        let outages = differences(&seen.availability, &DIRECT.availability).filter(|_| !has_outage);
+        let rows = differences(&seen.rows, &DIRECT.rows).chain(outages);
+        wrong.extend(rows.map(|row| format!("seed {seed}, {fault:?}: {row}")));
+    }
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[test]
+fn direct_link_keeps_the_guarantees() {
+    let expected = [
+        "calls: handled once if answered: true, 0 unknown",
+        "ticks: all in order: true",
+        "publications: all in order: true, losses are reported: true",
+        "long call: Ok(140), stream: Ok(true)",
+        r#"errors: Err("server refused with REFUSED: caller\nSome(\"b\")"), Err((NoHandler, None)), cancelled: true"#,
+        "large replies: 24",
+        "pause: Err((RequestTimeout, Unknown)), only the accepted are handled: true",
+        "drain: Ok(5), Err((ShuttingDown, None)); crash: Err((PeerLost, Unknown)), promptly: true, \
+         then Err((NodeNotFound, None))",
+        "calls: 0 slow, first error None",
+        "ticks: 140 accepted",
+        "publications: 140 received, 0 losses",
+    ];
+    assert_eq!([&DIRECT.rows[..], &DIRECT.availability].concat(), expected);
+}
+
+#[test]
+fn one_relay_equals_the_direct_link() {
+    equals_the_direct_link(RouteKind::OneRelay);
+}
+
+#[test]
+fn route_into_nat_equals_the_direct_link() {
+    equals_the_direct_link(RouteKind::Nat);
+}
+
+#[test]
+fn two_relays_equal_the_direct_link() {
+    equals_the_direct_link(RouteKind::TwoRelays);
+}
+
+#[test]
+fn route_across_sites_equals_the_direct_link() {
+    equals_the_direct_link(RouteKind::Sites);
+}
+
+#[test]
+fn conversation_outlasts_a_restart_of_its_only_relay() {
+    for fault in [RelayFault::Draining, RelayFault::Killed] {
+        let seen = simulate(async {
+            let world = World::empty(0, RouteKind::OneRelay);
+            world.start_relay(1);
+            for name in ["caller", "server"] {
+                world.start(name, &[], |it| it.connect(address(1)));
+            }
+            sleep(SECOND).await;
+            observe(&world, world.disturb(fault)).await
+        });
+        assert_eq!(seen.rows, DIRECT.rows, "{fault:?}");
+    }
+}
+
+#[test]
+fn change_from_a_lagging_relay_to_a_direct_link_is_invisible() {
+    let seen = simulate(async {
+        let world = World::empty(0, RouteKind::Direct);
+        world.start_relay(1);
+        world.start("server", &[], |it| it.bind(address(10)).connect(address(1)));
+        let caller = world.start("caller", &[], |it| it.connect(address(1)));
+        world.machine("caller").partition(&world.machine("server"), &world.network);
+        sleep(SECOND * 3).await;
+        let heal = async {
+            sleep(SECOND).await;
+            world.machine("n1").lag(SECOND / 2);
+            sleep(SECOND).await;
+            world.network.heal();
+            sleep(SECOND * 8).await;
+            assert_eq!((caller.peers().len(), caller.reachable().len()), (2, 0));
+        };
+        observe(&world, heal).await
+    });
+    assert_eq!(seen, *DIRECT);
+}
+
+#[tokio::test(start_paused = true)]
+async fn traffic_spreads_over_the_relays() {
+    let world = World::new(0, RouteKind::OneRelay).await;
+    let caller = world.node("caller");
+    for name in (0..12).map(|it| format!("worker-{it}")) {
+        world.start(&name, &[], |it| it.connect(address(1)));
+        sleep(SECOND).await;
+        caller.tick(&name, "work", &()).unwrap();
+    }
+    assert_eq!(BTreeSet::from_iter(caller.reachable().into_iter().map(|it| it.via)).len(), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn mesh_heals_after_a_long_outage_without_its_seed() {
+    let world = World::empty(0, RouteKind::Direct);
+    let seed = world.start("seed", &[], |it| it.bind(address(1)));
+    let [a, _] = [("a", 2), ("b", 3)].map(|(name, port)| {
+        world.start(name, &[], |it| it.bind(address(port)).connect(address(1)))
+    });
+    sleep(SECOND * 2).await;
+    seed.stop().await;
+    world.machine("a").partition(&world.machine("b"), &world.network);
+    sleep(SECOND * 600).await;
+    assert_eq!(a.peers().len(), 0);
+    world.network.heal();
+    sleep(SECOND * 12).await;
+    assert_eq!(a.peers().len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn caller_that_does_not_read_holds_back_only_its_own_requests() {
+    let world = World::new(0, RouteKind::OneRelay).await;
+    let (caller, started) = (world.node("caller"), Arc::new(AtomicUsize::new(0)));
+    let count = Arc::clone(&started);
+    let large = move |_: Peer, (): ()| {
+        count.fetch_add(1, Ordering::Relaxed);
+        async {
+            sleep(SECOND / 100).await;
+            Ok::<_, HandlerError>("x".repeat(QUEUE_BYTES / 4))
+        }
+    };
+    world.node("server").on("large").concurrent(2).backlog(100).request(large).unwrap();
+    let request = async |node: &zmesh::Node, within| {
+        node.request::<_, String>("server", "large", &()).timeout(within).await
+    };
+    request(&caller, SECOND).await.unwrap();
+    world.machine("caller").hang(SECOND * 4);
+    let meanwhile = async {
+        sleep(SECOND * 2).await;
+        request(&world.node("n1"), SECOND).await.unwrap();
+        started.load(Ordering::Relaxed)
+    };
+    let (replies, started) =
+        tokio::join!(join_all((0..60).map(|_| request(&caller, SECOND * 30))), meanwhile);
+    assert_eq!(replies.iter().flatten().count(), 60);
+    assert!(started < 20, "{started} handlers ran while nobody read");
+}
+
+/// Each sends as soon as it has a route, and then gets one direct link after the other.
+#[test]
+fn services_that_both_listen_keep_the_order_while_their_links_come_up() {
+    let flood = async |from: &zmesh::Node, to: &zmesh::Node| {
+        let (sender, mut arrivals) = tokio::sync::mpsc::unbounded_channel();
+        to.on_tick("tick", move |_: Peer, (number, _): (u32, String)| {
+            sender.send(number).unwrap();
+            async {}
+        })
+        .unwrap();
+        for number in 0..60 {
+            sleep(SECOND / 100).await;
+            while from.tick(to.id(), "tick", &(number, "x".repeat(2_000))).is_err() {
+                sleep(SECOND / 100).await;
+            }
+        }
+        for number in 0..60 {
+            assert_eq!(tokio::time::timeout(SECOND * 9, arrivals.recv()).await, Ok(Some(number)));
+        }
+    };
+    for seed in 0..8 {
+        simulate(async {
+            let world = World::empty(seed, RouteKind::Direct);
+            world.network.set_rate(100_000);
+            world.start_relay(1);
+            let [a, b] = [("a", 10), ("b", 11)].map(|(name, port)| {
+                world.start(name, &[], |it| it.listen(true).bind(address(port)).connect(address(1)))
+            });
+            tokio::join!(flood(&a, &b), flood(&b, &a));
+        });
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_route_carries_nothing_twice() {
+    let world = World::new(0, RouteKind::OneRelay).await;
+    let client = world.start("client", &[], |it| it.queue(10_000, 64 << 20).connect(address(1)));
+    let length = async |_: Peer, text: String| Ok::<_, HandlerError>(text.len());
+    world.node("server").serve("length", length).unwrap();
+    sleep(SECOND).await;
+    world.network.set_rate(200_000);
+    let request = client.request::<_, usize>("server", "length", &"x".repeat(4_000_000));
+    assert_eq!(request.timeout(SECOND * 22).await, Ok(4_000_000));
+}
+
+#[test]
+fn conversation_outlasts_a_gateway_that_is_given_up() {
+    let seen = simulate(async {
+        let world = World::new(0, RouteKind::Sites).await;
+        let hang = async {
+            sleep(SECOND).await;
+            let gateway = world.node("caller").reachable().remove(0).via;
+            world.disturb_relay(gateway.as_str(), RelayFault::Ghost).await;
+        };
+        observe(&world, hang).await
+    });
+    assert_eq!(seen.rows, DIRECT.rows);
+}
+
+#[test]
+fn program_that_publishes_once_and_stops_is_heard() {
+    use RouteKind::{Direct, OneRelay, Sites, TwoRelays};
+    let script = async |kind, hangs| {
+        let world = World::new(0, kind).await;
+        let server =
+            world.start("subscriber", if kind == TwoRelays { &[1, 2] } else { &[] }, |it| {
+                if kind == Direct { it.listen(true).bind(address(11)) } else { it }
+                    .connect(address(3))
+            });
+        let mut events = server.subscribe("event").await.unwrap();
+        sleep(SECOND * 2).await;
+        let blocked: &[u16] = if kind == TwoRelays { &[3, 4] } else { &[] };
+        let node = world.start("script", blocked, |it| it.connect(address(1)).connect(address(2)));
+        node.wait_for_peers(&zmesh::route::Filter::any(), 1, SECOND).await.unwrap();
+        if hangs {
+            sleep(SECOND * 2).await;
+            node.tick("subscriber", "open", &()).unwrap();
+            let route = node.reachable().into_iter().find(|it| it.node == *server.id()).unwrap();
+            world.machine(route.via.as_str()).hang(SECOND * 60);
+        }
+        let sent = node.publish("event", &()).await.unwrap();
+        node.stop().await;
+        let mut seen = Vec::new();
+        while let Ok(next) = tokio::time::timeout(SECOND * 20, events.next()).await {
+            seen.push(next.is_ok());
+        }
+        (kind, hangs, sent, seen)
+    };
+    let healthy = [Direct, OneRelay, TwoRelays, Sites].map(|kind| (kind, false));
+    let cases = healthy.into_iter().chain([(OneRelay, true), (TwoRelays, true)]);
+    let results = cases.map(|(kind, hangs)| simulate(script(kind, hangs)));
+    assert_eq!(Vec::from_iter(results.filter(|it| it.2 != 1 || it.3 != [true])), []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn first_call_waits_for_a_server_that_pauses() {
+    let world = World::new(0, RouteKind::OneRelay).await;
+    world.node("server").serve("work", async |_: Peer, (): ()| Ok::<_, HandlerError>(7)).unwrap();
+    world.machine("server").hang(SECOND * 3);
+    assert_eq!(world.node("caller").call::<_, u32>("work", &()).await, Ok(7));
+}
+
+#[tokio::test(start_paused = true)]
+async fn stop_counts_what_no_relay_has_delivered() {
+    let world = World::new(0, RouteKind::OneRelay).await;
+    (1..=4).for_each(|it| world.machine(&format!("n{it}")).hang(SECOND * 60));
+    let caller = world.node("caller");
+    caller.tick("server", "last", &()).unwrap();
+    caller.stop().await;
+    assert_eq!(caller.status().counters.dropped_not_connected, 1);
+}
