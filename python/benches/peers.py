@@ -129,18 +129,22 @@ async def requests(options: argparse.Namespace, server: str) -> None:
         stack.enter_context(process(server, "-a", "127.0.0.1", "-p", str(port), ready="Server is ready"))
         url, respond = f"nats://127.0.0.1:{port}", (sys.executable, __file__, "--respond")
         stack.enter_context(process(*respond, url, ready=url))
-        address = stack.enter_context(process(*respond, "zmesh", ready="tcp://"))
-        async with zmesh.aio.Node(connect=address, timeout=30) as node, await nats.connect(url) as other:
-
-            async def ours() -> object:
-                return await node.call("orders.create", ORDER)
+        direct = stack.enter_context(process(*respond, "direct", ready="tcp://"))
+        serve = ["serve", "--bind", "tcp://127.0.0.1:0", "--busy-poll", "0s"]
+        ready = stack.enter_context(process(os.environ.get("ZMESH", "zmesh"), *serve, ready="ready "))
+        relay = stack.enter_context(process(*respond, ready.split("address=")[1], ready="tcp://"))
+        async with await nats.connect(url) as other:
 
             async def theirs() -> object:
                 return json.loads((await other.request("orders.create", json.dumps(ORDER).encode(), 30)).data)
 
-            for tasks in (1, 64):
-                name = f"requests, {tasks} in flight; nats-py"
-                await compare(name, concurrent(ours, tasks), concurrent(theirs, tasks), options)
+            for route, address in (("direct", direct), ("relayed", relay)):
+                async with zmesh.aio.Node(connect=address, timeout=30) as node:
+                    await node.wait_for("responder")
+                    ours = partial(node.call, "orders.create", ORDER)
+                    for tasks in (1, 64):
+                        name = f"{route} calls, {tasks} in flight; nats-py"
+                        await compare(name, concurrent(ours, tasks), concurrent(theirs, tasks), options)
 
 
 async def respond(kind: str) -> None:
@@ -152,10 +156,14 @@ async def respond(kind: str) -> None:
     async def theirs(message: Any) -> None:
         await message.respond(json.dumps(json.loads(message.data)).encode())
 
-    if kind == "zmesh":
-        node = zmesh.aio.Node(bind="tcp://127.0.0.1:0")
+    if kind == "direct":
+        node = zmesh.aio.Node("responder", bind="tcp://127.0.0.1:0")
         node.serve("orders.create")(ours)
         print(node.address, flush=True)
+    elif kind.startswith("tcp://"):
+        node = zmesh.aio.Node("responder", connect=kind)
+        node.serve("orders.create")(ours)
+        print(kind, flush=True)
     else:
         client = await nats.connect(kind)
         await client.subscribe("orders.create", cb=theirs)

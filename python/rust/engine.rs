@@ -7,7 +7,7 @@
 //!
 //! A forked child starts its own engine. It never uses or drops what it inherited: the locks may be
 //! held by threads that it lacks, and the sockets belong to the parent. A fork is detected by the
-//! process id, because servers such as uWSGI fork without running Python's hooks.
+//! C library, because servers such as uWSGI fork without running Python's hooks.
 
 use std::future::Future;
 use std::sync::OnceLock;
@@ -40,7 +40,7 @@ pub(crate) struct Engine {
     borrowers: AtomicUsize,
     /// Whether a loan has ended since the background thread last checked.
     was_borrowed: AtomicBool,
-    process: u32,
+    process: forkguard::Guard,
 }
 
 impl Engine {
@@ -57,7 +57,7 @@ impl Engine {
             is_standing_by: AtomicBool::new(false),
             borrowers: AtomicUsize::new(0),
             was_borrowed: AtomicBool::new(false),
-            process: std::process::id(),
+            process: forkguard::new(),
         }));
         let started = thread::Builder::new().name("zmesh".to_owned()).spawn(|| engine.run())?;
         engine.thread.get_or_init(|| started.thread().clone());
@@ -102,7 +102,7 @@ impl Engine {
 
     /// Fails in a child process that inherited this engine.
     pub(crate) fn check(&self) -> Result<(), Failure> {
-        if self.process == std::process::id() {
+        if !self.process.clone().detected_fork() {
             return Ok(());
         }
         let message = "this object belongs to the parent process of a fork";

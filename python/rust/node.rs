@@ -23,12 +23,13 @@ const PYTHON_COUNTERS: [(&str, &str); 3] = [
     ("unhandled_ticks", "no_handler"),
 ];
 /// The reasons for rejecting a message that is not malformed.
-const REJECTIONS: [&str; 8] = [
+const REJECTIONS: [&str; 9] = [
     "foreign_key",
     "misnamed",
     "not_forwarded",
     "not_joined",
     "payload_too_large",
+    "relay_full",
     "role",
     "system_not_allowed",
     "tick_failed",
@@ -89,6 +90,11 @@ impl Node {
         Ok(Self { id: node.id().to_string(), timeout, inner: Owned::new(engine, node) })
     }
 
+    /// Whether it belongs to this process, and not to the parent of a fork.
+    fn is_own(&self) -> bool {
+        self.inner.get().is_ok()
+    }
+
     fn address(&self) -> PyResult<Option<String>> {
         Ok(self.inner.get()?.address().map(ToString::to_string))
     }
@@ -103,8 +109,12 @@ impl Node {
         Ok(self.inner.get()?.peers().into_iter().map(Peer::from).collect())
     }
 
-    fn reachable(&self) -> PyResult<Vec<Peer>> {
-        Ok(self.inner.get()?.reachable().into_iter().map(Peer::from).collect())
+    fn reachable(&self) -> PyResult<Vec<(Peer, String, String)>> {
+        let row = |view: FarView| {
+            let (via, reason) = (view.via.to_string(), serde_json::json!(view.reason));
+            (view.into(), via, reason.as_str().unwrap_or_default().to_owned())
+        };
+        Ok(self.inner.get()?.reachable().into_iter().map(row).collect())
     }
 
     fn peer(&self, id: &str) -> PyResult<Option<Peer>> {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
+use zmesh::__private::{has_peers, via_legacy_relay};
 use zmesh::ErrorCode;
 use zmesh::publish::{Loss, OnSlow, PublishError, Subscription};
 
@@ -18,26 +19,26 @@ use crate::source::{Items, Source};
 /// The most bytes that a subscription queues.
 const QUEUE_BYTES_MAX: usize = 64 << 20;
 
-/// Publishes directly, or through the peer `via`. That is empty if the node needs one and has none.
+/// Publishes a message. If it `needs_link`, it fails while the node has none.
 #[pyfunction]
 pub(crate) fn publish(
     node: &Node,
     subject: &str,
     payload: &Bound<'_, PyAny>,
     headers: Option<Pairs>,
-    via: Option<&str>,
+    needs_link: bool,
     timeout: Seconds,
 ) -> PyResult<Operation> {
     let (from, value) = (messages::sender(node, headers)?, Value::new(payload));
-    if via == Some("") {
-        let message = "no peer can publish for this node";
+    if needs_link && !has_peers(&from) {
+        let message = "this node has no link to publish on";
         Err(Failure::new(ErrorCode::NodeNotFound, message).unlinked(&from))?;
     }
     let publish = match value.raw()? {
         Some(raw) => from.publish_raw(subject, raw),
         None => from.publish(subject, &value),
     };
-    let publish = via.into_iter().fold(publish, zmesh::publish::Publish::via);
+    let publish = if needs_link { via_legacy_relay(publish) } else { publish };
     Ok(Operation::new(node.inner.engine(), async move {
         Ok(match tokio::time::timeout(timeout.0, publish).await {
             Ok(Ok(subscribers)) => Ok(subscribers),

@@ -85,9 +85,8 @@ def test_slow_subscriber_policies_apply(shop: zmesh.Node, office: zmesh.Node) ->
 def test_publishers_wait_for_blocking_subscribers(
     cluster: Cluster, node: zmesh.Node, bind: str | None
 ) -> None:
-    """A node without an address relays its messages through a cluster member."""
     with cluster.node(bind=bind, timeout=30) as source:
-        for name in ["n1", "n2", "n3", *([source.id] if bind else [])]:
+        for name in ["n1", "n2", "n3", source.id]:
             node.wait_for(name, timeout=30)
         numbers = node.subscribe("numbers", on_slow="block", wait=30, limit=3, timeout=30)
         sending = threading.Thread(target=lambda: [source.publish("numbers", it) for it in range(200)])
@@ -96,7 +95,7 @@ def test_publishers_wait_for_blocking_subscribers(
         sending.join()
 
 
-def test_frozen_peer_fails_only_one_publication(shop: zmesh.Node) -> None:
+def test_frozen_peer_fails_no_publication(shop: zmesh.Node) -> None:
     script = (
         f"import zmesh; node = zmesh.Node('a', bind='tcp://127.0.0.1:0', connect='{shop.address}'); input()"
     )
@@ -109,8 +108,6 @@ def test_frozen_peer_fails_only_one_publication(shop: zmesh.Node) -> None:
             orders = shop.subscribe("orders", timeout=30)
             frozen.send_signal(signal.SIGSTOP)
             os.waitpid(frozen.pid, os.WUNTRACED)  # Its other threads run until the signal is delivered.
-            with pytest.raises(zmesh.DeadlineExceeded):
-                office.publish("orders", 0, timeout=0.2)
             assert (office.publish("orders", 1), next(orders).payload) == (1, 1)
         finally:
             frozen.kill()

@@ -42,7 +42,8 @@ class Connection:
         self.inherited_locks: set[bytes] = set()
         """The keys of the locks that other processes held when they forked this one."""
         self.starting_until = time.monotonic() + _STARTING if settings.dials else 0.0
-        self.relay: str | None = None if self.address or settings.has_uplinks else ""
+        self.needs_link = not (settings.listens_on or settings.has_uplinks)
+        """Whether nobody knows an address of the node, so that without a link it is cut off."""
         self.has_first_links = self.is_draining = self.is_closed = False
         self.awaits_drain = False
         """Whether a drain must complete before the node is closed, or the process exits."""

@@ -14,10 +14,10 @@ import itertools
 import logging
 import sys
 import threading
-from collections.abc import Coroutine, Iterator
+from collections.abc import Iterator
 from contextvars import ContextVar, copy_context
 from dataclasses import dataclass, replace
-from typing import Any, Callable, NamedTuple
+from typing import Any, Callable
 
 from . import _native
 from ._annotations import Reader, checked_reader, is_bytes, payload_annotation
@@ -39,9 +39,11 @@ _NEEDS_ASYNCIO = "an `async` handler requires a zmesh.aio.Node"
 Handler = Callable[..., Any]
 
 
-class Handling(NamedTuple):
+@dataclass
+class Handling:
     """A message, and the thread or task that runs its handler."""
 
+    __slots__ = ("caller", "job", "runtime")
     job: _native.Job
     runtime: Runtime
     caller: object
@@ -71,6 +73,8 @@ class _Entry:
     is_stream: bool = False
     concurrency: int | None = None
     """None for ordered messages."""
+    is_deferred: bool = False
+    """Whether none of the function runs before its task does."""
 
 
 class Handlers:
@@ -92,7 +96,11 @@ class Handlers:
         annotation = payload_annotation(function)
         is_stream = any(map(_is_generator, _layers(function)))
         read, as_value = checked_reader(annotation), not is_bytes(annotation)
-        self._add(_Entry(pattern, function, read, as_value, is_stream=is_stream, concurrency=concurrency))
+        entry = _Entry(pattern, function, read, as_value, is_stream=is_stream, concurrency=concurrency)
+        entry.is_deferred = inspect.isfunction(function) and bool(
+            function.__code__.co_flags & inspect.CO_COROUTINE
+        )
+        self._add(entry)
 
     def on(self, pattern: str, function: Handler, *, is_tick: bool) -> None:
         """Registers a handler of ordered messages, or replaces the one with this pattern."""
@@ -166,7 +174,8 @@ class Handlers:
             unset = headers.pop(UNSET_HEADER, "") if headers else ""
             sender = self._sender(name, subject, identity, headers)
             payload = self._payload(job, entry)
-            mark_unset(payload, unset)
+            if unset:
+                mark_unset(payload, unset)
         except Error as error:
             job.fail(number_of(error.code), error.args[0])
             return
@@ -175,7 +184,8 @@ class Handlers:
             return
         if not entry.is_tick:
             sender = sender._of(job)
-        _enter(job, self._runtime)
+        if not entry.is_deferred:
+            _enter(job, self._runtime)
         try:
             result = entry.function(sender, payload)
             if entry.is_stream or hasattr(result, "__await__"):
@@ -354,7 +364,9 @@ class Tasks(Handlers):
         self._has_started = False
         with contextlib.suppress(RuntimeError):  # A forked child may reconnect before it starts its loop.
             self._loop = asyncio.get_running_loop()
+        self._started: list[asyncio.Task[None]] = []
         self._tasks: set[asyncio.Task[None]] = set()
+        """The event loop does not keep its tasks alive."""
 
     def _check(self, function: Handler) -> None:
         super()._check(function)
@@ -378,22 +390,26 @@ class Tasks(Handlers):
             self._loop.call_soon_threadsafe(self._start_dispatch)
 
     def _start_dispatch(self) -> None:
-        self._spawn(self._dispatch()).add_done_callback(lambda _: self.close())
+        self._dispatcher = self._loop.create_task(self._dispatch())
+        self._dispatcher.add_done_callback(self._dispatch_ended)
 
-    def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        task = self._loop.create_task(work)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-        return task
+    def _dispatch_ended(self, _: object) -> None:
+        self._started.clear()
+        self.close()
 
     async def _dispatch(self) -> None:
         while jobs := await Loop().wait(self._jobs.take(_BATCH)):
             for job in jobs:
                 self._run(job)
             await asyncio.sleep(0)  # Under load, `take` never suspends.
+            # Most handlers have ended by now, and a callback for each would cost as much as its task.
+            while self._started:
+                if not (task := self._started.pop()).done():
+                    self._tasks.add(task)
+                    task.add_done_callback(self._tasks.discard)
 
     def _continue(self, job: _native.Job, entry: _Entry, result: Any) -> None:
-        self._spawn(self._finish(job, entry, result))
+        self._started.append(self._loop.create_task(self._finish(job, entry, result)))
 
     async def _finish(self, job: _native.Job, entry: _Entry, result: Any) -> None:
         _enter(job, self._runtime)

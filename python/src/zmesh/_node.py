@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import functools
 import logging
 import signal
@@ -25,7 +26,7 @@ from ._runtime import Loop, Runtime, start_thread, wait
 from ._settings import Allow, AllowList, Settings
 from ._store import Kv
 from ._subscription import OnSlow, Options, Subscription
-from .errors import DeadlineExceeded, Unreachable, error_of
+from .errors import Unreachable, error_of
 from .keys import Keys
 
 UNCONVERTED: Any = None
@@ -47,7 +48,7 @@ else:
 class Node:
     """A node of the mesh, which sends and handles requests and ticks.
 
-    ``connect`` lists the addresses of one or more nodes; the rest are discovered through them. With ``bind``,
+    ``connect`` has the addresses of one or more nodes; the rest are discovered through them. With ``listen``,
     other nodes can also connect to this one. Links are established and kept up in the background.
 
     An argument that is not given comes from the same ``ZMESH_*`` variables as in Rust, such as
@@ -57,7 +58,8 @@ class Node:
     :param connect: addresses such as ``tcp://10.0.0.1:7700``, followed by ``#KEY`` if that node uses keys.
         Without it, ``bind`` and ``uplinks``, defaults to the development cluster of the working directory,
         or else to ports 7700 to 7702 on localhost
-    :param bind: address to listen on, such as ``tcp://127.0.0.1:0``
+    :param listen: listen on a free port, so that callers reach this service directly, not through a relay
+    :param bind: a fixed address to listen on, such as ``tcp://127.0.0.1:0``
     :param advertise: address that other nodes should dial, if it differs from ``bind``
     :param uplinks: addresses of hubs in another site, through which the two sites reach each other
     :param labels: labels to announce to peers, such as ``{"role": "math"}``
@@ -93,6 +95,7 @@ class Node:
         name: str | None = None,
         *,
         connect: str | Iterable[str] = (),
+        listen: bool | None = None,
         bind: str | None = None,
         advertise: str | None = None,
         uplinks: str | Iterable[str] = (),
@@ -116,6 +119,7 @@ class Node:
         settings = Settings(
             name=name or None,
             connect=_addresses(connect),
+            listen=listen,
             bind=bind,
             advertise=advertise,
             uplinks=_addresses(uplinks),
@@ -174,7 +178,8 @@ class Node:
 
     @property
     def _native(self) -> _NativeNode:
-        return self._connection.node
+        latest = self._latest
+        return latest.node if latest.node.is_own() else self._connection.node
 
     @property
     def id(self) -> str:
@@ -186,7 +191,7 @@ class Node:
         """The address that other nodes can dial, including the public key if the node uses keys."""
         address = self._connection.address
         if address is None:
-            raise error_of("INVALID_ADDRESS", "this node is not listening: start it with `bind`")
+            raise error_of("INVALID_ADDRESS", "this node is not listening: start it with `listen=True`")
         return address
 
     async def __aenter__(self) -> Node:
@@ -478,24 +483,18 @@ class Node:
     ) -> int:
         """Publishes a message to the subscribers of its subject, and returns their number.
 
-        A node without ``bind`` relays through one of its peers, so it also reaches other nodes without
-        ``bind``.
+        A node without ``bind`` waits for its first link, and raises `Unreachable` while it has none.
 
         >>> await node.publish("orders.eu.created", {"id": 7})
         2
         """
+        timeout, connection = self.timeout if timeout is None else timeout, self._connection
+        if connection.needs_link and not connection.has_first_links:
+            with contextlib.suppress(Unreachable):
+                await self.wait_for({}, timeout=timeout)
         await self._started()
-        via = None if self._connection.relay is None else self._relaying_peer()
-        timeout = self.timeout if timeout is None else timeout
-        try:
-            return await self._runtime.wait(
-                _native.publish(self._native, subject, payload, headers, via, timeout)
-            )
-        except DeadlineExceeded:
-            # A frozen peer stays connected until the ghost timeout.
-            if via and via == self._connection.relay:
-                self._connection.relay = self._able_peer(besides=via) or via
-            raise
+        publish = _native.publish(connection.node, subject, payload, headers, connection.needs_link, timeout)
+        return await self._runtime.wait(publish)
 
     def subscribe(
         self,
@@ -524,17 +523,6 @@ class Node:
         if not (0 < limit < 1 << 32 and 0 <= wait <= 86_400 and len(group.encode()) <= 255):
             raise ValueError("limit must be at least 1, wait 0 to 86400 seconds, and group at most 255 bytes")
         return Subscription(self, Options(pattern, group, echo, on_slow, wait, int(limit)), timeout)
-
-    def _relaying_peer(self) -> str:
-        """Returns the relay peer, or "". It stays the same while it responds, to preserve order."""
-        connection = self._connection
-        if not connection.relay or connection.node.peer(connection.relay) is None:
-            connection.relay = self._able_peer()
-        return connection.relay
-
-    def _able_peer(self, besides: str = "") -> str:
-        able = (it.id for it in self.peers() if "_publish" in it.labels and "_draining" not in it.labels)
-        return next((peer for peer in able if peer != besides), "")
 
     async def _started(self) -> None:
         """Waits for the first links, so that the first messages reach their subscribers."""
@@ -569,7 +557,7 @@ class Node:
     # Peers
 
     def peers(self) -> list[Peer]:
-        """Returns the nodes that have joined.
+        """Returns the nodes with a direct link. `reachable` has the others.
 
         >>> [peer.id for peer in node.peers()]
         ['n1', 'n2', 'n3']
@@ -577,12 +565,12 @@ class Node:
         return [Peer(*fields) for fields in self._native.peers()]
 
     def reachable(self) -> list[Peer]:
-        """Returns the nodes in other sites, which messages reach through a hub.
+        """Returns the nodes that messages reach through a relay or a hub, each with `Peer.relay_reason`.
 
         >>> node.reachable()
         []
         """
-        return [Peer(*fields) for fields in self._native.reachable()]
+        return [Peer(*fields, via=via, relay_reason=why) for fields, via, why in self._native.reachable()]
 
     async def wait_for(self, to: To, *, timeout: float | None = None) -> Peer:
         """Waits until a node with this id, or with these labels, has joined.

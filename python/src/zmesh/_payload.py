@@ -83,7 +83,7 @@ def mark_unset(payload: Any, paths: str) -> None:
 
 
 def _is_model(value: Any) -> bool:
-    return hasattr(type(value), "model_fields_set")
+    return type(value) is not dict and hasattr(type(value), "model_fields_set")
 
 
 def _unset(model: Any, depth: int) -> Iterator[str]:

@@ -44,6 +44,10 @@ class Peer:
 
     Unlike `id`, the sender cannot choose it. It is None if this node has no keys, or is the sender.
     """
+    via: str | None = field(default=None, compare=False)
+    """In `Node.reachable`: the first relay."""
+    relay_reason: str | None = field(default=None, compare=False)
+    """In `Node.reachable`: ``not_listening``, ``not_discoverable``, ``not_connected`` or ``other_site``."""
 
     @property
     def cancelled(self) -> bool:

@@ -29,6 +29,7 @@ class Settings:
 
     name: str | None
     connect: list[str]
+    listen: bool | None
     bind: str | None
     advertise: str | None
     uplinks: list[str]
@@ -81,6 +82,8 @@ class Settings:
         found = {
             name: it.strip() for name, it in os.environ.items() if name.startswith("ZMESH_") and it.strip()
         }
+        if self.listen is not None:
+            found["ZMESH_LISTEN"] = str(bool(self.listen)).lower()
         if "ZMESH_PRESET" not in found:
             found.setdefault("ZMESH_PING_INTERVAL", "1s")
         replaced = " ".join(names for names, it in is_replaced.items() if it)
@@ -109,7 +112,8 @@ class Settings:
 
     def allow_list(self) -> AllowList | None:
         """Reads the allow-list argument of a node that listens."""
-        if self.allow is None or not self.listens_on:
+        listens = self.variables.get("ZMESH_LISTEN", "0").lower() not in ("0", "false", "no", "off")
+        if self.allow is None or not (listens or self.listens_on):
             return None
         listed = ",".join(self.variables.get(name, "") for name in ("ZMESH_CONNECT", "ZMESH_PEERS"))
         return AllowList(self.allow, [*self.connect, *listed.replace(",", " ").split()])
