@@ -3,15 +3,17 @@
 use Operation::{Append, Get, GetMany, Job, Pipeline, Request, Set, SetMany};
 use Peer::{
     Etcd, Floor, Jetstream, JetstreamKv, JetstreamSynced, Nats, NatsPort, Ordered, ReadsLast,
-    RedisPort, Unencrypted, Valkey, ValkeyWaiting, Zmesh,
+    RedisPort, Relayed, Unencrypted, Valkey, ValkeyWaiting, Zmesh,
 };
 
 /// Each has a name, an operation, (operations in flight, connections), and systems.
-pub(crate) const CASES: [Case; 25] = [
+pub(crate) const CASES: [Case; 27] = [
     case("request", SMALL, (1, 1), &[Zmesh, Nats, Unencrypted, Floor]),
     case("request, 64 clients", SMALL, (64, 64), &[Zmesh, Nats]),
     case("request, 64 in flight", SMALL, (64, 1), &[Zmesh, Nats]),
     case("request, 64 kB", Request(&LARGE), (1, 1), &[Zmesh, Nats, Unencrypted]),
+    case("relayed request", SMALL, (1, 1), &[Relayed, Nats]),
+    case("relayed request, 64 in flight", SMALL, (64, 1), &[Relayed, Nats]),
     case("set", Set, (1, 1), &[Zmesh, Etcd, ValkeyWaiting, JetstreamKv, Floor]),
     case("set, 64 in flight", Set, (64, 8), STORES),
     case("get", Get, (1, 1), &[Zmesh, Etcd, Valkey, Floor]),
@@ -123,6 +125,8 @@ pub(crate) enum Peer {
     /// The Redis port, with each pipeline's reads after its writes, where followers skip them.
     ReadsLast,
     RedisPort,
+    /// zmesh with a responder that only dials, on a thread of its own like that for NATS.
+    Relayed,
     /// zmesh without keys, but with the client's runtime of the deployed setup.
     Unencrypted,
     /// Syncs every write, and does not wait for its replicas.
@@ -145,6 +149,7 @@ impl Peer {
             Ordered => "zmesh, ordered",
             ReadsLast => "zmesh, reads last",
             RedisPort => "zmesh --redis",
+            Relayed => "zmesh, relayed",
             Unencrypted => "zmesh, unencrypted",
             Valkey => "valkey",
             ValkeyWaiting => "valkey, WAIT 1",

@@ -25,10 +25,13 @@ pub(crate) struct Environment {
 impl Environment {
     /// Looks for the programs that `peers` need, and reports those that are missing.
     pub(crate) fn find(peers: impl Iterator<Item = Peer>, transport: Kind) -> Self {
-        let needed: BTreeSet<_> = peers.map(programs).filter(|names| !names.is_empty()).collect();
+        let peers = Vec::from_iter(peers);
+        let syncs = peers.iter().any(|it| matches!(it, Peer::JetstreamKv | Peer::JetstreamSynced));
+        let needed: BTreeSet<_> =
+            peers.into_iter().map(programs).filter(|names| !names.is_empty()).collect();
         let find = |names: &[&'static str]| {
             let found = names.iter().find_map(|name| Some((*name, version(name)?)));
-            let found = found.filter(|(_, version)| !is_outdated_nats(version));
+            let found = found.filter(|(_, version)| !(syncs && is_outdated_nats(version)));
             if found.is_none() {
                 eprintln!("{} is not installed, or too old; skipping what needs it", names[0]);
             }
@@ -58,6 +61,7 @@ fn programs(peer: Peer) -> &'static [&'static str] {
         | Peer::Ordered
         | Peer::ReadsLast
         | Peer::RedisPort
+        | Peer::Relayed
         | Peer::Unencrypted
         | Peer::Zmesh => &[],
     }
@@ -87,6 +91,7 @@ impl System {
             | Peer::Ordered
             | Peer::ReadsLast
             | Peer::RedisPort
+            | Peer::Relayed
             | Peer::Unencrypted
             | Peer::Zmesh => {
                 let members = zmesh_peer::Cluster::start(peer, environment.transport, tls).await;
@@ -151,6 +156,7 @@ impl System {
             | Peer::JetstreamSynced
             | Peer::Nats
             | Peer::NatsPort => Slot::Nats(nats::Slot::connect(endpoint()).await.unwrap()),
+            Peer::Relayed => Slot::Zmesh(self.members.as_ref().unwrap().connect_relayed().await),
             Peer::Ordered | Peer::Unencrypted | Peer::Zmesh => {
                 let slot = self.members.as_ref().unwrap().connect().await;
                 if is_job {

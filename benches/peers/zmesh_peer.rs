@@ -17,6 +17,7 @@ use super::connection::{Certificate, Endpoint, HOST, SECRET};
 
 /// The subject of the echo handler of `zmesh serve`.
 const ECHO: &str = "zmesh.echo";
+const RESPONDER: &str = "responder";
 
 pub(crate) struct Cluster {
     processes: Processes,
@@ -32,7 +33,8 @@ pub(crate) struct Slot {
     pub(crate) node: Node,
     kv: Kv,
     topic: Topic,
-    leader: String,
+    /// The node that gets the requests.
+    server: String,
 }
 
 /// The members' binary: `$ZMESH`, or else this build.
@@ -85,7 +87,23 @@ impl Cluster {
         let node = client(&self.processes, self.transport).await;
         let kv = Kv::new(&node).with_timeout(DEADLINE);
         let topic = Log::new(&node).with_timeout(DEADLINE).topic("peers");
-        Slot { node, kv, topic, leader: self.processes.id(self.leader).to_owned() }
+        Slot { node, kv, topic, server: self.processes.id(self.leader).to_owned() }
+    }
+
+    /// Starts a client node, and a responder that it reaches through a member.
+    pub(crate) async fn connect_relayed(&self) -> Slot {
+        let slot = Slot { server: RESPONDER.to_owned(), ..self.connect().await };
+        let builder = self.processes.client_builder(RESPONDER, 0).transport_kind(self.transport);
+        let caller = slot.node.weak();
+        let respond = async move {
+            let node = builder.start().unwrap();
+            node.on(ECHO).concurrent(1_024).request_raw(|call| async { Ok(call.payload) }).unwrap();
+            caller.stopped().await;
+        };
+        std::thread::spawn(move || zmesh_testkit::bench::runtime().block_on(respond));
+        let responder = Filter::predicate(|it| it.node.as_str() == RESPONDER);
+        slot.node.wait_for_peers(&responder, 1, DEADLINE).await.unwrap();
+        slot
     }
 
     /// Kills the members, and then deletes their data.
@@ -123,7 +141,7 @@ impl Slot {
                 assert!(entries.iter().all(Option::is_some));
             }
             Operation::Request(payload) => {
-                let reply = self.node.request_raw(&self.leader, ECHO, payload).await.unwrap();
+                let reply = self.node.request_raw(&self.server, ECHO, payload).await.unwrap();
                 assert_eq!(reply.len(), payload.len());
             }
             Operation::Set => drop(self.kv.set(key_name(key()), value).await.unwrap()),
