@@ -32,7 +32,7 @@ async fn create(from: Peer, item: String) -> Result<Order, HandlerError> {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let node = zmesh::env::builder("orders")?.bind("tcp://127.0.0.1:0").start()?;
+    let node = zmesh::env::builder("orders")?.listen(true).start()?;
     CREATE.serve(&node, create)?;
     DEMAND.serve(&node, demand)?;
     std::future::pending().await

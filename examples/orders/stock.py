@@ -6,7 +6,7 @@ import zmesh.aio
 
 
 async def main() -> None:
-    node = zmesh.aio.Node(bind="tcp://127.0.0.1:0")  # It connects to ZMESH_PEERS.
+    node = zmesh.aio.Node(listen=True)  # It connects to ZMESH_PEERS.
 
     @node.serve("stock.level")
     async def level(sender: zmesh.Peer, item: str) -> int:
