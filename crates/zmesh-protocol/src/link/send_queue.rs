@@ -17,7 +17,7 @@ use super::rate::Rate;
 use super::route_map::RouteMap;
 use super::tick_count::TickCount;
 use crate::id::{Incarnation, NodeId, RequestId};
-use crate::protocol::envelope::Kind;
+use crate::protocol::envelope::{HEADER_BYTES, Kind};
 use crate::protocol::frame;
 use crate::protocol::part::{PART_BYTES_MAX, Part};
 use crate::time::Time;
@@ -25,9 +25,9 @@ use crate::transport::Route;
 
 /// Maximum number of system messages in one queue.
 const SYSTEM_MESSAGES_MAX: usize = 64;
-/// This many [light](Queued::is_light) messages count as one. With the default limits, small ones then
-/// fill the bytes of a queue at about the same time.
-const LIGHT_PER_MESSAGE: usize = 32;
+/// A publisher that waits for one node delays all its subscribers. So this many publications count as
+/// one message, and with the default limits small ones can fill the bytes of a queue.
+const PUBLICATIONS_PER_MESSAGE: usize = 32;
 
 /// The limits for each send queue, and for all queues together.
 #[derive(Clone, Copy, Debug)]
@@ -48,7 +48,7 @@ pub struct Outbound {
 #[derive(Clone, Copy, Debug)]
 enum OutboundContent {
     /// One message, which is the whole frame and has been dequeued.
-    One { request: RequestId, kind: Kind, is_light: bool },
+    One { request: RequestId, kind: Kind },
     /// This many messages, which are still at the front of the queue.
     Many(usize),
     /// A part of the first message, up to offset `end`.
@@ -57,8 +57,8 @@ enum OutboundContent {
 
 impl Outbound {
     pub fn one(route: Route, queued: Queued) -> Self {
-        let Queued { message, request, kind, is_light } = queued;
-        Self { route, frame: message, content: OutboundContent::One { request, kind, is_light } }
+        let Queued { message, request, kind } = queued;
+        Self { route, frame: message, content: OutboundContent::One { request, kind } }
     }
 
     /// The number of envelopes that this frame completes.
@@ -79,19 +79,22 @@ pub struct Queued {
     /// immediately if the message cannot be sent.
     pub request: RequestId,
     pub kind: Kind,
-    /// Whether it counts as only a fraction of a message, because its bytes are the better limit.
-    pub is_light: bool,
 }
 
 impl Queued {
     /// A message that no caller is waiting for.
     pub fn new(message: Bytes, kind: Kind) -> Self {
-        Self { message, request: RequestId::NONE, kind, is_light: false }
+        Self { message, request: RequestId::NONE, kind }
     }
 
     /// Whether this is a system message, which is still sent after the peer has left.
     pub fn is_system(&self) -> bool {
         self.kind.is_system()
+    }
+
+    fn is_publication(&self) -> bool {
+        self.is_tick()
+            && self.message.get(HEADER_BYTES..).is_some_and(|it| it.starts_with(b"_publish."))
     }
 
     fn is_tick(&self) -> bool {
@@ -111,7 +114,7 @@ pub struct SendQueue {
     queued_bytes: usize,
     /// The number of queued system messages.
     queued_system: usize,
-    queued_light: usize,
+    publications: usize,
     /// The transport is full for this route; wait until it reports that the route is writable.
     blocked: bool,
     /// Whether the link is in `SendQueues::ready`.
@@ -142,7 +145,7 @@ impl SendQueue {
             queue: VecDeque::new(),
             queued_bytes: 0,
             queued_system: 0,
-            queued_light: 0,
+            publications: 0,
             blocked: false,
             listed: false,
             supports_parts: false,
@@ -203,7 +206,7 @@ impl SendQueue {
 
     /// The number of queued messages as their limit counts them.
     pub fn counted(&self) -> usize {
-        self.queue.len() - self.queued_light + self.queued_light / LIGHT_PER_MESSAGE
+        self.queue.len() - self.publications + self.publications / PUBLICATIONS_PER_MESSAGE
     }
 
     /// Takes the tick count when the peer leaves. Ticks that are still queued do not count as sent.
@@ -216,7 +219,7 @@ impl SendQueue {
 
     fn count(&mut self, queued: &Queued) {
         self.queued_bytes += queued.message.len();
-        self.queued_light += usize::from(queued.is_light);
+        self.publications += usize::from(queued.is_publication());
         self.queued_system += usize::from(queued.is_system());
     }
 
@@ -228,7 +231,7 @@ impl SendQueue {
     fn pop(&mut self) -> Option<Queued> {
         let queued = self.queue.pop_front()?;
         self.queued_bytes -= queued.message.len();
-        self.queued_light -= usize::from(queued.is_light);
+        self.publications -= usize::from(queued.is_publication());
         self.queued_system -= usize::from(queued.is_system());
         Some(queued)
     }
@@ -401,9 +404,9 @@ impl SendQueues {
     /// Records that the transport is full. The frame's messages stay at the front of the queue.
     pub fn blocked(&mut self, outbound: Outbound) {
         let Some(link) = self.queues.get_mut(outbound.route) else { return };
-        if let OutboundContent::One { request, kind, is_light } = outbound.content {
+        if let OutboundContent::One { request, kind } = outbound.content {
             self.queued_bytes += outbound.frame.len();
-            link.push_front(Queued { message: outbound.frame, request, kind, is_light });
+            link.push_front(Queued { message: outbound.frame, request, kind });
         }
         link.blocked = true;
     }
@@ -412,8 +415,8 @@ impl SendQueues {
     pub fn unsent(&mut self, outbound: Outbound) -> Vec<Queued> {
         let Outbound { route, frame, content } = outbound;
         let lost = match content {
-            OutboundContent::One { request, kind, is_light } => {
-                vec![Queued { message: frame, request, kind, is_light }]
+            OutboundContent::One { request, kind } => {
+                vec![Queued { message: frame, request, kind }]
             }
             OutboundContent::Many(count) => self.lose(route, count),
             OutboundContent::Part { .. } => self.lose(route, 1),

@@ -129,7 +129,7 @@ fn messages_of_a_lost_frame_are_returned_individually() {
     queues.open(route(1));
     for number in 1..=3 {
         let (message, request) = (Bytes::from(vec![0; 10]), RequestId(number));
-        queues.push(route(1), Queued { message, request, kind: Kind::Request, is_light: false });
+        queues.push(route(1), Queued { message, request, kind: Kind::Request });
     }
     let outbound = queues.next_frame().unwrap();
     queues.push(route(1), queued(1));
@@ -146,8 +146,7 @@ fn large_message_is_sent_in_parts() {
     queues.open(route(1)).supports_parts = true;
     let large = Bytes::from(vec![7; 2 * PART_BYTES_MAX + 1]);
     let request = RequestId(1);
-    let message =
-        || Queued { message: large.clone(), request, kind: Kind::Request, is_light: false };
+    let message = || Queued { message: large.clone(), request, kind: Kind::Request };
     [queued(1), message(), queued(2)].into_iter().for_each(|it| queues.push(route(1), it));
     let mut frames = Vec::new();
     for turn in 0.. {

@@ -22,7 +22,7 @@ use crate::memory::{Budget, Priority, SMALL_BYTES_MAX};
 use crate::node::core::message::{Message, OutgoingResponse, TUNNEL_SUBJECT};
 use crate::node::event::Direction;
 use crate::node::memory::HEADROOM_BYTES;
-use crate::node::peers::{PUBLISH_LABEL, Peers};
+use crate::node::peers::Peers;
 use crate::node::status::Counters;
 use crate::protocol::envelope::{Envelope, Format, Kind, Outgoing};
 use crate::protocol::part::{PARTS_LABEL, Part};
@@ -248,9 +248,7 @@ impl Links {
     fn push(&mut self, route: Route, outgoing: Outgoing<'_>, of: Message<'_>) {
         let (request, kind) = (outgoing.request, outgoing.kind);
         if let Some(message) = self.encode(route, outgoing, of) {
-            // A publisher that waits for one node delays all its subscribers.
-            let is_light = kind == Kind::Tick && of.system && of.subject.starts_with(PUBLISH_LABEL);
-            self.queues.push(route, Queued { message, request, kind, is_light });
+            self.queues.push(route, Queued { message, request, kind });
         }
     }
 
