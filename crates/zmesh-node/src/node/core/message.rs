@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::error::ErrorCode;
 use crate::id::{NodeId, RequestId};
-use crate::node::permissions::{Behalf, Principal};
+use crate::node::permissions::{BEHALF_HEADER, Behalf, Principal};
 use crate::protocol::envelope::{Format, Subject};
 use crate::protocol::headers::Headers;
 use crate::time::Time;
@@ -141,4 +141,11 @@ impl FirstHop {
             None => message,
         }
     }
+}
+
+/// Returns `headers` without the reserved one, if an application has set it.
+#[inline]
+pub(super) fn without_behalf(headers: &Headers) -> Option<Headers> {
+    let is_set = !headers.is_empty() && headers.get(BEHALF_HEADER).is_some();
+    is_set.then(|| headers.without(BEHALF_HEADER))
 }

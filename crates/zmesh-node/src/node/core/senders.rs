@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use zmesh_protocol::access::{Denied, Identity, Policy, Verb};
 
-use super::message::LOOPBACK;
+use super::message::{LOOPBACK, without_behalf};
 use super::tunnels::tunnel_of;
 use super::{Core, Message};
 use crate::id::NodeId;
@@ -193,11 +193,4 @@ impl<T> Core<T> {
         self.outputs.push_denial(&denied);
         InvalidMessage::Denied(denied)
     }
-}
-
-/// Returns `headers` without the reserved one, if an application has set it.
-#[inline]
-pub(super) fn without_behalf(headers: &Headers) -> Option<Headers> {
-    let is_set = !headers.is_empty() && headers.get(BEHALF_HEADER).is_some();
-    is_set.then(|| headers.without(BEHALF_HEADER))
 }
