@@ -3,7 +3,7 @@
 use zmesh_protocol::access::amendment::LedgerStep;
 use zmesh_protocol::access::ledger::StoredPolicy;
 #[cfg(feature = "replica")]
-pub use zmesh_replica::__private::{DiskShortage, pinned_bytes_max};
+pub use zmesh_replica::__private::pinned_bytes_max;
 
 use crate::access::{self, Access, Change};
 pub use crate::join::replacements::{follow_replacements, member_to_dial};

@@ -55,11 +55,6 @@ pub struct DiskShortage {
     pub is_full: bool,
 }
 
-impl DiskShortage {
-    /// A smaller history is worth more to its watchers than to a full disk.
-    pub const HISTORY_BYTES_MIN: u64 = 1 << 20;
-}
-
 /// Whether the local disk has space for more entries.
 #[derive(Debug, Default)]
 pub(super) struct FreeSpace {
@@ -196,11 +191,9 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             Some(bytes) => bytes + ELECTION_BYTES + COMMAND_BYTES,
             None if self.is_leader() => {
                 let refused = self.space.refused_bytes.load(Ordering::Relaxed);
-                // Once the history is dropped, a snapshot may fit after all. Deletions can take
-                // more log than they free, so they must not get its space first.
-                let history = self.accounting.footprint().get(StatePart::History);
-                let waits = history >= DiskShortage::HISTORY_BYTES_MIN
-                    && self.snapshots.has_just_failed(self.now);
+                // Once the history is dropped, a snapshot may fit after all.
+                let has_history = self.accounting.footprint().get(StatePart::History) > 0;
+                let waits = has_history && self.snapshots.has_just_failed(self.now);
                 // Ticks must not use up a disk on which no snapshot frees their entries.
                 let usual = if is_covered { 2 * COMMAND_BYTES } else { COMMAND_BYTES / 2 };
                 ELECTION_BYTES + usual + if waits { 0 } else { refused }

@@ -34,9 +34,8 @@ pub(super) const LOW_BYTES: u64 = crate::limit::VALUE_BYTES as u64 + (1 << 20);
 const ENTRY_BYTES: u64 = 40;
 /// The delay before retrying a failed snapshot write.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
-/// The part of that delay in which the leader may drop the history. The rest is left for deletions,
-/// since a reader may have pinned it.
-const SHRINK_WAIT: Duration = Duration::from_secs(4);
+/// How long a leader is given to shrink the state after that.
+const SHRINK_WAIT: Duration = Duration::from_millis(500);
 /// A snapshot that did not fit is retried earlier if the state loses one of this many parts.
 const RETRY_PARTS: u64 = 64;
 /// The least time between two warnings that a snapshot cannot be received.

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use zmesh_node::__private::{DiskShortage, Leader, LeaderTask, TaskError};
+use zmesh_node::__private::{Leader, LeaderTask, TaskError};
 
 use crate::codec::{Encoding, Row};
 use crate::kv::State;
@@ -14,6 +14,8 @@ use crate::kv::table::{CompactHistory, GetState};
 /// The interval between checks, and the same while a disk is nearly full.
 const INTERVAL: Duration = Duration::from_secs(1);
 const SHORT_INTERVAL: Duration = Duration::from_millis(50);
+/// A smaller history is worth more to its watchers than to the disk.
+const GAIN_BYTES_MIN: u64 = 1 << 20;
 
 #[derive(Default)]
 pub(crate) struct HistoryCutter {
@@ -33,8 +35,7 @@ impl LeaderTask for HistoryCutter {
         let applied = leader.replica()?.read_stale(GetState {}.request()?).await?;
         let state = <GetState as Row>::Reply::decode(applied.response);
         let state: State = state.map_err(|_| "the store's state is malformed")?;
-        if state.history_bytes >= DiskShortage::HISTORY_BYTES_MIN && state.revision > self.revision
-        {
+        if state.history_bytes >= GAIN_BYTES_MIN && state.revision > self.revision {
             leader.propose(CompactHistory { revision: state.revision }.request()?).await?;
             self.revision = state.revision;
             tracing::warn!(state.revision, "the disk is full: dropped the history");
