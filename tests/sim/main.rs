@@ -7,6 +7,7 @@ mod ageing;
 mod cluster;
 mod distant_client;
 mod document;
+mod full_disk;
 mod leaders;
 mod replicas;
 mod routes;

@@ -51,8 +51,10 @@ pub struct DiskShortage {
     pub is_short: bool,
     /// Whether a follower with a full disk cannot catch up until all records have been relocated.
     pub awaits_relocation: bool,
-    /// Whether the local disk has no space for more entries, or for the next snapshot.
+    /// Whether the local disk has no space for more entries.
     pub is_full: bool,
+    /// Whether the last snapshot did not fit.
+    pub lacks_snapshot_space: bool,
 }
 
 /// Whether the local disk has space for more entries.
@@ -164,12 +166,26 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         if is_due {
             space.measured = Some(self.now);
         }
-        (space.reserve, is_due)
+        (self.space.reserve.max(self.snapshot_reserve()), is_due)
     }
 
-    /// The disk space that segments must leave free.
+    /// The disk space that segments must leave free. A burst of writes outruns the measurements of
+    /// the account, so this replica's own part is computed anew.
     pub(crate) fn snapshot_reserve(&self) -> u64 {
-        self.next_snapshot_bytes_max().max(self.space.snapshot_reserve)
+        if !self.accounting.is_enabled() {
+            return self.next_snapshot_bytes_max();
+        }
+        self.own_snapshot_reserve().max(self.space.snapshot_reserve)
+    }
+
+    /// The space for this replica's next snapshot, with its margins.
+    fn own_snapshot_reserve(&self) -> u64 {
+        let margin = match self.accounting.footprint().log_bytes {
+            Some(_) => 0,
+            // The last segment counts twice: it enlarges the snapshot, and stays beside it.
+            None => 2 * (self.space.wal.segment / 8) + UNALLOCATED_BYTES,
+        };
+        self.next_snapshot_bytes_max() + INSTALL_BYTES + margin
     }
 
     /// The space that the WAL must allocate before the leader's entries are accepted.
@@ -210,7 +226,8 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         DiskShortage {
             is_short: self.space.is_node_low || self.consensus.is_any_low(),
             awaits_relocation: self.awaits_relocation(),
-            is_full: self.space.is_full || self.snapshots.was_refused(),
+            is_full: self.space.is_full,
+            lacks_snapshot_space: self.snapshots.was_refused(),
         }
     }
 
@@ -218,13 +235,9 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     pub(super) fn disk_needs(&mut self) -> ReplicaUse {
         let step = self.measure_relocation();
         let (log, segment) = (self.accounting.footprint().log_bytes, self.space.wal.segment);
-        let snapshot = self.next_snapshot_bytes_max() + INSTALL_BYTES;
-        let (snapshot, working) = match log {
-            // Only whole segments are freed, and all Raft groups may relocate concurrently.
-            Some(log) => (snapshot, step + log / STRIPE_PARTS + log.min(segment * 3 / 2)),
-            // The entries of the next segment enlarge the snapshot too.
-            None => (snapshot + segment / 8 + UNALLOCATED_BYTES, segment / 8),
-        };
+        let snapshot = self.own_snapshot_reserve();
+        // Only whole segments are freed, and all Raft groups may relocate concurrently.
+        let working = log.map_or(0, |log| step + log / STRIPE_PARTS + log.min(segment * 3 / 2));
         ReplicaUse {
             disk_reserve: snapshot + working,
             snapshot_reserve: snapshot,

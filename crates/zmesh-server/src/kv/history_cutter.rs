@@ -14,7 +14,7 @@ use crate::kv::table::{CompactHistory, GetState};
 /// The interval between checks, and the same while a disk is nearly full.
 const INTERVAL: Duration = Duration::from_secs(1);
 const SHORT_INTERVAL: Duration = Duration::from_millis(50);
-/// A smaller history is worth more to its watchers than to the disk.
+/// A smaller history is worth more to its watchers than to the disk, as long as snapshots fit.
 const GAIN_BYTES_MIN: u64 = 1 << 20;
 
 #[derive(Default)]
@@ -29,13 +29,15 @@ impl LeaderTask for HistoryCutter {
     async fn step(&mut self, leader: &Leader) -> Result<(), TaskError> {
         let interval = if leader.shortage().is_short { SHORT_INTERVAL } else { INTERVAL };
         tokio::time::sleep(interval).await;
-        if !leader.shortage().is_full {
-            return Ok(());
-        }
+        let gain_min = match leader.shortage() {
+            shortage if shortage.lacks_snapshot_space => 1,
+            shortage if shortage.is_full => GAIN_BYTES_MIN,
+            _ => return Ok(()),
+        };
         let applied = leader.replica()?.read_stale(GetState {}.request()?).await?;
         let state = <GetState as Row>::Reply::decode(applied.response);
         let state: State = state.map_err(|_| "the store's state is malformed")?;
-        if state.history_bytes >= GAIN_BYTES_MIN && state.revision > self.revision {
+        if state.history_bytes >= gain_min && state.revision > self.revision {
             leader.propose(CompactHistory { revision: state.revision }.request()?).await?;
             self.revision = state.revision;
             tracing::warn!(state.revision, "the disk is full: dropped the history");

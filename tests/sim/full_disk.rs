@@ -1,0 +1,64 @@
+//! A member whose disk fills up, in virtual time. `tests/process/cli/exhaustion.rs` has real disks.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use zmesh::host::Host;
+use zmesh::kv::{Kv, Operation};
+use zmesh::replica::ReplicaSettings;
+use zmesh::transport::memory::Network;
+use zmesh::transport::{Address, Options};
+use zmesh::wal::{self, Disk, MemoryDisk, OpenMode};
+use zmesh::{ErrorCode, Node};
+
+/// Takes all free space, as another program would.
+fn fill(disk: &MemoryDisk) {
+    let free = disk.free_bytes(Path::new("/data")).unwrap().unwrap();
+    disk.open(Path::new("/data/ballast"), OpenMode::CreateNew).unwrap().allocate(free).unwrap();
+}
+
+/// No time passes during the burst, so the account is not measured. Deleting long keys takes as much
+/// log as it frees, and only succeeds if the burst has left the whole reserve.
+#[tokio::test(start_paused = true)]
+async fn burst_that_fills_the_disk_leaves_the_reserve() {
+    let sizes = [(24, 4), (20, 1), (29, 2), (33, 8), (47, 8)];
+    let count = if std::env::var_os("ZMESH_FULL").is_some() { sizes.len() } else { 1 };
+    for (disk_mib, segment_mib) in &sizes[..count] {
+        fill_and_empty(disk_mib << 20, segment_mib << 20).await;
+    }
+}
+
+async fn fill_and_empty(disk_bytes: u64, segment_bytes: u64) {
+    let (network, disk) = (Network::new(0), MemoryDisk::new());
+    disk.set_capacity(Some(disk_bytes));
+    let node = |name| Node::builder(name).transport(network.transport(Options::default()));
+    let member = node("a").bind(Address::tcp("memory", 1)).start().unwrap();
+    let settings = ReplicaSettings {
+        wal: wal::Options { segment_bytes, ..Default::default() },
+        ..ReplicaSettings::new("/data", vec![member.id().clone()])
+    };
+    let _host = Host::start_on(Arc::new(disk.clone()), &member, &settings, 0).unwrap();
+    let client = node("client").connect(Address::tcp("memory", 1)).start().unwrap();
+    let kv = Kv::new(&client).with_timeout(Duration::from_secs(20));
+    kv.require_level().await.unwrap();
+    tokio::time::sleep(Duration::from_secs(1)).await;
+
+    let apply = async |batch: u32, operation: fn(String) -> Operation| {
+        let keys = (0..100).map(|number| format!("{batch}/{number:03900}"));
+        keys.fold(kv.txn(), |txn, key| txn.then(operation(key))).await
+    };
+    let mut batches = 0;
+    let refusal = loop {
+        match apply(batches, |key| Operation::set(key, "x")).await {
+            Ok(_) => batches += 1,
+            Err(error) => break error,
+        }
+    };
+    assert!(refusal.code() == ErrorCode::NoSpace && batches > 15, "after {batches}: {refusal}");
+    fill(&disk);
+    for batch in 0..batches {
+        apply(batch, Operation::clear).await.unwrap();
+    }
+    kv.set("large", vec![7; 2_000_000]).await.unwrap();
+}
