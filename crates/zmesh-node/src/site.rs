@@ -48,6 +48,7 @@
 mod relays;
 mod scope;
 mod service;
+mod state;
 mod table;
 mod uplink;
 mod wire;

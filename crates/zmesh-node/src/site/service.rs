@@ -16,11 +16,10 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use zmesh_protocol::replica::labels::MEMBERS_LABEL;
 
-use super::relays::{self, RelayCandidate};
-use super::scope::is_shared;
-use super::table::{Neighbour, RoutePage, RouteTable, Seen, SiteSide, is_hidden};
-use super::uplink::{Uplink, UplinkAction, UplinkView, Uplinks};
-use super::wire::{HUBS_MAX, JOIN, Join, JoinReply, LEAVE, NODES, Reason};
+use super::state::{Behind, NO_HUB_LABEL, NodeView, SiteLink, State};
+use super::table::{RoutePage, RouteTable, Seen};
+use super::uplink::{Uplink, UplinkAction, Uplinks};
+use super::wire::{JOIN, Join, JoinReply, LEAVE, NODES, Reason};
 use crate::codec::Malformed;
 use crate::error::ErrorCode;
 use crate::id::{Incarnation, NodeId};
@@ -28,16 +27,13 @@ use crate::keys::Role;
 use crate::node::lifecycle::{Draining, Participant, Stage};
 use crate::node::route::Candidate;
 use crate::node::{
-    Call, Events, HandlerError, IDENTITY_LABEL, LEADS_LABEL, LEGACY_LABEL, LISTENS_LABEL, Node,
-    REFUSES_LABEL, RELAYED_LABEL, RELAYS_LABEL, RegisterError, RequestError, SUBSCRIBES_LABEL,
-    SiteSettings, UNLINKED_LABEL, UPLINK_LABEL, VISITOR_LABEL, follows_relays, for_other_sites,
+    Call, Events, HandlerError, IDENTITY_LABEL, Node, REFUSES_LABEL, RegisterError, RequestError,
+    SiteSettings, UPLINK_LABEL,
 };
-use crate::protocol::system::{LABELS_MAX, Labels};
+use crate::protocol::system::LABELS_MAX;
 use crate::time::{Clock, Time};
 use crate::transport::Address;
 
-/// The label of a node that does not act as a hub.
-const NO_HUB_LABEL: &str = "_site.no-hub";
 /// How long a poll for changes is held open if there are none.
 const POLL_HOLD: Duration = Duration::from_secs(20);
 /// The request timeout of a poll for changes.
@@ -71,46 +67,6 @@ pub(super) struct Service {
     work: Notify,
     /// How often the uplink was lost.
     pub(super) outages: AtomicU64,
-}
-
-struct State {
-    table: RouteTable,
-    uplinks: Option<Uplinks>,
-    /// The nodes that use this node as their hub.
-    joined: BTreeMap<NodeId, Behind>,
-    /// Neighbours that are being polled.
-    polled: BTreeSet<(NodeId, Incarnation)>,
-    /// The relays that this node follows, if it only dials.
-    relays: BTreeSet<NodeId>,
-    linked: Vec<SiteLink>,
-    /// The revision of the node's peer table from which `linked` was read.
-    seen: Option<u64>,
-}
-
-struct Behind {
-    incarnation: Incarnation,
-    address: Option<Address>,
-}
-
-/// A linked node.
-struct SiteLink {
-    node: NodeId,
-    incarnation: Incarnation,
-    labels: Arc<Labels>,
-    address: Option<Address>,
-    /// The address at which this node dialed the peer as a hub, if it did.
-    uplink: Option<Address>,
-    /// Whether the peer dialed this node to use it as a hub.
-    wants_hub: bool,
-    /// Whether the peer links this site to other sites.
-    leads: bool,
-    /// Whether the peer relays for another node than this one.
-    relays_others: bool,
-    may_relay: bool,
-    is_member: bool,
-    is_visitor: bool,
-    /// Whether the peer declines to act as a hub.
-    is_no_hub: bool,
 }
 
 impl Service {
@@ -463,184 +419,6 @@ impl Participant for Service {
             }
             tokio::time::sleep(HANDOVER_GRACE).await;
         })
-    }
-}
-
-impl SiteLink {
-    /// Whether the peer is offered to the others that only dial.
-    fn is_relayed(&self) -> bool {
-        !self.is_visitor && is_hidden(&self.labels)
-    }
-
-    /// Whether the peer subscribes, but publishers that only dial have neither a link nor a route.
-    fn is_unrouted_subscriber(&self) -> bool {
-        let is_dialed = self.labels.get(LISTENS_LABEL).is_some_and(|it| it == "1");
-        let is_reached =
-            (is_dialed || is_hidden(&self.labels)) && !self.labels.contains_key(REFUSES_LABEL);
-        self.labels.contains_key(SUBSCRIBES_LABEL) && !is_reached
-    }
-}
-
-impl State {
-    /// Reads the current links from the node.
-    fn read_links(&mut self, node: &Node) {
-        let mut linked = Vec::new();
-        let seen = node.for_each_linked(|link, added| {
-            let mut labels = for_other_sites(link.labels);
-            if labels.len() + added.len() <= LABELS_MAX {
-                labels.extend(added);
-            }
-            linked.push(SiteLink {
-                relays_others: link
-                    .labels
-                    .get(RELAYS_LABEL)
-                    .is_some_and(|it| it != node.id().as_str()),
-                node: link.node.clone(),
-                incarnation: link.incarnation,
-                labels: Arc::new(labels),
-                address: link.address.cloned(),
-                uplink: link.uplink.cloned(),
-                wants_hub: link.labels.contains_key(UPLINK_LABEL),
-                may_relay: link.address.is_some() && follows_relays(link.labels),
-                is_member: link.labels.contains_key(MEMBERS_LABEL),
-                leads: link.labels.contains_key(LEADS_LABEL),
-                is_visitor: link.labels.contains_key(VISITOR_LABEL),
-                is_no_hub: link.labels.contains_key(NO_HUB_LABEL),
-            });
-        });
-        self.seen = Some(seen);
-        let is_linked = |node: &NodeId, incarnation| {
-            linked.iter().any(|link| link.node == *node && link.incarnation == incarnation)
-        };
-        self.joined.retain(|node, behind| is_linked(node, behind.incarnation));
-        self.linked = linked;
-    }
-
-    /// Sets the labels that say which routes this node offers and needs.
-    fn announce(&self, node: &Node) {
-        let labels = node.labels();
-        let set = |name, value: Option<String>| {
-            let fits = || labels.contains_key(name) || node.labels().len() < LABELS_MAX;
-            if labels.get(name) != value.as_ref() && fits() {
-                node.set_system_label(name, value);
-            }
-        };
-        let flag = |is_set: bool| is_set.then(|| "1".to_owned());
-        let inside = || self.linked.iter().filter(|it| it.uplink.is_none() && !it.wants_hub);
-        let mut asked = inside().filter_map(|link| link.labels.get(UNLINKED_LABEL));
-        let is_asked = asked.any(|names| names.split(' ').any(|it| it == node.id().as_str()));
-        set(LEADS_LABEL, flag(is_asked || self.table.leads_outside()));
-        let is_service = node.is_hidden_service();
-        set(RELAYED_LABEL, flag(is_service));
-        let is_member = labels.contains_key(MEMBERS_LABEL);
-        let others = inside().filter(|link| link.may_relay).map(|it| RelayCandidate {
-            node: &it.node,
-            is_member: it.is_member,
-            is_service: it.labels.contains_key(RELAYED_LABEL),
-        });
-        let own = RelayCandidate { node: node.id(), is_member, is_service };
-        let is_relay = node.address().is_some() && relays::is_relay(own, others);
-        let relayed = inside().filter(|link| link.is_relayed()).map(|link| &link.node);
-        set(RELAYS_LABEL, relays::label(relayed).filter(|_| is_relay));
-        set(LEGACY_LABEL, flag(is_relay && inside().any(SiteLink::is_unrouted_subscriber)));
-    }
-
-    /// Which site a linked node belongs to. `None` while one of the two nodes has dialed the other
-    /// as a hub but has not been admitted yet.
-    fn side(&self, link: &SiteLink) -> Option<SiteSide> {
-        let is_joined =
-            self.joined.get(&link.node).is_some_and(|it| it.incarnation == link.incarnation);
-        if is_joined || self.uplinks.as_ref().is_some_and(|it| it.is_hub(&link.node)) {
-            return Some(SiteSide::Outside);
-        }
-        match link {
-            SiteLink { is_visitor: true, .. } => Some(SiteSide::Visitor),
-            SiteLink { uplink: None, wants_hub: false, .. } => Some(SiteSide::Inside),
-            _ => None,
-        }
-    }
-
-    /// Whether the site depends on this node to reach another, and has a node that could take over.
-    fn awaits_successor(&self) -> bool {
-        let may_succeed = |link: &SiteLink| {
-            self.side(link) == Some(SiteSide::Inside)
-                && link.address.is_some()
-                && !self.table.is_draining(&link.node)
-        };
-        self.table.is_only_link() && self.linked.iter().any(may_succeed)
-    }
-
-    fn take_neighbours(&mut self) {
-        let neighbours = self.linked.iter().filter_map(|link| {
-            let (side, labels) = (self.side(link)?, Arc::clone(&link.labels));
-            Some((link.node.clone(), Neighbour { incarnation: link.incarnation, side, labels }))
-        });
-        let neighbours = neighbours.collect();
-        self.table.linked(neighbours);
-    }
-
-    fn choose_relays(&mut self, node: &Node) {
-        let Self { relays, linked, .. } = self;
-        relays.retain(|relay| linked.iter().any(|link| link.node == *relay));
-        let offering = linked.iter().filter(|link| link.relays_others).map(|link| &link.node);
-        relays::top_up(relays, node.id(), node.labels().contains_key(VISITOR_LABEL), offering);
-        let has_sent = |link: &&SiteLink| {
-            let seen = self.table.seen(&link.node, link.incarnation);
-            seen.is_some_and(|seen| seen.revision >= seen.began.max(1))
-        };
-        node.set_routes_from(
-            self.linked.iter().filter(has_sent).map(|it| it.node.clone()).collect(),
-        );
-    }
-
-    /// Returns the neighbours with routes for this node that are not polled yet, and marks them
-    /// polled.
-    fn take_unpolled(&mut self) -> Vec<(NodeId, Incarnation)> {
-        let to_poll = self.linked.iter().filter(|link| match self.side(link) {
-            Some(SiteSide::Outside) => true,
-            Some(SiteSide::Inside) => link.leads || self.relays.contains(&link.node),
-            Some(SiteSide::Visitor) | None => false,
-        });
-        let to_poll: Vec<_> = to_poll.map(|link| (link.node.clone(), link.incarnation)).collect();
-        to_poll.into_iter().filter(|one| self.polled.insert(one.clone())).collect()
-    }
-
-    /// Hubs that could replace this node: first the other nodes of its site, then the nodes that
-    /// use it as their hub, unless their address is private to their site.
-    fn other_hubs(&self, own: Option<&Address>) -> Vec<Address> {
-        let is_hub =
-            |link: &&SiteLink| !link.is_no_hub && self.side(link) == Some(SiteSide::Inside);
-        let of_site = self.linked.iter().filter(is_hub);
-        let of_site = of_site.filter_map(|link| link.address.clone());
-        let behind = self.joined.values().filter_map(|behind| behind.address.clone());
-        let behind = behind.filter(|address| own.is_some_and(|own| is_shared(address, own)));
-        of_site.chain(behind).take(HUBS_MAX).collect()
-    }
-}
-
-/// The [`UplinkView`] of the node that is passed to [`Uplinks`].
-struct NodeView<'a> {
-    table: &'a RouteTable,
-    linked: &'a [SiteLink],
-}
-
-impl UplinkView for NodeView<'_> {
-    fn linked(&self, address: &Address) -> Option<NodeId> {
-        let at = self.linked.iter().find(|link| link.uplink.as_ref() == Some(address));
-        at.map(|link| link.node.clone())
-    }
-
-    fn other_route(&self, node: &NodeId) -> Option<Vec<NodeId>> {
-        self.table.any_other_route(node)
-    }
-
-    fn is_draining(&self, node: &NodeId) -> bool {
-        self.table.is_draining(node)
-    }
-
-    fn is_of_site(&self, address: &Address) -> bool {
-        // Links to other sites have no address.
-        self.linked.iter().any(|link| link.address.as_ref() == Some(address))
     }
 }
 
