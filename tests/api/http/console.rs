@@ -97,6 +97,19 @@ async fn a_service_is_listed_with_its_subjects_and_errors_also_after_it_has_left
     );
 }
 
+#[tokio::test]
+async fn a_long_list_of_relayed_peers_is_shortened_and_counted() {
+    let served = serve(None).await;
+    let start = |number| {
+        let builder = Node::builder(format!("worker-{number}"));
+        builder.connect(served.nodes[0].address().unwrap()).start().unwrap()
+    };
+    let _workers = Vec::from_iter((0..21).map(start));
+    let has_all = |mesh: &Value| node(mesh, "adder").filter(|it| it["relayed"] == 21);
+    let adder = until(&served, "/v1/monitor/nodes", has_all).await;
+    assert_eq!(adder["status"]["remote"].as_array().unwrap().len(), 20);
+}
+
 /// A gateway without replicas reads the log from its leaders.
 #[tokio::test]
 async fn a_consumer_group_that_is_behind_causes_a_warning_on_every_gateway() {

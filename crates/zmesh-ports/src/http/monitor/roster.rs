@@ -68,6 +68,8 @@ pub(in crate::http) struct RosterNode {
     pub(super) figures: NamedFigures,
     /// The last report, without its lists of other nodes.
     pub(in crate::http) status: Option<Overview>,
+    /// The number of its relayed peers in this site, of which `status` lists the first.
+    relayed: usize,
     /// When it was last up.
     #[serde(skip)]
     pub(in crate::http) seen: Option<Time>,
@@ -186,6 +188,7 @@ impl NodeRoster {
             backup: None,
             figures: NamedFigures::new(),
             status: None,
+            relayed: 0,
             seen: None,
             earlier: Vec::new(),
         })
@@ -201,7 +204,10 @@ impl RosterNode {
     fn update(&mut self, now: Time, Sighting { labels, via, answer, .. }: Sighting) {
         (self.backup, self.labels, self.via) = (backup::BackupState::of(&labels), labels, via);
         self.status = match answer {
-            Answer::Report(report) => Some(trimmed(*report, &self.node)),
+            Answer::Report(report) => {
+                self.relayed = report.remote.iter().filter(|it| !it.is_in_other_site()).count();
+                Some(trimmed(*report, &self.node))
+            }
             Answer::Silent => {
                 self.presence = Presence::Silent;
                 return;

@@ -1,7 +1,7 @@
 // The programs in this site of the mesh, and the subjects that they serve.
 
 import { count, latency, rate } from "../format.js";
-import { card, chips, code, filter, heading, nodeLink, quiet, table, toned } from "../parts.js";
+import { card, chips, code, empty, filter, heading, nodeLink, quiet, table, toned } from "../parts.js";
 import { presence } from "./members.js";
 
 const SUBJECTS_SHOWN = 4;
@@ -27,13 +27,16 @@ function routes({ status }) {
 }
 
 /** Lists the nodes of its site that a node reaches without a link. */
-export function relayTable({ status }) {
-  return table(status?.remote ?? [], (it) => it.node, [
+export function relayTable({ node, relayed, status }) {
+  const listed = status?.remote ?? [];
+  const rest = relayed > listed.length &&
+    empty(`These are ${listed.length} of ${count(relayed)}. To list all, run `, code(`zmesh peers ${node}`), ".");
+  return [table(listed, (it) => it.node, [
     ["Peer", (it) => nodeLink(it.node)],
     ["Through", (it) => nodeLink(it.via)],
     ["Relays", (it) => count(it.hops), "number"],
     ["Why", (it) => REASONS[it.reason] ?? quiet("unknown"), "wrap"],
-  ], "All its peers in this site are direct.");
+  ], "All its peers in this site are direct."), rest];
 }
 
 export function serviceTable(services) {
