@@ -156,6 +156,27 @@ async fn clients_reach_a_discoverable_service() {
     assert_eq!(seen.as_deref(), Some("asker"));
 }
 
+/// No member sends them the policy that revokes them, and one of them may be a thief's.
+#[tokio::test]
+async fn services_that_are_revoked_together_lose_their_links_to_each_other() {
+    let libzmq = cfg!(feature = "libzmq").then_some(Kind::Libzmq);
+    for transport in [Kind::Native].into_iter().chain(libzmq) {
+        let member = Member::start(transport, AllowList::default()).await;
+        let (token, _) = member.token("billing", |terms| terms.discoverable = true).await;
+        let services = ["billing-1", "billing-2"].map(|name| {
+            let builder = Node::builder(name).transport_kind(transport).listen(true);
+            builder.join_token(token.clone()).start().unwrap()
+        });
+        let have_peers = async |count| {
+            let all = async || services.iter().all(|it| it.peers().len() == count).then_some(());
+            until(&format!("{count} peers each"), all).await;
+        };
+        have_peers(2).await;
+        member.change(Change::RevokeIdentity("billing".parse().unwrap())).await;
+        have_peers(0).await;
+    }
+}
+
 #[tokio::test]
 async fn start_of_a_program_reaches_only_the_nodes_that_may_meet_it() {
     let member = Member::start(Kind::Native, AllowList::default()).await;

@@ -2,11 +2,13 @@
 
 use std::sync::Arc;
 
+use zmesh_transport::__private::KEY_NOT_ALLOWED;
+
 use super::wiring::Handshake;
 use super::{Core, DRAINING_LABEL, Output};
 use crate::id::NodeId;
 use crate::keys::{AllowList, PublicKey, Role};
-use crate::link::dialer;
+use crate::link::dialer::{self, DialerEvent};
 use crate::link::discovery;
 use crate::link::listener;
 use crate::link::trust::Trust;
@@ -14,7 +16,7 @@ use crate::node::peers::{HUB_POLICY_LABEL, PUBLISH_LABEL, UPLINK_LABEL, VISITOR_
 use crate::protocol::part::PARTS_LABEL;
 use crate::protocol::system::{Labels, Refusal, RefuseReason, System};
 use crate::time::Time;
-use crate::transport::Route;
+use crate::transport::{LinkId, Route};
 
 /// A handshake under a name that the key may not use.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -51,6 +53,26 @@ impl<T> Core<T> {
         self.reroute_tunnels(now, None);
         for (route, node) in self.outdated(&before) {
             self.refuse(now, route, node, RefuseReason::Key, &Handshake::NONE);
+        }
+    }
+
+    /// Records whether a member that this node has dialed accepts its key.
+    pub(super) fn note_standing(&mut self, now: Time, link: LinkId, event: &DialerEvent) {
+        let is_refused = matches!(event, DialerEvent::Refused { reason: RefuseReason::Key })
+            || matches!(event, DialerEvent::Closed { reason } if reason == KEY_NOT_ALLOWED);
+        let has_joined = matches!(event, DialerEvent::ServerJoined { .. });
+        if (is_refused || has_joined) && self.role(Route::Upstream(link)) == Role::Peer {
+            self.authority.is_refused = is_refused && !self.is_member();
+            self.check_standing(now);
+        }
+    }
+
+    /// Disconnects the clients of a node that the members have shut out, or admits them again.
+    pub(super) fn check_standing(&mut self, now: Time) {
+        let is_shut_out = self.authority.is_refused
+            && !self.peers.linked().any(|(node, ..)| self.has_peer_role(node));
+        if std::mem::replace(&mut self.authority.is_shut_out, is_shut_out) != is_shut_out {
+            self.merge_allow_list(now);
         }
     }
 

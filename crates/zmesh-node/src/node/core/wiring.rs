@@ -148,7 +148,8 @@ impl<T> Core<T> {
                 let Some(address) = self.dialers.address(link).cloned() else { return };
                 let unanswered = event == DialerEvent::HandshakeTimeout;
                 self.note_dialer(now, &address, &event);
-                self.event(Event::Client { address, event });
+                self.event(Event::Client { address, event: event.clone() });
+                self.note_standing(now, link, &event);
                 if unanswered {
                     self.redial(now, link);
                 }
@@ -359,5 +360,6 @@ impl<T> Core<T> {
             self.discovery.said_goodbye(&address);
         }
         self.drain_discovery(now);
+        self.check_standing(now);
     }
 }

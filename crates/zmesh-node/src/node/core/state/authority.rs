@@ -36,6 +36,11 @@ pub(crate) struct Authority {
     introduced: AllowList,
     /// Whether this node listens as a service. Only the nodes that it dials are sure to reach it.
     pub(crate) is_hidden_service: bool,
+    /// Whether a member has refused this node's key since the last one joined.
+    pub(crate) is_refused: bool,
+    /// Whether no member accepts this node any more. It then misses all revocations, starting with
+    /// its own, so the policy admits no client.
+    pub(crate) is_shut_out: bool,
     /// Whether this node admits newcomers.
     accepts_applications: bool,
     /// Whether this node dials nothing, because its key would be refused.
@@ -56,6 +61,8 @@ impl Authority {
             policy: Arc::default(),
             introduced: AllowList::default(),
             is_hidden_service: false,
+            is_refused: false,
+            is_shut_out: false,
             accepts_applications: false,
             is_held: false,
             application_rates: BTreeMap::new(),
@@ -105,13 +112,15 @@ impl Authority {
         list.imply_all(&self.introduced);
         let entry =
             |it: Identity| Allowed { node: it.name().clone(), role: it.role(), until: None };
-        for (key, identity) in policy.keys().filter(|(key, _)| !own.is_explicit(key)) {
+        let is_admitted = |(_, it): &(_, Identity)| !self.is_shut_out || it.role() == Role::Peer;
+        let keys = policy.keys().filter(is_admitted);
+        for (key, identity) in keys.filter(|(key, _)| !own.is_explicit(key)) {
             list.insert(key, entry(identity));
             if policy.is_discoverable(&key) {
                 list.make_discoverable(key);
             }
         }
-        for (key, identity) in policy.guests() {
+        for (key, identity) in policy.guests().filter(is_admitted) {
             // A token gives no access to an identity that only this node's own list has.
             let is_local = |key: &PublicKey| policy.identify_key(key).is_none();
             if !own.iter().any(|(key, it)| it.node == *identity.name() && is_local(key)) {
