@@ -199,7 +199,7 @@ async fn caller_that_does_not_read_holds_back_only_its_own_requests() {
 
 /// Each sends as soon as it has a route, and then gets one direct link after the other.
 #[test]
-fn services_that_both_listen_keep_the_order_while_their_links_come_up() {
+fn nodes_that_both_bind_keep_the_order_while_their_links_come_up() {
     let flood = async |from: &zmesh::Node, to: &zmesh::Node| {
         let (sender, mut arrivals) = tokio::sync::mpsc::unbounded_channel();
         to.on_tick("tick", move |_: Peer, (number, _): (u32, String)| {
@@ -217,13 +217,15 @@ fn services_that_both_listen_keep_the_order_while_their_links_come_up() {
             assert_eq!(tokio::time::timeout(SECOND * 9, arrivals.recv()).await, Ok(Some(number)));
         }
     };
-    for seed in 0..8 {
+    for (seed, is_service) in (0..8).flat_map(|it| [(it, true), (it, false)]) {
         simulate(async {
             let world = World::empty(seed, RouteKind::Direct);
             world.network.set_rate(100_000);
             world.start_relay(1);
             let [a, b] = [("a", 10), ("b", 11)].map(|(name, port)| {
-                world.start(name, &[], |it| it.listen(true).bind(address(port)).connect(address(1)))
+                world.start(name, &[], |it| {
+                    it.listen(is_service).bind(address(port)).connect(address(1))
+                })
             });
             tokio::join!(flood(&a, &b), flood(&b, &a));
         });

@@ -167,8 +167,11 @@ async fn rolling_restart_over_slow_links_fails_no_request() {
         let network = Network::new(seed);
         let (delay_min, delay_max) = (Duration::from_millis(1), Duration::from_millis(30));
         network.set_faults(Faults { delay_min, delay_max, loss: 0.0 });
+        // Nodes with one seed would share their incarnation, and so their routing ids.
+        let seeds = std::cell::RefCell::new(fastrand::Rng::with_seed(seed));
         let describe = |id: &str| {
-            let builder = Node::builder(id).bind(format!("tcp://{id}.test:7")).seed(seed);
+            let builder = Node::builder(id).bind(format!("tcp://{id}.test:7"));
+            let builder = builder.seed(seeds.borrow_mut().u64(..));
             builder.transport(network.transport(Default::default())).request_timeout(DEADLINE)
         };
         let front = describe("front").start().unwrap();

@@ -219,10 +219,12 @@ pub struct PeerView {
 }
 
 impl Peers {
-    pub(crate) fn joined(&mut self, route: Route, info: PeerInfo) {
+    /// Adds a link. If the node's first link `is_in_use`, messages stay on that. Otherwise they
+    /// could overtake those in flight.
+    pub(crate) fn joined(&mut self, route: Route, info: PeerInfo, is_in_use: bool) {
         let peer = self.peers.entry(info.node).or_insert_with(|| PeerEntry::new(info.incarnation));
         self.revision += 1;
-        peer.keeps_downstream = false;
+        peer.keeps_downstream = is_in_use && matches!(peer.route(), Some(Route::Downstream(_)));
         match route {
             Route::Downstream(routing_id) => {
                 peer.downstream = Some((routing_id, info.incarnation));
@@ -231,14 +233,6 @@ impl Peers {
         }
         peer.address = info.address.or_else(|| peer.address.take());
         (peer.labels, peer.labels_of) = (info.labels, info.incarnation);
-    }
-
-    /// Keeps the messages to a node on the link that it has dialed, after a second link has joined.
-    /// Otherwise they could overtake those in flight.
-    pub(crate) fn keep_downstream(&mut self, node: &NodeId) {
-        if let Some(peer) = self.peers.get_mut(node) {
-            peer.keeps_downstream = peer.upstream.map(|it| it.1) == peer.downstream.map(|it| it.1);
-        }
     }
 
     /// Removes a link that has left, and returns the peer's incarnation on that link.

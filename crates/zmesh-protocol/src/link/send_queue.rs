@@ -110,6 +110,8 @@ pub struct SendQueue {
     pub incarnation: Option<Incarnation>,
     /// Whether that peer understands messages with headers.
     pub supports_headers: bool,
+    /// Whether the link has carried a message that later ones must not overtake.
+    pub is_ordered: bool,
     queue: VecDeque<Queued>,
     queued_bytes: usize,
     /// The number of queued system messages.
@@ -142,6 +144,7 @@ impl SendQueue {
             peer: None,
             incarnation: None,
             supports_headers: false,
+            is_ordered: false,
             queue: VecDeque::new(),
             queued_bytes: 0,
             queued_system: 0,

@@ -26,6 +26,9 @@ pub(crate) const TUNNEL_SUBJECT: &str = "_site.tunnel";
 /// The subject prefix of a flow-controlled tick, which is sent as a request.
 pub(crate) const FLOW_CONTROL_PREFIX: &str = "_tick.";
 
+/// The subjects of publications and of streamed replies.
+const ORDERED_SUBJECTS: [&str; 3] = ["_call.replies", "_publish.burst", "_publish.message"];
+
 /// A request or a tick for the handlers.
 #[derive(Clone, Debug)]
 pub(crate) struct Inbound {
@@ -106,6 +109,11 @@ impl<'a> Message<'a> {
     /// A system message that carries this one.
     pub(crate) fn wrapped(self, subject: &'a str, payload: &'a [u8]) -> Self {
         Self { subject, payload, system: true, wraps: self.application_subject(), ..self }
+    }
+
+    /// Whether it carries data of the application, whose order is guaranteed.
+    pub(super) fn is_ordered(self) -> bool {
+        self.application_subject().is_some() || ORDERED_SUBJECTS.contains(&self.subject)
     }
 
     /// The subject that the access policy applies to.

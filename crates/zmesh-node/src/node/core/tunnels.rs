@@ -149,6 +149,7 @@ impl<T> Core<T> {
         if is_direct {
             // Later messages take the link itself, and must not overtake these.
             tunnel.window.go_back();
+            link.into_iter().for_each(|link| self.links.set_ordered(link));
             self.flush_tunnel(now, id);
         }
         self.probe(now, id);

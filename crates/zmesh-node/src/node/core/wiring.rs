@@ -9,7 +9,6 @@ use crate::link::discovery;
 use crate::link::greeting::{LeaveReason, PeerInfo};
 use crate::link::listener::{self, ListenerEvent};
 use crate::node::event::{Event, Source};
-use crate::node::peers::RELAYED_LABEL;
 use crate::protocol::system::{self, KnownPeers, RefuseReason, System};
 use crate::time::Time;
 use crate::transport::{Address, LinkId, Route, RoutingId};
@@ -287,11 +286,6 @@ impl<T> Core<T> {
         hang_ups.into_iter().for_each(|effect| self.discovery_output(now, effect));
         self.listener.began(&info.node, info.incarnation);
         self.links.join(route, info.clone(), features, &mut self.peers);
-        if matches!(route, Route::Upstream(_))
-            && (self.is_hidden_service() || info.labels.contains_key(RELAYED_LABEL))
-        {
-            self.peers.keep_downstream(&info.node);
-        }
         self.isolation.joined(now);
         self.unreached.link_changed(now, &info.node);
         if features & system::DIGESTS_FEATURE != 0 && !self.is_outside(route) {

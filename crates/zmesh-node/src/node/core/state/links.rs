@@ -114,7 +114,17 @@ impl Links {
         (link.peer, link.incarnation) = (Some(key.0), Some(info.incarnation));
         link.supports_parts = info.labels.contains_key(PARTS_LABEL);
         link.supports_headers = features & HEADERS_FEATURE != 0;
-        peers.joined(route, info);
+        let first = peers.route(info.node.as_str()).and_then(|it| self.queues.peek(it.1));
+        let is_in_use =
+            first.is_some_and(|it| it.is_ordered && it.incarnation == Some(info.incarnation));
+        peers.joined(route, info, is_in_use);
+    }
+
+    /// Records that later messages must not overtake what a link has carried.
+    pub(crate) fn set_ordered(&mut self, route: Route) {
+        if let Some(link) = self.queues.link(route) {
+            link.is_ordered = true;
+        }
     }
 
     /// Records that the peer on a route has left; `None` if none had joined.
@@ -262,6 +272,7 @@ impl Links {
         let link = self.queues.link(route)?;
         outgoing.to = link.incarnation.unwrap_or(Incarnation::UNKNOWN);
         outgoing.sequence = link.next_sequence();
+        link.is_ordered = link.is_ordered || of.is_ordered();
         Some(if link.supports_headers {
             outgoing.encode_with(of.headers)
         } else {
