@@ -24,6 +24,7 @@ mod growth;
 mod legacy;
 mod names;
 mod requests;
+mod tunnels;
 mod violations;
 mod world;
 

@@ -44,6 +44,8 @@ struct Connection {
     silent: bool,
 }
 
+type Tamper = Box<dyn FnMut(&Bytes) -> Bytes>;
+
 #[derive(Default)]
 pub(super) struct World {
     pub(super) now: Time,
@@ -57,6 +59,8 @@ pub(super) struct World {
     pub(super) wall_clock_step: Duration,
     /// Injects a bug: the nodes use the wall clock as their time.
     pub(super) uses_wall_clock: bool,
+    /// Changes frames in transit.
+    pub(super) tamper: Option<Tamper>,
 }
 
 impl World {
@@ -303,7 +307,7 @@ impl World {
             Route::Upstream(_) => (connection.listener, Route::Downstream(connection.route)),
         };
         if !connection.silent {
-            let message = message.clone();
+            let message = self.tamper.as_mut().map_or_else(|| message.clone(), |it| it(message));
             let sender = match route {
                 Route::Downstream(_) => self.nodes[from].key,
                 Route::Upstream(_) => None,

@@ -102,6 +102,10 @@ impl<T> Core<T> {
         } else {
             return;
         }
+        if !tunnel.window.is_plausible(packet.progress) {
+            self.counters.reject("not_forwarded");
+            return self.close_tunnel(now, id);
+        }
         if tunnel.window.acknowledge(packet.progress, share) {
             tunnel.moved = now;
         }

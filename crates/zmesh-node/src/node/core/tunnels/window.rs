@@ -121,6 +121,14 @@ impl Window {
         self.round = self.round.wrapping_add(1);
     }
 
+    /// Whether the other end's counts can result from what this end has sent. Otherwise a relay has
+    /// altered a packet, and the two ends would never agree again.
+    pub(super) fn is_plausible(&self, other: WindowCounts) -> bool {
+        other.received <= self.first + self.unacknowledged.len() as u64
+            && (other.missed < self.round
+                || other.missed == self.round && other.received >= self.first)
+    }
+
     /// Applies the other end's acknowledgement, and returns whether it was new. The window grows up
     /// to `share`, and shrinks after a loss, which may be due to a full relay.
     pub(super) fn acknowledge(&mut self, other: WindowCounts, share: usize) -> bool {
@@ -186,8 +194,9 @@ mod tests {
                     2..5 => paths[path].push_back((sender.progress(true), Bytes::new())),
                     5..25 if sender.has_space(0) => paths[path].extend(sender.next()),
                     25..35 if !answers.is_empty() => {
-                        sender
-                            .acknowledge(answers.swap_remove(rng.usize(..answers.len())), 1 << 20);
+                        let answer = answers.swap_remove(rng.usize(..answers.len()));
+                        assert!(sender.is_plausible(answer), "seed {seed}");
+                        sender.acknowledge(answer, 1 << 20);
                     }
                     _ => {
                         let Some((of, frame)) = paths[rng.usize(..3)].pop_front() else { continue };
