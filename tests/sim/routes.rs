@@ -139,6 +139,31 @@ fn change_from_a_lagging_relay_to_a_direct_link_is_invisible() {
     assert_eq!(seen, *DIRECT);
 }
 
+/// The link does not return, so its own pings never report the count.
+#[tokio::test(start_paused = true)]
+async fn ticks_lost_with_a_direct_link_are_counted_when_a_relay_takes_over() {
+    let world = World::new(0, RouteKind::Direct).await;
+    let (caller, server) = (world.node("caller"), world.node("server"));
+    let (sender, arrivals) = tokio::sync::mpsc::unbounded_channel();
+    let record = move |_: Peer, (): ()| {
+        sender.send(()).unwrap();
+        async {}
+    };
+    server.on_tick("tick", record).unwrap();
+    let mut accepted = 0;
+    for step in 0..200 {
+        if step == 10 {
+            world.machine("caller").partition(&world.machine("server"), &world.network);
+        }
+        accepted += u64::from(caller.tick("server", "tick", &()).is_ok());
+        sleep(SECOND / 10).await;
+    }
+    let (unsent, lost) =
+        (caller.status().counters.dropped_not_connected, server.status().counters.ticks_lost);
+    assert!(lost > 0 && arrivals.len() > 100, "{lost} lost, {} arrived", arrivals.len());
+    assert_eq!(arrivals.len() as u64 + unsent + lost, accepted);
+}
+
 #[tokio::test(start_paused = true)]
 async fn traffic_spreads_over_the_relays() {
     let world = World::new(0, RouteKind::OneRelay).await;

@@ -449,6 +449,17 @@ impl Peers {
         Some((node, peer.route()?))
     }
 
+    /// The link in one direction on which this incarnation of a node has joined.
+    pub(crate) fn link(
+        &self,
+        node: &NodeId,
+        direction: Direction,
+        incarnation: Incarnation,
+    ) -> Option<Route> {
+        let mut links = self.peers.get(node)?.links();
+        links.find(|it| (it.0, it.2) == (direction, incarnation)).map(|it| it.1)
+    }
+
     /// Nodes that match, linked or not, in the order of their ids.
     pub(crate) fn matching<'a>(
         &'a self,
@@ -483,11 +494,8 @@ impl Peers {
 
     /// The routes on which `node` has joined with an incarnation other than `incarnation`.
     pub(crate) fn others(&self, node: &NodeId, incarnation: Incarnation) -> Vec<Route> {
-        let Some(peer) = self.peers.get(node) else { return Vec::new() };
-        let upstream = peer.upstream.map(|(link, of)| (Route::Upstream(link), of));
-        let downstream = peer.downstream.map(|(id, of)| (Route::Downstream(id), of));
-        let links = upstream.into_iter().chain(downstream);
-        links.filter(|(_, of)| *of != incarnation).map(|(route, _)| route).collect()
+        let links = self.peers.get(node).into_iter().flat_map(PeerEntry::links);
+        links.filter(|it| it.2 != incarnation).map(|it| it.1).collect()
     }
 
     /// The incarnation of `node` at the other end of its direct link.
@@ -553,12 +561,16 @@ impl PeerEntry {
         self.linked_incarnation().or_else(|| self.remote.as_ref().map(|remote| remote.incarnation))
     }
 
-    fn view(&self, node: &NodeId, queued: &impl Fn(Route) -> usize) -> PeerView {
+    fn links(&self) -> impl Iterator<Item = (Direction, Route, Incarnation)> {
         let upstream =
             self.upstream.map(|(link, inc)| (Direction::Upstream, Route::Upstream(link), inc));
         let downstream =
             self.downstream.map(|(id, inc)| (Direction::Downstream, Route::Downstream(id), inc));
-        let links: Vec<_> = upstream.into_iter().chain(downstream).collect();
+        upstream.into_iter().chain(downstream)
+    }
+
+    fn view(&self, node: &NodeId, queued: &impl Fn(Route) -> usize) -> PeerView {
+        let links = Vec::from_iter(self.links());
         PeerView {
             node: node.clone(),
             incarnation: links.first().map_or(Incarnation::UNKNOWN, |link| link.2),

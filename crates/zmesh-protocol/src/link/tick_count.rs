@@ -58,10 +58,17 @@ impl TickCounts {
         self.0.insert(peer, (incarnation, tick_count));
     }
 
+    /// The count of a peer that has left, or zero.
+    pub fn get(&self, peer: &(NodeId, Direction), incarnation: Incarnation) -> TickCount {
+        let kept = self.0.get(peer).filter(|(known, _)| *known == incarnation);
+        kept.map(|(_, tick_count)| *tick_count).unwrap_or_default()
+    }
+
     /// Resumes the count of a returning peer; a new incarnation starts from zero.
     pub fn take(&mut self, peer: &(NodeId, Direction), incarnation: Incarnation) -> TickCount {
-        let kept = self.0.remove(peer).filter(|(known, _)| *known == incarnation);
-        kept.map(|(_, tick_count)| tick_count).unwrap_or_default()
+        let tick_count = self.get(peer, incarnation);
+        self.0.remove(peer);
+        tick_count
     }
 }
 

@@ -132,7 +132,9 @@ impl<T> Core<T> {
                 self.accept_message(now, origin, envelope, headers, lateness);
             }
             Kind::Reply | Kind::Error => self.accept_reply(now, origin, envelope),
-            _ if tunnel_of(origin.route).is_some() => self.counters.reject("system_not_allowed"),
+            _ if tunnel_of(origin.route).is_some() => {
+                self.accept_tick_report(origin.route, &envelope)
+            }
             Kind::Goodbye
             | Kind::Hello
             | Kind::HelloAgain

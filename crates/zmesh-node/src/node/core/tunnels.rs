@@ -23,8 +23,10 @@ use self::wire::{Endpoint, Packet, PacketKind, Path};
 use super::{Core, Output};
 use crate::id::{Incarnation, NodeId};
 use crate::node::error::RequestError;
+use crate::node::event::Direction;
 use crate::protocol::envelope::Envelope;
 use crate::protocol::frame::Envelopes;
+use crate::protocol::system::{Ping, System};
 use crate::time::Time;
 use crate::transport::Route;
 
@@ -52,7 +54,35 @@ impl<T> Core<T> {
         let tunnel =
             Tunnel { is_local, owner, paths, ..Tunnel::new(now, peer, ends, path.clone()) };
         let id = self.add_tunnel(now, tunnel);
+        self.report_ticks(now, id);
         self.move_tunnel(now, id, path);
+    }
+
+    /// Sends the tick counts of the lost links to a tunnel's peer, which may never return. As on
+    /// those links, a ping is that of the end that has dialed.
+    fn report_ticks(&mut self, now: Time, id: u64) {
+        let Tunnel { peer, other, .. } = &self.tunnels.all[&id];
+        let sent = |direction| self.links.ticks_sent(&(peer.clone(), direction), other.incarnation);
+        let report = |direction| {
+            let ticks = sent(direction);
+            (ticks > 0).then_some(Ping { number: 0, revision: 0, ticks })
+        };
+        let (ping, pong) = (report(Direction::Upstream), report(Direction::Downstream));
+        for report in ping.map(System::Ping).into_iter().chain(pong.map(System::Pong)) {
+            let (kind, payload) = report.encode();
+            self.links.push_system(now, route_of(id), kind, &payload, &mut self.counters);
+        }
+    }
+
+    /// Handles a message of the link protocol in a tunnel, where only such a report is valid.
+    pub(super) fn accept_tick_report(&mut self, tunnel: Route, envelope: &Envelope) {
+        let (direction, ticks) = match System::decode(envelope.kind, &envelope.payload) {
+            Ok(System::Ping(ping)) => (Direction::Downstream, ping.ticks),
+            Ok(System::Pong(pong)) => (Direction::Upstream, pong.ticks),
+            _ => return self.counters.reject("system_not_allowed"),
+        };
+        let Self { links, peers, counters, .. } = self;
+        links.record_relayed_tick_report(tunnel, direction, ticks, peers, counters);
     }
 
     fn new_endpoint(&mut self) -> Endpoint {
@@ -242,7 +272,8 @@ impl<T> Core<T> {
     fn end_tunnel(&mut self, id: u64, ending: &TunnelEnd) {
         let Some(Tunnel { peer, window, .. }) = self.tunnels.remove(id) else { return };
         tracing::debug!(%peer, "tunnel closed");
-        let mut unsent = Vec::from_iter(self.links.close(route_of(id)).iter().map(|it| it.request));
+        let queued = self.links.close(route_of(id)).into_iter().filter(|it| !it.is_system());
+        let mut unsent = Vec::from_iter(queued.map(|it| it.request));
         let mut dropped = unsent.len();
         for segment in window.into_unacknowledged() {
             dropped += segment.messages;

@@ -17,7 +17,7 @@ use crate::id::{Incarnation, NodeId, RequestId};
 use crate::link::assembly::Added;
 use crate::link::greeting::{LeaveReason, PeerInfo};
 use crate::link::send_queue::{Outbound, QueueLimits, Queued, SendQueue, SendQueues};
-use crate::link::tick_count::TickCounts;
+use crate::link::tick_count::{TickCount, TickCounts};
 use crate::memory::{Budget, Priority, SMALL_BYTES_MAX};
 use crate::node::core::message::{Message, OutgoingResponse, TUNNEL_SUBJECT};
 use crate::node::event::Direction;
@@ -203,11 +203,35 @@ impl Links {
     /// counted as lost.
     pub(crate) fn record_tick_report(&mut self, route: Route, ticks: u64, counters: &mut Counters) {
         if let Some(link) = self.queues.link(route) {
-            let (before, lost) = link.tick_count.record_report(ticks);
-            // The peer repeats its total with every ping, so replace its previous share of the
-            // counter. The total is untrusted, hence the wrapping arithmetic.
-            counters.ticks_lost = counters.ticks_lost.wrapping_add(lost).wrapping_sub(before);
+            count_lost_ticks(&mut link.tick_count, ticks, counters);
         }
+    }
+
+    /// Like [`record_tick_report`](Self::record_tick_report), for a report that a tunnel carries
+    /// about a lost link. This end may still have that link.
+    pub(crate) fn record_relayed_tick_report(
+        &mut self,
+        tunnel: Route,
+        direction: Direction,
+        ticks: u64,
+        peers: &Peers,
+        counters: &mut Counters,
+    ) {
+        let Some((peer, incarnation)) = self.peer(tunnel).cloned().zip(self.joined_as(tunnel))
+        else {
+            return;
+        };
+        if let Some(route) = peers.link(&peer, direction, incarnation) {
+            return self.record_tick_report(route, ticks, counters);
+        }
+        let mut tick_count = self.tick_counts.get(&(peer.clone(), direction), incarnation);
+        count_lost_ticks(&mut tick_count, ticks, counters);
+        self.tick_counts.keep((peer, direction), incarnation, tick_count);
+    }
+
+    /// The number of ticks that were sent to a peer on a link that is lost.
+    pub(crate) fn ticks_sent(&self, link: &(NodeId, Direction), incarnation: Incarnation) -> u64 {
+        self.tick_counts.get(link, incarnation).sent
     }
 
     /// Counts a message against the peer's rate limit; returns whether it is within the limit.
@@ -532,6 +556,13 @@ impl Links {
         self.queues.has_capacity(route, bytes, self.limits)
             && self.reply_budget.as_ref().is_none_or(is_free)
     }
+}
+
+/// The peer repeats its total with every report, so this replaces its previous share of the counter.
+/// The total is untrusted, hence the wrapping arithmetic.
+fn count_lost_ticks(tick_count: &mut TickCount, sent: u64, counters: &mut Counters) {
+    let (before, lost) = tick_count.record_report(sent);
+    counters.ticks_lost = counters.ticks_lost.wrapping_add(lost).wrapping_sub(before);
 }
 
 pub(crate) fn direction(route: Route) -> Direction {
