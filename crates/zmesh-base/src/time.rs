@@ -138,6 +138,7 @@ fn system_time() -> Duration {
 }
 
 /// The earlier of two deadlines, where `None` means never.
+#[inline]
 pub fn earliest(a: Option<Time>, b: Option<Time>) -> Option<Time> {
     match (a, b) {
         (Some(a), Some(b)) => Some(a.min(b)),

@@ -211,12 +211,20 @@ impl Shared {
     }
 
     /// Locks the state, after queueing any pending burst in the core.
+    #[inline]
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
         let mut state = self.state.lock();
+        if state.burst.is_some() {
+            self.send_burst(&mut state);
+        }
+        state
+    }
+
+    #[inline(never)]
+    fn send_burst(&self, state: &mut State) {
         if let Some(burst) = state.burst.take() {
             burst.send(&mut state.core, self.clock.now());
         }
-        state
     }
 
     /// See [`Node::begin_burst`](super::Node::begin_burst).

@@ -157,6 +157,7 @@ impl Discovery {
     }
 
     /// When [`Input::Timeout`] is due.
+    #[inline]
     pub fn poll_timeout(&self) -> Option<Time> {
         self.wake_at
     }

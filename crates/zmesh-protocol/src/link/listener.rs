@@ -145,6 +145,7 @@ impl Listener {
 
     /// When [`Input::Timeout`] is due: at the earliest expiry, but at most one health check
     /// interval after the last check. `None` while no peer has joined.
+    #[inline]
     pub fn poll_timeout(&self) -> Option<Time> {
         let &(expiry, _) = self.expiries.first()?;
         let expiry = expiry.max(self.no_ghosts_before);

@@ -508,8 +508,9 @@ impl Lateness {
         let mut difference = now_ms - i64::from(sent_ms);
         // The peer's 32-bit millisecond clock wraps every 49 days, so compare modulo 2^32.
         if let Some(base) = self.base() {
-            let wrap = i64::from(u32::MAX) + 1;
-            difference -= wrap * ((difference - base + wrap / 2).div_euclid(wrap));
+            #[expect(clippy::cast_possible_truncation, reason = "that is the modulo")]
+            let excess = (difference - base) as i32;
+            difference = base + i64::from(excess);
         }
         if self.window_end.is_none_or(|end| now >= end) {
             self.window_end = Some(now + LATENESS_WINDOW);

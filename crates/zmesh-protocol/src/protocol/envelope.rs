@@ -639,7 +639,8 @@ fn checksum(frame: &[u8]) -> u32 {
 /// Rounds up, so that a request never gets less time than its sender allows. The minimum is 1,
 /// because 0 means no limit.
 fn whole_milliseconds(time_left: Duration) -> u32 {
-    let milliseconds = time_left.as_nanos().div_ceil(1_000_000).max(1);
+    let fraction = time_left.subsec_nanos().div_ceil(1_000_000);
+    let milliseconds = (u128::from(time_left.as_secs()) * 1_000 + u128::from(fraction)).max(1);
     u32::try_from(milliseconds).unwrap_or(u32::MAX)
 }
 

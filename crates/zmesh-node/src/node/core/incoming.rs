@@ -291,15 +291,16 @@ impl<T> Core<T> {
                 &message,
             );
         }
+        let is_packets = envelope.subject.as_bytes() == TUNNEL_SUBJECT.as_bytes();
+        if is_packets && envelope.kind == Kind::Tick && tunnel_of(route).is_none() {
+            return self.accept_packets(now, route, &envelope.payload, &headers);
+        }
         let Some(peer) = self.links.peer(route).cloned() else { return };
         let of_system = if envelope.subject.is_system() { envelope.subject.as_str() } else { "" };
         match of_system {
             "" => {}
             _ if tunnel_of(route).is_some() && of_system.starts_with(SITE_PREFIX) => {
                 return self.counters.reject("not_forwarded");
-            }
-            TUNNEL_SUBJECT if envelope.kind == Kind::Tick => {
-                return self.accept_packets(now, route, &envelope.payload, &headers);
             }
             FORWARD_SUBJECT | RELAYED_SUBJECT => {
                 return self.accept_forwarded(now, route, &peer, envelope, headers, deadline);
