@@ -37,6 +37,7 @@ axis!(Situation {
     BehindHub: "Peer behind a hub",
     DialingPeer: "Peer that only dials",
     PausedNode: "Paused node",
+    KilledRelay: "Killed relay",
     Drain: "Drain",
     LargestValue: "Largest value",
     StopsReading: "Client stops reading",
@@ -67,9 +68,13 @@ fn outcome(client: Client, situation: Situation) -> Outcome {
             | Situation::Drain,
             Nats,
         ) => NotApplicable("NATS clients do not use the store."),
-        (Situation::BehindHub | Situation::DialingPeer | Situation::PausedNode, Plain) => {
-            NotApplicable("These protocols have no messaging.")
-        }
+        (
+            Situation::BehindHub
+            | Situation::DialingPeer
+            | Situation::PausedNode
+            | Situation::KilledRelay,
+            Plain,
+        ) => NotApplicable("These protocols have no messaging."),
         (Situation::StopsReading, Plain) => NotApplicable("These protocols have no streams."),
         (Situation::Denied, Plain) => NotApplicable("These protocols have no authentication."),
         (
@@ -83,6 +88,7 @@ fn outcome(client: Client, situation: Situation) -> Outcome {
             | Situation::BehindHub
             | Situation::DialingPeer
             | Situation::PausedNode
+            | Situation::KilledRelay
             | Situation::Drain
             | Situation::LargestValue
             | Situation::StopsReading,

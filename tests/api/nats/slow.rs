@@ -1,9 +1,11 @@
 //! Clients that read too slowly.
 
 use zmesh::Node;
+use zmesh::link::greeting::Heartbeat;
 use zmesh::memory::Priority;
 use zmesh::tcp::NatsOptions;
-use zmesh_testkit::waiting::until;
+
+use zmesh_testkit::waiting::{DEADLINE, until};
 
 use super::{Client, Port};
 
@@ -33,6 +35,31 @@ async fn a_client_that_stops_reading_is_disconnected_at_its_limit() {
     let (slow, mut fast) = (port.client("SUB a 1|").await, port.client("SUB a 1|").await);
     flood(&mut port.client("").await, &mut fast, 100, 1 << 20).await;
     assert!(until_evicted(slow).await < 36);
+}
+
+/// The hung node has a runtime of its own, which nobody drives once its client has subscribed.
+#[tokio::test]
+#[ignore = "full tier: sends 48 MiB"]
+async fn a_hung_node_does_not_stall_the_subscribers_of_others() {
+    let heartbeat = Heartbeat { ghost_timeout: 10 * DEADLINE, ..Heartbeat::balanced() };
+    let port = Port::with(Node::builder("port").heartbeat(heartbeat), NatsOptions::default());
+    let (healthy, seed) = (port.neighbor("healthy").await, port.node.address().unwrap().clone());
+    let hung = tokio::task::spawn_blocking(|| {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let subscribed = runtime.block_on(async {
+            let port = Port::with(Node::builder("hung").connect(seed), NatsOptions::default());
+            until("its link", async || port.node.peer("port")).await;
+            (port.client("SUB a 1|").await, port)
+        });
+        (runtime, subscribed)
+    });
+    let (runtime, _subscribed) = hung.await.unwrap();
+    let mut fast = healthy.client("SUB a 1|").await;
+    let subscribers = || port.node.subscribers().iter().filter(|it| it.pattern == "a").count();
+    until("both subscriptions", async || (subscribers() == 2).then_some(())).await;
+    flood(&mut port.client("").await, &mut fast, 240, 100_000).await;
+    assert!(port.node.peer("hung").is_some());
+    runtime.shutdown_background();
 }
 
 #[tokio::test]

@@ -59,6 +59,10 @@ fn meaning(situation: Situation) -> &'static str {
         Situation::PausedNode => {
             "The same, while the only node between them is suspended for a second. Nothing is lost."
         }
+        Situation::KilledRelay => {
+            "The subscriber is linked to two other members, and the one that has relayed for it is \
+             killed. Nothing is lost."
+        }
         Situation::Drain => "The leader shuts down gracefully while the client writes.",
         Situation::LargestValue => {
             "A value of the [maximum size](limits.md#store) is written and read. A larger one is \

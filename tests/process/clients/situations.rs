@@ -11,6 +11,7 @@ use tokio::runtime::Runtime;
 use zmesh::Node;
 use zmesh::keys::{KeyPair, write_key_pair};
 use zmesh::kv::{Kv, VALUE_BYTES_MAX};
+use zmesh::publish::Subscription;
 use zmesh_testkit::processes::Processes;
 use zmesh_testkit::waiting::{DEADLINE, until};
 
@@ -62,6 +63,7 @@ pub(super) fn run(situation: Situation, clients: &[Client]) -> Vec<Said<Outcome>
         Situation::BehindHub => behind_hub,
         Situation::DialingPeer => dialing_peer,
         Situation::PausedNode => paused_node,
+        Situation::KilledRelay => killed_relay,
         Situation::Drain => drain,
         Situation::LargestValue => largest_value,
         Situation::StopsReading => stops_reading,
@@ -128,13 +130,33 @@ fn paused_node(runtime: &Runtime, clients: &[Client]) -> Vec<Cell> {
     let pid = Pid::from_raw(child.id().unwrap().try_into().unwrap()).unwrap();
     let peer = Node::builder("peer").connect(entry.member.as_str()).start().unwrap();
     let cells = each(connected(runtime, clients, &entry), |cell| cell.reaches(runtime, &peer));
-    let mut subscription = runtime.block_on(async { peer.subscribe("paused.*").await }).unwrap();
+    let subscription = runtime.block_on(async { peer.subscribe("once.*").await }).unwrap();
     kill_process(pid, Signal::STOP).unwrap();
     runtime.spawn(async move {
         tokio::time::sleep(Duration::from_secs(1)).await;
         kill_process(pid, Signal::CONT).unwrap();
     });
-    let cells = each(cells, |cell| cell.connection.publish(&format!("paused.{}", cell.key)));
+    publish_once(runtime, cells, subscription)
+}
+
+fn killed_relay(runtime: &Runtime, clients: &[Client]) -> Vec<Cell> {
+    let mut world = runtime.block_on(World::start());
+    let first = (world.follower + 1) % 3;
+    let peer = Node::builder("peer").gossip(false).connect(world.members.address(first));
+    let peer = peer.start().unwrap();
+    let subscription = runtime.block_on(async { peer.subscribe("once.*").await }).unwrap();
+    let cells = each(connected(runtime, clients, &world.edge), |cell| cell.reaches(runtime, &peer));
+    peer.connect(world.members.address(world.leader).clone()).unwrap();
+    let has_both = async || (peer.peers().len() == 2).then_some(());
+    runtime.block_on(until("the second link", has_both));
+    let cells = each(cells, |cell| cell.reaches(runtime, &peer));
+    runtime.block_on(world.members.kill(first));
+    publish_once(runtime, cells, subscription)
+}
+
+/// Each client publishes one message, which must arrive.
+fn publish_once(runtime: &Runtime, cells: Vec<Cell>, mut subscription: Subscription) -> Vec<Cell> {
+    let cells = each(cells, |cell| cell.connection.publish(&format!("once.{}", cell.key)));
     let mut arrived = Vec::new();
     let _some_are_lost = runtime.block_on(tokio::time::timeout(DEADLINE, async {
         while arrived.len() < cells.len() {
@@ -142,7 +164,7 @@ fn paused_node(runtime: &Runtime, clients: &[Client]) -> Vec<Cell> {
         }
     }));
     one_by_one(cells, |cell| {
-        let has_arrived = arrived.contains(&format!("paused.{}", cell.key));
+        let has_arrived = arrived.contains(&format!("once.{}", cell.key));
         has_arrived.then_some(()).ok_or_else(|| "the publication was lost".to_owned())
     })
 }
