@@ -318,6 +318,26 @@ fn program_that_publishes_once_and_stops_is_heard() {
     assert_eq!(Vec::from_iter(results.filter(|it| it.2 != 1 || it.3 != [true])), []);
 }
 
+/// This is how Python publishes. The subscriber cannot send its subscription to the script in time.
+#[test]
+fn script_that_publishes_once_is_heard_by_a_subscriber_that_pauses() {
+    for kind in [RouteKind::Direct, RouteKind::OneRelay] {
+        simulate(async {
+            let world = World::new(0, kind).await;
+            let mut events = world.node("server").subscribe("event").await.unwrap();
+            sleep(SECOND).await;
+            world.machine("server").hang(SECOND * 5);
+            let script = world.start("script", &[], |it| it.connect(address(1)));
+            script.wait_for_peers(&zmesh::route::Filter::any(), 1, SECOND).await.unwrap();
+            let sent = zmesh::__private::via_legacy_relay(script.publish("event", &7)).await;
+            assert_eq!(sent.unwrap(), 1, "{kind:?}");
+            script.stop().await;
+            let message = tokio::time::timeout(SECOND * 9, events.next()).await.unwrap();
+            assert_eq!(message.unwrap().unwrap().decode::<u32>().unwrap(), 7);
+        });
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn first_call_waits_for_a_server_that_pauses() {
     let world = World::new(0, RouteKind::OneRelay).await;

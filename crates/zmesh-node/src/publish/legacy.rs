@@ -1,13 +1,26 @@
 //! Shell: When Python and the command line publish through a peer, as their releases always did.
 //!
 //! Some subscribers have no route to a publisher that only dials: those of the first releases, those
-//! behind a relay without tunnels, and those whose own allow-list accepts only the relay.
+//! behind a relay without tunnels, and those whose own allow-list accepts only the relay. And a
+//! subscriber that pauses cannot send its subscriptions to a script that has just started, whereas
+//! a peer already has them.
 
 use crate::id::NodeId;
 use crate::node::{DRAINING_LABEL, LEGACY_LABEL, Node, PUBLISH_LABEL, REFUSES_LABEL, has_tunnels};
 
-/// The peer that must publish for this node, if there may be such a subscriber.
-pub(super) fn relay(node: &Node) -> Option<NodeId> {
+/// How a message reaches its subscribers.
+pub(super) enum PublishPath {
+    Direct,
+    /// This peer publishes it.
+    Via(Box<str>),
+    /// Through a peer if a subscriber stays silent. A node that has published directly does not
+    /// change back for that, since its messages could overtake each other.
+    Undecided,
+}
+
+/// The peer that must publish for this node, if there may be such a subscriber. The `silent` nodes
+/// have not sent their subscriptions in time.
+pub(super) fn relay(node: &Node, silent: &[NodeId]) -> Option<NodeId> {
     if node.address().is_some() {
         return None;
     }
@@ -16,9 +29,10 @@ pub(super) fn relay(node: &Node) -> Option<NodeId> {
         it.address.is_some()
             && it.labels.contains_key(PUBLISH_LABEL)
             && node.has_peer_role(&it.node)
+            && !silent.contains(&it.node)
     });
     let lacks_routes =
         node.labels().contains_key(REFUSES_LABEL) || !able.iter().any(|it| has_tunnels(&it.labels));
-    able.retain(|it| lacks_routes || it.labels.contains_key(LEGACY_LABEL));
+    able.retain(|it| lacks_routes || !silent.is_empty() || it.labels.contains_key(LEGACY_LABEL));
     able.into_iter().min_by_key(|it| it.labels.contains_key(DRAINING_LABEL)).map(|it| it.node)
 }

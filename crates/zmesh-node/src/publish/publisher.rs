@@ -249,6 +249,15 @@ impl Publisher {
         self.expected.values().copied().filter(|until| *until > now).max()
     }
 
+    /// The nodes that have subscriptions, and have not sent them yet.
+    pub(super) fn expected_nodes(&self) -> Vec<NodeId> {
+        self.expected.keys().cloned().collect()
+    }
+
+    pub(super) fn has_published(&self) -> bool {
+        self.last_published.is_some()
+    }
+
     /// Applies a node's subscription changes and progress reports.
     pub(super) fn apply(
         &mut self,

@@ -9,6 +9,7 @@ use bytes::Buf;
 
 use super::error::PublishError;
 use super::kept;
+use super::legacy::PublishPath;
 use super::publisher::OfferedMessage;
 use super::service::Service;
 use super::wire::{Publication, RELAY};
@@ -24,7 +25,7 @@ pub struct Publish {
     node: Node,
     subject: Result<Subject, InvalidMessage>,
     body: Encoded,
-    via: Option<Box<str>>,
+    path: PublishPath,
     topic: Option<Box<Topic>>,
 }
 
@@ -32,7 +33,7 @@ impl Publish {
     pub(super) fn new(node: Node, subject: &str, body: Encoded) -> Self {
         let subject =
             Subject::new(subject).map_err(|_| InvalidMessage::Subject(subject.to_owned()));
-        Self { node, subject, body, via: None, topic: None }
+        Self { node, subject, body, path: PublishPath::Direct, topic: None }
     }
 
     /// Sends a header with the message, which subscribers find in
@@ -51,13 +52,13 @@ impl Publish {
     /// This node remains the publisher: the message is not echoed back to it, and subscribers see
     /// it as the sender.
     pub fn via(mut self, peer: impl AsRef<str>) -> Self {
-        self.via = Some(peer.as_ref().into());
+        self.path = PublishPath::Via(peer.as_ref().into());
         self
     }
 
     /// Uses [`via`](Self::via) while some subscriber can only be reached that way.
     pub(crate) fn via_legacy_relay(self) -> Self {
-        Service::of(&self.node).legacy_relay(&self.node).into_iter().fold(self, Self::via)
+        Self { path: Service::of(&self.node).legacy_path(&self.node), ..self }
     }
 
     /// Appends the message to a topic of the log before sending it, for subscribers with a
@@ -68,11 +69,18 @@ impl Publish {
     }
 
     async fn send(self) -> Result<usize, PublishError> {
-        let Self { node, subject, body, via, topic } = self;
+        let Self { node, subject, body, path, topic } = self;
         let MessageBody { format, payload, headers, .. } = body?;
         let mut content = Publication { format, subject: subject?, payload, headers };
         let admit = |it: &Publication| node.admit_publication(it.subject.as_str(), &it.payload);
         let service = Service::of(&node);
+        let via = match path {
+            PublishPath::Direct => None,
+            PublishPath::Via(peer) => Some(peer),
+            PublishPath::Undecided => {
+                Box::pin(service.first_relay(&node)).await.map(|peer| peer.as_str().into())
+            }
+        };
         // The append and the relay wait for other nodes, so a drain must know of the message.
         let _pending = (topic.is_some() || via.is_some()).then(|| service.pending());
         // Futures that the burst path does not need are boxed, to keep this future small.

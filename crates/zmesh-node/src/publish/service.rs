@@ -16,6 +16,7 @@ use tokio::sync::Notify;
 use zmesh_protocol::access::Verb;
 
 use super::counters::{Publications, ReceivedTotals};
+use super::legacy::{self, PublishPath};
 use super::publisher::{
     BurstAudience, LinkedNode, NodeBatch, OfferedMessage, Publisher, SentBatch, SubscriberView,
 };
@@ -128,21 +129,9 @@ impl Service {
         let mut publishing = self.publishing.lock();
         let now = self.clock.now();
         self.refresh(node, now, &mut publishing);
-        let routes = publishing
-            .links
-            .awaits_relay
-            .filter(|until| now < *until)
-            .and_then(|_| node.awaits_relay());
-        let until = routes
-            .map(|_| now + ROUTES_POLL_INTERVAL)
-            .or_else(|| publishing.table.expects_until(now));
-        match until.or_else(|| publishing.awaits_policy(now)) {
-            Some(until) => Err(until),
-            None => {
-                let (subject, bytes) = (content.subject.as_str(), content.payload.len());
-                Ok(publishing.table.offer_except(now, from, subject, bytes, is_skipped))
-            }
-        }
+        publishing.check_ready(node, now)?;
+        let (subject, bytes) = (content.subject.as_str(), content.payload.len());
+        Ok(publishing.table.offer_except(now, from, subject, bytes, is_skipped))
     }
 
     /// Retries `attempt` until it succeeds. Each retry follows a notification on `changed`, or the
@@ -313,12 +302,26 @@ impl Service {
     }
 
     /// See [`legacy`](super::legacy).
-    pub(super) fn legacy_relay(&self, node: &Node) -> Option<NodeId> {
+    pub(super) fn legacy_path(&self, node: &Node) -> PublishPath {
         let mut publishing = self.publishing.lock();
         if publishing.links.revision != Some(node.peers_revision()) {
             self.refresh(node, self.clock.now(), &mut publishing);
         }
-        publishing.links.legacy_relay.get_or_init(|| super::legacy::relay(node)).clone()
+        match publishing.links.legacy_relay.get_or_init(|| legacy::relay(node, &[])) {
+            Some(relay) => PublishPath::Via(relay.as_str().into()),
+            None if publishing.table.has_published() => PublishPath::Direct,
+            None => PublishPath::Undecided,
+        }
+    }
+
+    /// Waits for the subscriptions like any message, and returns a relay if a node has not sent them.
+    pub(super) async fn first_relay(&self, node: &Node) -> Option<NodeId> {
+        let silent = || {
+            let (mut publishing, now) = (self.publishing.lock(), self.clock.now());
+            self.refresh(node, now, &mut publishing);
+            publishing.check_ready(node, now).map(|()| publishing.table.expected_nodes())
+        };
+        legacy::relay(node, &self.wait(silent).await)
     }
 
     /// Drops a message for the recipients that have not received it.
@@ -381,6 +384,15 @@ impl Service {
 }
 
 impl Publishing {
+    /// Returns when to check again, while a message must wait for routes, subscriptions or the policy.
+    fn check_ready(&mut self, node: &Node, now: Time) -> Result<(), Time> {
+        let routes =
+            self.links.awaits_relay.filter(|until| now < *until).and_then(|_| node.awaits_relay());
+        let until =
+            routes.map(|_| now + ROUTES_POLL_INTERVAL).or_else(|| self.table.expects_until(now));
+        until.or_else(|| self.awaits_policy(now)).map_or(Ok(()), Err)
+    }
+
     /// When to check again, if a subscriber would miss a message only because the policy has not
     /// arrived yet.
     fn awaits_policy(&mut self, now: Time) -> Option<Time> {
