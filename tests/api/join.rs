@@ -177,6 +177,26 @@ async fn services_that_are_revoked_together_lose_their_links_to_each_other() {
     }
 }
 
+/// A member that restarts without a quorum may lack the keys of recent programs.
+#[tokio::test]
+async fn services_keep_their_link_while_a_member_does_not_know_their_keys() {
+    let member = Member::start(Kind::Native, AllowList::default()).await;
+    let (token, _) = member.token("billing", |terms| terms.discoverable = true).await;
+    let [first, second] = ["billing-1", "billing-2"]
+        .map(|name| Node::builder(name).listen(true).join_token(token.clone()).start().unwrap());
+    until("the link", async || first.peer("billing-2").and(second.peer("billing-1"))).await;
+    member.node.stop().await;
+    let restarted = Node::builder("a").cluster("shop").bind(member.node.address().unwrap());
+    let keys = member.node.keys().unwrap().clone();
+    let _restarted = restarted.keys(keys).allow(AllowList::default()).start().unwrap();
+    for service in [&first, &second] {
+        let is_refused = |it: &zmesh::Unlinked| it.cause.contains("does not allow our key");
+        until("the refusal", async || service.unlinked().into_iter().find(is_refused)).await;
+    }
+    second.serve("work", async |_: Peer, (): ()| Ok::<_, HandlerError>(7)).unwrap();
+    assert_eq!(first.request::<_, u32>("billing-2", "work", &()).await, Ok(7));
+}
+
 #[tokio::test]
 async fn start_of_a_program_reaches_only_the_nodes_that_may_meet_it() {
     let member = Member::start(Kind::Native, AllowList::default()).await;

@@ -26,6 +26,8 @@ const COMMAND_PREFIX: &str = "cli-";
 pub(crate) const VISITOR_LABEL: &str = "_site.visitor";
 /// Label of a node that has subscriptions.
 const SUBSCRIBES_LABEL: &str = "_publish.subscribes";
+/// Label of a service that listens.
+const RELAYED_LABEL: &str = "_publish.relayed";
 /// How long it may take to learn the route to a node that only dials. Earlier releases have none.
 pub(crate) const RELAYED_WITHIN: Duration = Duration::from_secs(1);
 /// Maximum time to wait for the nodes that the first node knows, some of which may be unreachable.
@@ -317,6 +319,12 @@ async fn first_peer(
 async fn report_refusals(mut events: Events) {
     let mut reported = BTreeSet::new();
     while let Some(event) = next(&mut events).await {
+        // A service also refuses when it is revoked itself, so its refusal is not reported.
+        if let Event::PeerJoined { peer, .. } = &event
+            && peer.labels.contains_key(RELAYED_LABEL)
+        {
+            reported.extend(peer.address.clone());
+        }
         let Event::Client { address, event } = event else { continue };
         if let DialerEvent::ServerJoined { .. } = event {
             reported.remove(&address);

@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use zmesh_transport::__private::KEY_NOT_ALLOWED;
-
 use super::wiring::Handshake;
 use super::{Core, DRAINING_LABEL, Output};
 use crate::id::NodeId;
@@ -56,10 +54,10 @@ impl<T> Core<T> {
         }
     }
 
-    /// Records whether a member that this node has dialed accepts its key.
+    /// Records whether a member that this node has dialed has withdrawn its access. A refused
+    /// connection proves nothing: a member that has restarted may not know a recent key yet.
     pub(super) fn note_standing(&mut self, now: Time, link: LinkId, event: &DialerEvent) {
-        let is_refused = matches!(event, DialerEvent::Refused { reason: RefuseReason::Key })
-            || matches!(event, DialerEvent::Closed { reason } if reason == KEY_NOT_ALLOWED);
+        let is_refused = matches!(event, DialerEvent::Refused { reason: RefuseReason::Key });
         let has_joined = matches!(event, DialerEvent::ServerJoined { .. });
         if (is_refused || has_joined) && self.role(Route::Upstream(link)) == Role::Peer {
             self.authority.is_refused = is_refused && !self.is_member();

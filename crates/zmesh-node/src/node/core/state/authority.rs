@@ -36,7 +36,7 @@ pub(crate) struct Authority {
     introduced: AllowList,
     /// Whether this node listens as a service. Only the nodes that it dials are sure to reach it.
     pub(crate) is_hidden_service: bool,
-    /// Whether a member has refused this node's key since the last one joined.
+    /// Whether a member has ended a link for this node's key since the last one joined.
     pub(crate) is_refused: bool,
     /// Whether no member accepts this node any more. It then misses all revocations, starting with
     /// its own, so the policy admits no client.
