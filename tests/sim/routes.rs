@@ -338,6 +338,36 @@ fn script_that_publishes_once_is_heard_by_a_subscriber_that_pauses() {
     }
 }
 
+/// The subscriber resumes with a backlog on the relay's link, while the direct link is free.
+#[tokio::test(start_paused = true)]
+async fn script_keeps_its_order_when_a_paused_subscriber_resumes() {
+    let world = World::new(0, RouteKind::Direct).await;
+    let mut events = world.node("server").subscribe("event").await.unwrap();
+    sleep(SECOND).await;
+    world.network.set_rate(200_000);
+    world.machine("server").hang(SECOND * 3);
+    let resumes = tokio::time::Instant::now() + SECOND * 3;
+    let script = world.start("script", &[], |it| it.connect(address(1)));
+    script.wait_for_peers(&zmesh::route::Filter::any(), 1, SECOND).await.unwrap();
+    let backlog = async {
+        tokio::time::sleep_until(resumes).await;
+        for relay in (1..=4).map(|it| world.node(&format!("n{it}"))) {
+            relay.tick("server", "other", &"x".repeat(120_000)).unwrap();
+        }
+    };
+    let publish = async {
+        for number in 0..300 {
+            zmesh::__private::via_legacy_relay(script.publish("event", &number)).await.unwrap();
+            sleep(SECOND / 100).await;
+        }
+    };
+    tokio::join!(backlog, publish);
+    for number in 0..300 {
+        let message = tokio::time::timeout(SECOND * 9, events.next()).await.unwrap();
+        assert_eq!(message.unwrap().unwrap().decode::<u32>().unwrap(), number);
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn first_call_waits_for_a_server_that_pauses() {
     let world = World::new(0, RouteKind::OneRelay).await;

@@ -5,8 +5,14 @@
 //! subscriber that pauses cannot send its subscriptions to a script that has just started, whereas
 //! a peer already has them.
 
+use std::time::Duration;
+
 use crate::id::NodeId;
 use crate::node::{DRAINING_LABEL, LEGACY_LABEL, Node, PUBLISH_LABEL, REFUSES_LABEL, has_tunnels};
+
+/// How long the first direct message waits after the last one through a peer, so that it does not
+/// overtake those that the subscriber has yet to read.
+pub(super) const SETTLE_TIME: Duration = Duration::from_secs(1);
 
 /// How a message reaches its subscribers.
 pub(super) enum PublishPath {

@@ -74,6 +74,8 @@ struct Publishing {
     audience: Option<BurstAudience>,
     /// Since when messages wait for the policy.
     awaits_policy: Option<Time>,
+    /// When a peer was last asked to publish, because a subscriber was silent.
+    relayed: Option<Time>,
 }
 
 /// The linked nodes that support pub/sub.
@@ -103,6 +105,7 @@ impl Service {
                 links: Arc::default(),
                 audience: None,
                 awaits_policy: None,
+                relayed: None,
             }),
             changed: Notify::new(),
             pending: AtomicUsize::new(0),
@@ -316,12 +319,18 @@ impl Service {
 
     /// Waits for the subscriptions like any message, and returns a relay if a node has not sent them.
     pub(super) async fn first_relay(&self, node: &Node) -> Option<NodeId> {
-        let silent = || {
+        self.wait(|| {
             let (mut publishing, now) = (self.publishing.lock(), self.clock.now());
             self.refresh(node, now, &mut publishing);
-            publishing.check_ready(node, now).map(|()| publishing.table.expected_nodes())
-        };
-        legacy::relay(node, &self.wait(silent).await)
+            publishing.check_ready(node, now)?;
+            let relay = legacy::relay(node, &publishing.table.expected_nodes());
+            if relay.is_some() {
+                publishing.relayed = Some(now);
+            }
+            let settled = publishing.relayed.map(|at| at + legacy::SETTLE_TIME);
+            settled.filter(|at| relay.is_none() && now < *at).map_or(Ok(relay), Err)
+        })
+        .await
     }
 
     /// Drops a message for the recipients that have not received it.
