@@ -75,6 +75,8 @@ def test_consumers_of_one_node_do_not_replace_each_other(node: zmesh.Node) -> No
 def test_consumer_without_prefetch_reserves_no_second_record(node: zmesh.Node) -> None:
     """Another consumer could process it meanwhile."""
     node.log.extend("fair", [str(number) for number in range(200)])
+    # Nothing is acknowledged, and no record must return on a slow machine.
+    node.log.create_group("fair", "g", zmesh.GroupOptions(record_time=600))
     one, other = (node.log.join("fair", "g", prefetch=1, timeout=20) for _ in range(2))
     with one, other:
         assert [next(member).record.offset for member in [one, other] * 100] == list(range(200))
