@@ -184,7 +184,7 @@ async fn services_keep_their_link_while_a_member_does_not_know_their_keys() {
     let (token, _) = member.token("billing", |terms| terms.discoverable = true).await;
     let [first, second] = ["billing-1", "billing-2"]
         .map(|name| Node::builder(name).listen(true).join_token(token.clone()).start().unwrap());
-    until("the link", async || first.peer("billing-2").and(second.peer("billing-1"))).await;
+    until("the link", async || first.peer("billing-2").zip(second.peer("billing-1"))).await;
     member.node.stop().await;
     let restarted = Node::builder("a").cluster("shop").bind(member.node.address().unwrap());
     let keys = member.node.keys().unwrap().clone();
