@@ -420,6 +420,10 @@ impl Builder {
         };
         let handle = Arc::new(handle(Some(Arc::new(handle(None)))));
         let node = Node { handle, headers: Headers::new(), behalf: None };
+        // A relay that got this only after the greeting would first send no routes.
+        if node.is_hidden_service() && node.labels().len() < LABELS_MAX {
+            node.set_system_label(super::RELAYED_LABEL, Some("1".to_owned()));
+        }
         runtime.spawn(Driver::new(node.weak(), transport, self.queue, busy_poll, finish));
         Ok(node)
     }
