@@ -10,5 +10,7 @@ pub use crate::serve::{
     memory::fitting_limits,
 };
 pub use crate::values::has_ambiguous_unit;
-pub use zmesh_node::__private::{MirrorRequest, has_peers, job_lost, timing, via_legacy_relay};
+pub use zmesh_node::__private::{
+    MirrorRequest, Turns, has_peers, job_lost, timing, via_legacy_relay,
+};
 pub use zmesh_protocol::codec::Wire;

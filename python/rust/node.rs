@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use pyo3::exceptions::{PyOSError, PyValueError};
 use pyo3::prelude::*;
-use zmesh::__private::{MirrorRequest, timing};
+use zmesh::__private::{MirrorRequest, Turns, timing};
 use zmesh::keys::{AllowList, KeyPair};
 use zmesh::{Builder, ErrorCode, Event, FarView, NodeId, PeerView, StartError};
 
@@ -39,6 +40,8 @@ const REJECTIONS: [&str; 9] = [
 #[pyclass(frozen, module = "zmesh._native")]
 pub(crate) struct Node {
     pub(crate) inner: Owned<zmesh::Node>,
+    /// The publications that wait for the first links.
+    pub(crate) starting: Arc<Turns>,
     #[pyo3(get)]
     id: String,
     /// The default timeout, in seconds.
@@ -75,6 +78,13 @@ pub(crate) struct Peer(
     pub(crate) BTreeMap<String, String>,
 );
 
+/// Waits until each configured address has been tried once.
+pub(crate) async fn first_links(node: &zmesh::Node) {
+    while !node.is_stopped() && node.unlinked().iter().any(|it| it.is_untried()) {
+        tokio::time::sleep(Duration::from_millis(2)).await;
+    }
+}
+
 #[pymethods]
 impl Node {
     #[new]
@@ -87,7 +97,12 @@ impl Node {
         });
         engine.resume();
         let node = started.map_err(not_started)?;
-        Ok(Self { id: node.id().to_string(), timeout, inner: Owned::new(engine, node) })
+        Ok(Self {
+            id: node.id().to_string(),
+            timeout,
+            starting: Arc::default(),
+            inner: Owned::new(engine, node),
+        })
     }
 
     /// Whether it belongs to this process, and not to the parent of a fork.
@@ -155,15 +170,9 @@ impl Node {
         })
     }
 
-    /// Waits until each configured address has been tried once.
     fn first_links(&self, timeout: Seconds) -> PyResult<Operation> {
         self.operation(|node| async move {
-            let tried = async {
-                while !node.is_stopped() && node.unlinked().iter().any(|it| it.is_untried()) {
-                    tokio::time::sleep(Duration::from_millis(2)).await;
-                }
-            };
-            Ok(tokio::time::timeout(timeout.0, tried).await.is_ok())
+            Ok(tokio::time::timeout(timeout.0, first_links(&node)).await.is_ok())
         })
     }
 

@@ -1,17 +1,21 @@
 //! Shell: Publishes messages, and subscribes to them.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
 
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
+use tokio::time::Instant;
 use zmesh::__private::{has_peers, via_legacy_relay};
 use zmesh::ErrorCode;
-use zmesh::publish::{Loss, OnSlow, PublishError, Subscription};
+use zmesh::publish::{Loss, OnSlow, Publish, PublishError, Subscription};
+use zmesh::route::Filter;
 
 use crate::convert::{self, Pairs, Seconds};
 use crate::error::Failure;
 use crate::messages;
-use crate::node::Node;
+use crate::node::{Node, first_links};
 use crate::operation::Operation;
 use crate::payload::{Received, Value};
 use crate::source::{Items, Source};
@@ -19,7 +23,8 @@ use crate::source::{Items, Source};
 /// The most bytes that a subscription queues.
 const QUEUE_BYTES_MAX: usize = 64 << 20;
 
-/// Publishes a message. If it `needs_link`, it fails while the node has none.
+/// Publishes a message. If it `needs_link`, it fails while the node has none. A node that is
+/// `starting` waits that long for its first links.
 #[pyfunction]
 pub(crate) fn publish(
     node: &Node,
@@ -27,29 +32,53 @@ pub(crate) fn publish(
     payload: &Bound<'_, PyAny>,
     headers: Option<Pairs>,
     needs_link: bool,
+    starting: Option<Seconds>,
     timeout: Seconds,
 ) -> PyResult<Operation> {
     let (from, value) = (messages::sender(node, headers)?, Value::new(payload));
-    if needs_link && !has_peers(&from) {
-        let message = "this node has no link to publish on";
-        Err(Failure::new(ErrorCode::NodeNotFound, message).unlinked(&from))?;
-    }
     let publish = match value.raw()? {
         Some(raw) => from.publish_raw(subject, raw),
         None => from.publish(subject, &value),
     };
-    let publish = if needs_link { via_legacy_relay(publish) } else { publish };
-    Ok(Operation::new(node.inner.engine(), async move {
-        Ok(match tokio::time::timeout(timeout.0, publish).await {
-            Ok(Ok(subscribers)) => Ok(subscribers),
-            Ok(Err(PublishError::Via(error))) => Err(messages::explained(&from, error)),
-            Ok(Err(error)) => Err(Failure::new(error.code(), &error).effect(error.effect())),
-            Err(_) => {
-                let message = format!("not all subscribers were reached within {:?}", timeout.0);
-                Err(Failure::new(ErrorCode::RequestTimeout, message))
+    let engine = node.inner.engine();
+    if starting.is_none() && node.starting.is_free() {
+        let sent = async move { Ok(send(&from, publish, needs_link, timeout.0).await?) };
+        return Ok(Operation::new(engine, sent));
+    }
+    let (turns, began) = (Arc::clone(&node.starting), Instant::now());
+    let left = move |limit: Seconds| limit.0.saturating_sub(began.elapsed());
+    Ok(Operation::new(engine, async move {
+        let linked = async {
+            let Some(starting) = starting else { return };
+            if needs_link {
+                drop(from.wait_for_peers(&Filter::any(), 1, left(timeout)).await);
             }
-        }?)
+            drop(tokio::time::timeout(left(starting), first_links(&from)).await);
+        };
+        Ok(turns.run(linked, |()| send(&from, publish, needs_link, timeout.0)).await?)
     }))
+}
+
+async fn send(
+    from: &zmesh::Node,
+    publish: Publish,
+    needs_link: bool,
+    timeout: Duration,
+) -> Result<usize, Failure> {
+    if needs_link && !has_peers(from) {
+        let message = "this node has no link to publish on";
+        return Err(Failure::new(ErrorCode::NodeNotFound, message).unlinked(from));
+    }
+    let publish = if needs_link { via_legacy_relay(publish) } else { publish };
+    match tokio::time::timeout(timeout, publish).await {
+        Ok(Ok(subscribers)) => Ok(subscribers),
+        Ok(Err(PublishError::Via(error))) => Err(messages::explained(from, error)),
+        Ok(Err(error)) => Err(Failure::new(error.code(), &error).effect(error.effect())),
+        Err(_) => {
+            let message = format!("not all subscribers were reached within {timeout:?}");
+            Err(Failure::new(ErrorCode::RequestTimeout, message))
+        }
+    }
 }
 
 /// The attributes of `zmesh._subscription.Options`.

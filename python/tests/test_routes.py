@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import signal
 import subprocess
@@ -13,6 +14,7 @@ import pytest
 from conftest import BINARY, wait_until
 
 import zmesh
+import zmesh.aio
 
 
 @contextlib.contextmanager
@@ -91,3 +93,20 @@ def test_publisher_waits_for_its_first_link_and_fails_without_one(listen: bool) 
             wait_until(lambda: not node.peers())
             with pytest.raises(zmesh.Unreachable):
                 node.publish("event", 8)
+
+
+@pytest.mark.parametrize("listen", [True, False])
+def test_overlapping_publications_of_a_starting_node_keep_their_order(listen: bool) -> None:
+    async def publish(address: str) -> None:
+        async with zmesh.aio.Node(connect=address, listen=listen, timeout=30) as node:
+            tasks = []
+            for number in range(2000):
+                tasks.append(asyncio.ensure_future(node.publish("event", number)))
+                await asyncio.sleep(0)
+            assert await asyncio.gather(*tasks) == [1] * 2000
+
+    with relay("n1") as (_, address), zmesh.Node("server", connect=address) as server:
+        events = server.subscribe("event", timeout=30)
+        server.wait_for("n1", timeout=30)
+        asyncio.run(publish(address))
+        assert [next(events).payload for _ in range(2000)] == list(range(2000))

@@ -368,6 +368,36 @@ async fn script_keeps_its_order_when_a_paused_subscriber_resumes() {
     }
 }
 
+/// The first ones wait for the subscriptions, and later ones must not overtake them.
+#[tokio::test(start_paused = true)]
+async fn overlapping_publications_keep_their_order() {
+    for (is_script, pause) in [(false, 0), (true, 0), (true, 3)] {
+        let world = World::new(0, RouteKind::Direct).await;
+        let mut events = world.node("server").subscribe("event").await.unwrap();
+        sleep(SECOND).await;
+        world.machine("server").hang(SECOND * pause);
+        let script = world.start("script", &[], |it| it.connect(address(1)));
+        script.wait_for_peers(&zmesh::route::Filter::any(), 1, SECOND).await.unwrap();
+        let mut tasks = tokio::task::JoinSet::new();
+        for number in 0..5000 {
+            let publish = script.publish("event", &number);
+            let publish =
+                if is_script { zmesh::__private::via_legacy_relay(publish) } else { publish };
+            tasks.spawn(publish.into_future());
+            if number % 2 == 0 {
+                sleep(SECOND / 1000).await;
+            }
+        }
+        let failed: Vec<_> = tasks.join_all().await.into_iter().filter_map(Result::err).collect();
+        assert!(failed.is_empty(), "{} failed: {}", failed.len(), failed[0]);
+        for number in 0..5000 {
+            let message = tokio::time::timeout(SECOND * 9, events.next()).await.unwrap();
+            let found = message.unwrap().unwrap().decode::<u32>().unwrap();
+            assert_eq!(found, number, "script {is_script}, pause {pause}");
+        }
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn first_call_waits_for_a_server_that_pauses() {
     let world = World::new(0, RouteKind::OneRelay).await;

@@ -10,6 +10,7 @@ pub use crate::join::replacements::{follow_replacements, member_to_dial};
 use crate::log::groups::Job;
 pub use crate::mirror::MirrorRequest;
 use crate::node::Builder;
+pub use crate::publish::turns::Turns;
 use crate::publish::{PatternId, Publish, Subscribe, SubscribeError, Subscription};
 pub use crate::redis_clients::RedisClientsRequest;
 pub use crate::replica::caller::{has_caller_left, until_caller_gives_up};

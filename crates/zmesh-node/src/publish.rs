@@ -59,6 +59,7 @@ mod service;
 mod start;
 mod subscriber;
 mod subscription;
+pub(crate) mod turns;
 mod wire;
 
 use bytes::Bytes;

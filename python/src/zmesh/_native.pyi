@@ -117,7 +117,13 @@ def request(
 def tick(node: Node, to: To, subject: str, payload: object, headers: _Pairs | None) -> None: ...
 def tick_all(node: Node, labels: _Pairs, subject: str, payload: object, headers: _Pairs | None) -> int: ...
 def publish(
-    node: Node, subject: str, payload: object, headers: _Pairs | None, needs_link: bool, timeout: float
+    node: Node,
+    subject: str,
+    payload: object,
+    headers: _Pairs | None,
+    needs_link: bool,
+    starting: float | None,
+    timeout: float,
 ) -> Operation[int]: ...
 def subscribe(node: Node, options: Options) -> Operation[Source[_Publication]]: ...
 

@@ -489,12 +489,17 @@ class Node:
         2
         """
         timeout, connection = self.timeout if timeout is None else timeout, self._connection
-        if connection.needs_link and not connection.has_first_links:
-            with contextlib.suppress(Unreachable):
-                await self.wait_for({}, timeout=timeout)
-        await self._started()
-        publish = _native.publish(connection.node, subject, payload, headers, connection.needs_link, timeout)
-        return await self._runtime.wait(publish)
+        starting = None if connection.has_first_links else connection.starting_until - time.monotonic()
+        publish = _native.publish(
+            connection.node, subject, payload, headers, connection.needs_link, starting, timeout
+        )
+        try:
+            subscribers = await self._runtime.wait(publish)
+        except Unreachable:
+            connection.has_first_links = True
+            raise
+        connection.has_first_links = True
+        return subscribers
 
     def subscribe(
         self,

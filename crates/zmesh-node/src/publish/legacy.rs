@@ -13,6 +13,8 @@ use crate::node::{DRAINING_LABEL, LEGACY_LABEL, Node, PUBLISH_LABEL, REFUSES_LAB
 /// How long the first direct message waits after the last one through a peer, so that it does not
 /// overtake those that the subscriber has yet to read.
 pub(super) const SETTLE_TIME: Duration = Duration::from_secs(1);
+/// Maximum number of messages that a node relays concurrently.
+pub(super) const RELAYED_MAX: usize = 1_024;
 
 /// How a message reaches its subscribers.
 pub(super) enum PublishPath {

@@ -74,15 +74,9 @@ impl Publish {
         let mut content = Publication { format, subject: subject?, payload, headers };
         let admit = |it: &Publication| node.admit_publication(it.subject.as_str(), &it.payload);
         let service = Service::of(&node);
-        let via = match path {
-            PublishPath::Direct => None,
-            PublishPath::Via(peer) => Some(peer),
-            PublishPath::Undecided => {
-                Box::pin(service.first_relay(&node)).await.map(|peer| peer.as_str().into())
-            }
-        };
+        let is_direct = matches!(path, PublishPath::Direct);
         // The append and the relay wait for other nodes, so a drain must know of the message.
-        let _pending = (topic.is_some() || via.is_some()).then(|| service.pending());
+        let _pending = (topic.is_some() || !is_direct).then(|| service.pending());
         // Futures that the burst path does not need are boxed, to keep this future small.
         if let Some(topic) = &topic {
             // The members check only the append, and subscribers trust the topic.
@@ -94,7 +88,8 @@ impl Publish {
             Box::pin(topic.append(kept::record(&node, &content))).await?;
         }
         let span = Span::publication(content.subject.as_str(), &mut content.headers);
-        if via.is_none()
+        if is_direct
+            && service.turns.is_free()
             && let Some((sent, messages)) = service.extend_burst(&node, &content)
         {
             // Every fourth message consumes one unit of tokio's cooperative budget, so the task
@@ -107,23 +102,34 @@ impl Publish {
         if topic.is_none() {
             admit(&content)?;
         }
-        let sending = Box::pin(async {
-            match via {
-                Some(via) => relay(&node, &via, &content).await,
-                None => publish(&node, node.id(), &content).await,
-            }
-        });
-        span.run(sending).await
+        span.run(Box::pin(publish(&node, node.id(), &content, path))).await
     }
 }
 
-/// Sends a message published by `from` to all subscriptions that this node serves.
+/// Sends a message published by `from` to all subscriptions that this node serves, or to the peer
+/// that `path` leads to. It does not overtake a message that waits.
 pub(super) async fn publish(
     node: &Node,
     from: &NodeId,
     content: &Publication,
+    path: PublishPath,
 ) -> Result<usize, PublishError> {
-    publish_except(node, from, content, |_, _| false).await
+    let service = Service::of(node);
+    let direct = || publish_except(node, from, content, |_, _| false);
+    if matches!(path, PublishPath::Direct) && service.turns.is_free() && service.is_ready(node) {
+        return direct().await;
+    }
+    let _pending = service.pending();
+    let ready =
+        async { (service.relaying.acquire().await, service.choose_relay(node, path).await) };
+    let send = |(permit, via): (_, Option<Box<str>>)| async move {
+        let Some(via) = via else {
+            drop(permit);
+            return direct().await;
+        };
+        relay(node, &via, content).await
+    };
+    Box::pin(service.turns.run(ready, send)).await
 }
 
 /// Like [`publish`], but not to those subscriptions that `is_skipped`. It gets the id if the

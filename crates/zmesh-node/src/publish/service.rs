@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 use zmesh_protocol::access::Verb;
 
 use super::counters::{Publications, ReceivedTotals};
@@ -21,6 +21,7 @@ use super::publisher::{
     BurstAudience, LinkedNode, NodeBatch, OfferedMessage, Publisher, SentBatch, SubscriberView,
 };
 use super::screening::Screening;
+use super::turns::Turns;
 use super::wire::{Answer, BURST, Interest, MESSAGE, Publication, PublishEnvelope};
 use crate::error::ErrorCode;
 use crate::id::{Incarnation, NodeId};
@@ -59,6 +60,9 @@ pub(super) struct Service {
     changed: Notify,
     /// The number of publications that have begun and are waiting.
     pending: AtomicUsize,
+    pub(super) turns: Turns,
+    /// Limits the messages that a peer is publishing for this node, so that it refuses none.
+    pub(super) relaying: Semaphore,
     subscribing: Mutex<Subscribing>,
     /// Wakes the background task.
     work: Notify,
@@ -109,6 +113,8 @@ impl Service {
             }),
             changed: Notify::new(),
             pending: AtomicUsize::new(0),
+            turns: Turns::default(),
+            relaying: Semaphore::new(legacy::RELAYED_MAX / 2),
             subscribing: Mutex::new(Subscribing::within(node.system_bytes_max())),
             work: Notify::new(),
             progressed: Notify::new(),
@@ -317,13 +323,27 @@ impl Service {
         }
     }
 
-    /// Waits for the subscriptions like any message, and returns a relay if a node has not sent them.
-    pub(super) async fn first_relay(&self, node: &Node) -> Option<NodeId> {
+    /// Whether a direct message need not wait for routes, subscriptions or the policy.
+    pub(super) fn is_ready(&self, node: &Node) -> bool {
+        let (mut publishing, now) = (self.publishing.lock(), self.clock.now());
+        self.refresh(node, now, &mut publishing);
+        publishing.check_ready(node, now).is_ok()
+    }
+
+    /// Waits until a message can be sent, and returns the peer that must publish it.
+    pub(super) async fn choose_relay(&self, node: &Node, path: PublishPath) -> Option<Box<str>> {
+        if let PublishPath::Via(peer) = path {
+            return Some(peer);
+        }
         self.wait(|| {
             let (mut publishing, now) = (self.publishing.lock(), self.clock.now());
             self.refresh(node, now, &mut publishing);
             publishing.check_ready(node, now)?;
+            if matches!(path, PublishPath::Direct) || publishing.table.has_published() {
+                return Ok(None);
+            }
             let relay = legacy::relay(node, &publishing.table.expected_nodes());
+            let relay = relay.map(|peer| peer.as_str().into());
             if relay.is_some() {
                 publishing.relayed = Some(now);
             }

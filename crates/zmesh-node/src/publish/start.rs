@@ -7,6 +7,7 @@ use bytes::Bytes;
 use zmesh_protocol::access::Verb;
 
 use super::error::PublishError;
+use super::legacy::{PublishPath, RELAYED_MAX};
 use super::screening::Screening;
 use super::sending::publish;
 use super::service::Service;
@@ -15,9 +16,6 @@ use crate::codec::Malformed;
 use crate::error::ErrorCode;
 use crate::keys::Role;
 use crate::node::{HandlerError, Node, Peer, RegisterError};
-
-/// Maximum number of messages that a node relays concurrently.
-const RELAYED_MAX: usize = 1_024;
 
 /// Attaches the pub/sub service to a new node and registers its handlers.
 pub(crate) fn start_service(node: &Node) -> Result<(), RegisterError> {
@@ -62,7 +60,8 @@ fn handle(node: &Node, service: &Arc<Service>) -> Result<(), RegisterError> {
         node.guard().admit(call.peer.rights(), Verb::Publish, content.subject.as_bytes())?;
         let allowed = node.admit_publication(content.subject.as_str(), &content.payload);
         allowed.map_err(|error| refused(error.into()))?;
-        let sent = publish(&node, call.peer.id(), &content).await.map_err(refused)?;
+        let sent = publish(&node, call.peer.id(), &content, PublishPath::Direct).await;
+        let sent = sent.map_err(refused)?;
         Ok(Bytes::copy_from_slice(&(sent as u64).to_le_bytes()))
     })?;
     Ok(())
