@@ -44,6 +44,8 @@ struct State {
     counts: Counts,
     /// Whether a leader synced every write although it was configured not to.
     has_synced_leader: bool,
+    /// Whether a disk has been full, for which a leader drops the history.
+    has_had_full_disk: bool,
 }
 
 /// The results observed from one cluster.
@@ -61,6 +63,8 @@ struct ClusterHistory {
     written: BTreeSet<(Bytes, u64)>,
     /// The events of each watch.
     seen: BTreeMap<usize, Vec<(Bytes, u64)>>,
+    /// Up to this revision, a watch may have missed events because the history was dropped.
+    dropped: u64,
     /// The last fencing token that each watch saw.
     tokens: BTreeMap<usize, u64>,
     /// The results of increments, and the number of increments with an unknown outcome.
@@ -278,6 +282,19 @@ impl Oracle {
             history.written.insert((key.clone(), revision));
             history.fact(key, revision, value)
         });
+    }
+
+    /// Records that a disk is full.
+    pub fn disk_is_full(&self) {
+        self.state.lock().has_had_full_disk = true;
+    }
+
+    /// Whether the history may begin at this revision. Watches are then compared from there on.
+    pub fn may_lack_history(&self, first: u64) -> bool {
+        let mut state = self.state.lock();
+        let history = &mut state.clusters[self.cluster];
+        history.dropped = history.dropped.max(first);
+        state.has_had_full_disk
     }
 
     /// Records a watch event.
@@ -536,8 +553,13 @@ impl ClusterHistory {
     /// Checks that all watches saw the same events up to the last write, without duplicates, and
     /// including every acknowledged write.
     fn check_watches(&self, last: u64) -> Result<(), String> {
+        let is_compared = |it: &&(Bytes, u64)| it.1 > self.dropped;
         let until = |seen: &'_ Vec<(Bytes, u64)>| -> Vec<(Bytes, u64)> {
-            seen.iter().filter(|(_, revision)| *revision <= last).cloned().collect()
+            seen.iter()
+                .filter(is_compared)
+                .filter(|(_, revision)| *revision <= last)
+                .cloned()
+                .collect()
         };
         let mut all = self.seen.values().map(until);
         let first = all.next().ok_or("no watch received an event")?;
@@ -551,7 +573,7 @@ impl ClusterHistory {
                 return Err(format!("two watches differ from event {at:?} on"));
             }
         }
-        match self.written.iter().find(|write| !unique.contains(write)) {
+        match self.written.iter().filter(is_compared).find(|write| !unique.contains(write)) {
             Some((key, revision)) => Err(format!("no watch has seen {key:?} at {revision}")),
             None => Ok(()),
         }

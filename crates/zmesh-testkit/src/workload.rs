@@ -483,6 +483,11 @@ impl Workload {
                 Err(error) if error.is_retryable() => {
                     self.oracle.trace.line(format_args!("c{}: watch: {error}", self.client));
                 }
+                Err(zmesh::kv::Error::Failed(zmesh::kv::Failure::Compacted { first }))
+                    if self.oracle.may_lack_history(first) =>
+                {
+                    watch = kv.watch(KeyRange::all()).after(first).await.expect("as above");
+                }
                 Err(error) => return error,
             }
             let forgets = self.mutant == Some(Mutant::WatchFromNow) && self.rng.u8(..20) == 0;

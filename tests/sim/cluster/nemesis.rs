@@ -76,6 +76,7 @@ impl Nemesis {
             }
             Kind::DiskError => fail(world, one, Fault::Broken),
             Kind::DiskFull => {
+                world.site.oracle.disk_is_full();
                 let free_bytes = world.rng.u64(..40_000);
                 let used = used(world, one);
                 world.computers[one].disk.set_capacity(Some(used + free_bytes));
