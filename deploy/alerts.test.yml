@@ -4,6 +4,30 @@ evaluation_interval: 1m
 tests:
   - interval: 1m
     input_series:
+      # A member that is cut off from its own cluster does not fire the alerts.
+      - {series: 'zmesh_mirror_state{job="standby", instance="a", kind="keys", state="no_contact"}', values: '1x20'}
+      - {series: 'zmesh_mirror_state{job="standby", instance="b", kind="keys", state="no_contact"}', values: '0x9 1x10'}
+      - {series: 'zmesh_mirror_lag_seconds{job="standby", instance="a", kind="keys"}', values: '600+60x20'}
+      - {series: 'zmesh_mirror_lag_seconds{job="standby", instance="b", kind="keys"}', values: '0x9 60+60x10'}
+    alert_rule_test:
+      - {eval_time: 9m, alertname: ZmeshMirrorStopped, exp_alerts: []}
+      - {eval_time: 9m, alertname: ZmeshStandbyBehind, exp_alerts: []}
+      - eval_time: 10m
+        alertname: ZmeshMirrorStopped
+        exp_alerts:
+          - exp_labels: {severity: critical, job: standby}
+            exp_annotations:
+              summary: "A mirror has stopped, so this cluster's copy is getting old"
+              next: "Find it with zmesh mirror status, then check its process and the source."
+      - eval_time: 19m
+        alertname: ZmeshStandbyBehind
+        exp_alerts:
+          - exp_labels: {severity: warning, job: standby}
+            exp_annotations:
+              summary: "The standby is 10m 0s behind its source"
+              next: "Check the mirror's log output, the link to the source, and this cluster's disks."
+  - interval: 1m
+    input_series:
       # A member that cannot read the target does not fire the alert.
       - {series: 'zmesh_backup_age_seconds{job="fresh", instance="a"}', values: '0+60x60'}
       - {series: 'zmesh_backup_age_seconds{job="fresh", instance="b"}', values: 'Inf+0x60'}

@@ -130,6 +130,19 @@ groups:
         annotations:
           summary: "There is no recent verified backup"
           next: "Find the cause with zmesh status --all, then take one: zmesh backup now."
+      - alert: ZmeshMirrorStopped
+        expr: max by (job) (min by (job, kind, name) (zmesh_mirror_state{state="no_contact"})) == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "A mirror has stopped, so this cluster's copy is getting old"
+          next: "Find it with zmesh mirror status, then check its process and the source."
+      - alert: ZmeshStandbyBehind
+        expr: min by (job) (zmesh_mirror_lag_seconds) > 60
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The standby is {{ $value | humanizeDuration }} behind its source"
+          next: "Check the mirror's log output, the link to the source, and this cluster's disks."
       - alert: ZmeshLosses
         expr: sum by (job, instance, cause) (rate(zmesh_drops_total[5m])) > 1
         for: 10m

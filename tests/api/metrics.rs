@@ -35,6 +35,13 @@ async fn metrics_reference_is_current() {
     let build = status::ask(cluster.client(), cluster.node(0).id(), DEADLINE).await.unwrap().build;
     let ports: Vec<_> = (0..3).map(|member| open_ports(&cluster, member, build.clone())).collect();
 
+    // Only a standby has a lag in seconds.
+    let standby = TestCluster::builder(1).log_groups(1).start().await.unwrap();
+    let ports = Vec::from_iter(ports.into_iter().chain([open_ports(&standby, 0, build)]));
+    let mirror = zmesh::mirror::ClusterMirror::new(cluster.client(), standby.client());
+    let mut running = tokio::task::JoinSet::new();
+    running.spawn(async move { mirror.run().await });
+
     let mut metrics = BTreeMap::new();
     until("a sample of every metric", async || {
         for (gateway, [redis, _]) in &ports {

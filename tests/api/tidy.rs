@@ -19,7 +19,7 @@ use imports::Imports;
 const LAYERS: &[&[&str]] = &[
     &["error", "id", "mutant", "time", "codec", "cow", "member", "pending", "platform", "text"],
     &["backoff", "feature", "limit", "memory", "origin", "polling", "tier", "timestamp", "watch"],
-    &["account", "keys", "layout"],
+    &["account", "digest", "keys", "layout"],
     &["expand"],
     &["transport"],
     &["protocol"],
@@ -32,7 +32,7 @@ const LAYERS: &[&[&str]] = &[
     &["replica"],
     &["kv", "log", "publish", "restriction"],
     &["access", "call", "document", "service"],
-    &["join", "redis_clients", "status", "relay"],
+    &["copies", "copy_request", "cut_clients", "join", "redis_clients", "status", "relay"],
     &["host", "start"],
     &["feed_repair", "policy_copy"],
     &["backup", "dump", "mirror", "port"],
@@ -174,6 +174,7 @@ fn background_tasks_start_with_spawn_task() {
         "/fast_path.rs",
         "/consumers/worker.rs",
         "/whole/read.rs",
+        "/copies/held.rs",
     ];
     let signs =
         ["tokio::spawn(", "node.spawn(", "node().spawn(", "runtime.spawn(", "runtime().spawn("];

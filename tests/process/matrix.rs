@@ -13,7 +13,7 @@ mod upgrade;
 
 use std::collections::BTreeMap;
 
-use data::{Lifetime, Reading};
+use data::Reading;
 use operations::Evidence;
 
 use crate::axis::axis;
@@ -75,9 +75,6 @@ enum Outcome {
 /// What an operation leaves out. Each is a counter in its report.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 enum Omission {
-    Cursor,
-    /// The lease of a key, which gets an expiry instead.
-    Lease,
     LeasedKey,
     /// The offsets of a topic, whose records are numbered from 0 instead.
     Offsets,
@@ -94,11 +91,6 @@ fn outcome(data: Data, operation: Operation) -> Outcome {
         Dump | Restore | Merge => dumped,
         PrefixDump => only_keys,
         Failover | CatchUp | Upgrade | Recovery | FullStore => Kept,
-    };
-    let with_lease = |mirrored| match operation {
-        Dump | PrefixDump | Restore | Merge => LeftOut(Omission::LeasedKey),
-        Failover => mirrored,
-        CatchUp | Upgrade | Recovery | FullStore => Kept,
     };
     let of_outbox = |when_full| match operation {
         Dump | Restore | Merge | Failover | CatchUp | Upgrade | Recovery => Kept,
@@ -133,20 +125,18 @@ fn outcome(data: Data, operation: Operation) -> Outcome {
             FullStore => Refused,
         },
         Data::Script => match operation {
-            Dump | PrefixDump | Restore | Merge | Failover => NotApplicable(
+            Dump | PrefixDump | Restore | Merge => NotApplicable(
                 "Scripts are a cache. Client libraries load them again on `NOSCRIPT`.",
             ),
-            CatchUp | Upgrade | Recovery | FullStore => Kept,
+            Failover | CatchUp | Upgrade | Recovery | FullStore => Kept,
         },
-        Data::LeasedKey => with_lease(LeftOut(Omission::Lease)),
-        Data::Lock => with_lease(NotApplicable(
-            "Each cluster has its own locks, and no mirror covers them. After a failover, programs \
-             acquire their locks again.",
-        )),
+        Data::LeasedKey | Data::Lock => match operation {
+            Dump | PrefixDump | Restore | Merge => LeftOut(Omission::LeasedKey),
+            Failover | CatchUp | Upgrade | Recovery | FullStore => Kept,
+        },
         Data::Queue | Data::ScheduledRecord | Data::Topic => of_log(Kept),
         Data::CompactedTopic => of_log(LeftOut(Omission::Offsets)),
-        Data::ConsumerGroup => of_log(Kept),
-        Data::Cursor => of_log(LeftOut(Omission::Cursor)),
+        Data::ConsumerGroup | Data::Cursor => of_log(Kept),
     }
 }
 
@@ -154,18 +144,13 @@ fn outcome(data: Data, operation: Operation) -> Outcome {
 fn holds(outcome: Outcome, before: &Reading, after: Option<&Reading>) -> bool {
     match outcome {
         Outcome::Kept => after == Some(before),
-        Outcome::LeftOut(Omission::Lease) => after.is_some_and(|after| {
-            let lifetime = before.lifetime;
-            matches!(after.lifetime, Lifetime::Until(_))
-                && *before == Reading { lifetime, ..after.clone() }
-        }),
         Outcome::LeftOut(Omission::Offsets) => {
             let offsets = (0..).take(before.offsets.len()).collect();
             before.offsets != offsets && after == Some(&Reading { offsets, ..before.clone() })
         }
-        Outcome::LeftOut(Omission::Cursor | Omission::LeasedKey)
-        | Outcome::NotApplicable(_)
-        | Outcome::Refused => after.is_none(),
+        Outcome::LeftOut(Omission::LeasedKey) | Outcome::NotApplicable(_) | Outcome::Refused => {
+            after.is_none()
+        }
     }
 }
 

@@ -21,6 +21,7 @@ mod redis;
 mod seeds;
 mod server;
 mod slow_disk;
+mod standby;
 mod wire;
 mod world;
 

@@ -10,7 +10,7 @@
 pub const LEVEL_MIN: u32 = 1;
 /// The highest feature level that this build supports. The build rejects entries and snapshots of a
 /// higher level rather than misinterpret them.
-pub const LEVEL_MAX: u32 = 5;
+pub const LEVEL_MAX: u32 = 6;
 
 macro_rules! features {
     ($($(#[$doc:meta])* $name:ident = $level:literal,)*) => {
@@ -103,6 +103,9 @@ features! {
     LargeRedis = 5,
     /// Independent commands or queries of one client in one request.
     MergedOperations = 5,
+
+    /// Cuts across all Raft groups, and standbys that follow them.
+    ClusterCopies = 6,
 }
 
 impl Feature {

@@ -2,10 +2,13 @@
 
 use zmesh_protocol::access::amendment::LedgerStep;
 use zmesh_protocol::access::ledger::StoredPolicy;
+use zmesh_protocol::codec::Wire;
+use zmesh_protocol::replica::copy::{CopyCommand, CopyVerdict};
 #[cfg(feature = "replica")]
-pub use zmesh_replica::__private::pinned_bytes_max;
+pub use zmesh_replica::__private::{Copying, PinnedCuts, PinnedState, pinned_bytes_max};
 
 use crate::access::{self, Access, Change};
+pub use crate::cut_clients::{CutSource, cut_clients};
 pub use crate::join::replacements::{follow_replacements, member_to_dial};
 use crate::log::groups::Job;
 pub use crate::mirror::MirrorRequest;
@@ -42,6 +45,18 @@ pub fn state_account(node: &crate::node::Node) -> &zmesh_base::account::StateAcc
 /// A handle whose edits may fill the store as far as a running cluster can.
 pub fn restoring(kv: &crate::kv::Kv) -> crate::kv::Kv {
     kv.restoring()
+}
+
+/// Applies an edit with more steps than a transaction has.
+///
+/// # Errors
+///
+/// As a transaction.
+pub async fn apply_large_edit(
+    kv: &crate::kv::Kv,
+    edit: crate::kv::command::edit::LargeEdit,
+) -> Result<crate::kv::Settled, crate::kv::Error> {
+    kv.apply_large_edit(edit).await
 }
 
 /// A handle whose first writes use a session too, so that other clients cannot evict their responses.
@@ -170,4 +185,29 @@ pub fn has_peers(node: &crate::node::Node) -> bool {
 /// Publishes through a peer while some subscriber can only be reached that way.
 pub fn via_legacy_relay(publish: Publish) -> Publish {
     publish.via_legacy_relay()
+}
+
+/// The cuts that a replica has pinned.
+#[cfg(feature = "replica")]
+pub fn pinned_cuts(replica: &crate::replica::Replica) -> &PinnedCuts {
+    replica.cuts()
+}
+
+/// Submits a command that copies a cluster.
+///
+/// # Errors
+///
+/// The command may have taken effect, and can be repeated.
+pub async fn submit_copy(
+    client: &crate::replica::Client,
+    command: &CopyCommand,
+) -> Result<CopyVerdict, crate::replica::ClientError> {
+    let response = client.submit_repeatable(command.to_bytes()).await?;
+    // A verdict of a later release is a refusal.
+    Ok(CopyVerdict::from_bytes(response).unwrap_or(CopyVerdict::Mismatch))
+}
+
+/// The request with which a whole cluster is read from a member.
+pub mod copy_request {
+    pub use crate::copy_request::{members, send, serve};
 }

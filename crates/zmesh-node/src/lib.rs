@@ -10,6 +10,8 @@ pub mod __private;
 pub mod access;
 pub mod backup;
 pub mod call;
+mod copy_request;
+mod cut_clients;
 #[cfg(feature = "document")]
 pub mod document;
 mod guard;

@@ -44,7 +44,7 @@ pub use zmesh_protocol::replica::stamp::{CLOCK_SKEW_MAX, Logged, Stamp};
 pub use crate::member::{FollowerState, Role};
 pub(crate) use caller::{Departure, delegate};
 pub(crate) use client::Mergeable;
-pub(crate) use client::local::LocalReplica;
+pub(crate) use client::local::{LocalFuture, LocalReplica};
 pub(crate) use labels::{agreed, understood};
 pub(crate) use locator::Locators;
 

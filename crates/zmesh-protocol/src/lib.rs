@@ -3,7 +3,6 @@
 //! This is an internal layer. Use the `zmesh` crate, which re-exports the public API.
 
 // Derived code names this crate.
-#[cfg(test)]
 extern crate self as zmesh_protocol;
 
 pub mod access;

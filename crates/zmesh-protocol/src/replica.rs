@@ -6,6 +6,8 @@
 //! their module, and no method.
 
 pub mod ack;
+#[allow(missing_docs, reason = "no API")]
+pub mod copy;
 pub mod error;
 pub mod labels;
 pub mod merged;

@@ -9,5 +9,14 @@ pub use crate::driver::mesh::{AnnouncedReplica, NodeAccess, Resources};
 pub use crate::driver::run;
 pub use crate::driver::ticket::ReplyTicket;
 pub use crate::inspection::{Enforcer, inspection};
-pub use crate::machine::{own_level, pinned_bytes_max};
+pub use crate::machine::{Copying, own_level, pinned_bytes_max};
+pub use crate::sessions::{PinnedCuts, PinnedState};
 pub use crate::status::{hash_report, roster};
+
+/// Sessions that pin the cuts which `cuts` expects.
+pub fn pinning<M: crate::machine::Machine>(
+    machine: M,
+    cuts: PinnedCuts,
+) -> crate::sessions::Sessions<M> {
+    crate::sessions::Sessions::new(machine).pinning(cuts)
+}

@@ -18,6 +18,10 @@ use super::submission::CommandId;
 use crate::account::{DiskUse, Footprint, Growth, Horizon};
 use crate::feature::{Feature, LEVEL_MAX, LEVEL_MIN};
 
+mod copying;
+
+pub use copying::Copying;
+
 /// A state that only changes by committed commands.
 ///
 /// The state must not depend on time, randomness, hash map iteration order or the replica it runs
@@ -243,6 +247,22 @@ pub trait Machine {
         None
     }
 
+    /// The state machine as part of a cluster that is copied as a whole. Only the store and
+    /// the log implement this and the next two methods.
+    fn copying(&self) -> Option<&dyn Copying> {
+        None
+    }
+
+    /// Like [`copying`](Self::copying).
+    fn copying_mut(&mut self) -> Option<&mut dyn Copying> {
+        None
+    }
+
+    /// Whether [`apply`](Self::apply) takes the commands that pause the leader for a cut.
+    fn takes_cuts(&self) -> bool {
+        false
+    }
+
     /// The format of the snapshots [default: 0]. If a new build encodes the same state differently,
     /// it must return another number: replicas only compare states of the same format.
     fn format(&self) -> u32 {
@@ -293,6 +313,7 @@ pub struct Alarm {
 /// | 3 | [named](CommandId) commands; mirrors; records with headers |
 /// | 4 | the store's replicated clock; expiry, typed keys and eviction; promotion of mirrors |
 /// | 5 | idempotency keys that last for a time; limits that follow memory instead of counts; merged operations |
+/// | 6 | cuts and standbys of a whole cluster |
 pub const FEATURE_LEVEL: u32 = LEVEL_MAX;
 
 thread_local! {

@@ -30,19 +30,29 @@ use super::submission::{
 };
 use crate::feature::Feature;
 
+mod cuts;
 mod forwarding;
 mod inner_log;
 mod merging;
 mod names;
+#[allow(missing_docs, reason = "no API")]
+mod pins;
 mod responses;
 mod retention;
 mod session;
 mod snapshot;
+mod standby;
 
+use cuts::Cutting;
 use names::{NameCache, NameLimits, NamedResult};
+pub use pins::{PinnedCuts, PinnedState};
 use responses::{KeptResponse, ResponseCache};
 use session::{CachedResponse, ClientSession, Fingerprint, session_timer_id};
+use standby::StandbyProgress;
 
+/// How far a [leap](Machine::leap) or a promotion raises the assigned numbers: more than a cluster
+/// uses in years.
+const LEAP: u64 = 1 << 40;
 /// The largest response of a named command that is copied.
 const COPIED_BYTES_MAX: usize = 1_024;
 
@@ -102,6 +112,8 @@ pub struct Sessions<M> {
     session_bytes: u64,
     /// The offset added to a log index to get the command's [number](Effects::number).
     lift: u64,
+    standby: StandbyProgress,
+    cutting: Cutting,
 }
 
 /// A [`Submission::Numbered`] with its owner.
@@ -128,6 +140,8 @@ impl<M> Sessions<M> {
             retained_bytes: self.retained_bytes,
             session_bytes: self.session_bytes,
             lift: self.lift,
+            standby: self.standby.clone(),
+            cutting: self.cutting.clone(),
         }
     }
 }
@@ -150,6 +164,8 @@ impl<M: Machine> Sessions<M> {
             retained_bytes: None,
             session_bytes: 0,
             lift: 0,
+            standby: StandbyProgress::default(),
+            cutting: Cutting::default(),
         }
     }
 
@@ -354,7 +370,10 @@ impl<M: Machine> Sessions<M> {
             None => {}
         }
         let response = self.apply_inner(index, command, effects);
-        if effects.is_stale {
+        // A standby has the keys of its source, and its refusal must not outlast the promotion.
+        if effects.is_stale
+            || (submission::is_keyed(began) && self.standby.state.phase.is_standby())
+        {
             return Ok((index, response));
         }
         // The copy has no spare capacity, which would add up over many names.
@@ -418,6 +437,7 @@ impl<M: Machine> Sessions<M> {
         change: impl FnOnce(&mut M, &mut Effects) -> T,
     ) -> T {
         let mut inner = Effects { lift: self.lift, ..Effects::at_level(effects.level()) };
+        self.cutting.changed();
         inner.is_awaited = effects.is_awaited;
         inner.pinned_bytes_max = self.pinned_bytes_max();
         let response = change(&mut self.inner, &mut inner);

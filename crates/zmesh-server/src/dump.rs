@@ -40,10 +40,12 @@ pub const VERSION: u32 = 1;
 /// The version that adds lines for collections, expiry times, consumer groups, scheduled records and
 /// the access policy. It needs feature level 4.
 const TYPED_VERSION: u32 = 2;
-/// The newest format version that can be read. It adds queues, paused consumer groups and the records
-/// that transactions have scheduled, and needs feature level 5. [`Export`] writes the oldest version
+/// The version that adds queues, paused consumer groups and the records that transactions have
+/// scheduled. It needs feature level 5.
+const QUEUES_VERSION: u32 = 3;
+/// The newest format version that can be read. It adds cursors. [`Export`] writes the oldest version
 /// that has what it needs.
-pub const VERSION_MAX: u32 = 3;
+pub const VERSION_MAX: u32 = 4;
 
 /// The first line of a dump.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]

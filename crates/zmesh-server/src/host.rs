@@ -30,6 +30,7 @@ use zmesh_node::__private::state_account;
 use zmesh_node::access::{Membership, POLICY_FILE};
 use zmesh_storage::__private::ReservingDisk;
 
+use crate::copies::CopyService;
 use crate::id::NodeId;
 use crate::kv::history_cutter::HistoryCutter;
 use crate::kv::{Kv, KvMachine};
@@ -86,6 +87,7 @@ pub struct Host {
     replicas: Vec<Replica>,
     groups: u16,
     _relay: Arc<Relay>,
+    _copies: Arc<CopyService>,
     _membership: Arc<Membership>,
 }
 
@@ -257,7 +259,15 @@ impl Host {
         spawn_leader_task(&replicas[0], HistoryCutter::default);
         let _relay = Arc::new(Relay::start(node, &replicas[0], &replicas[1..]));
         let membership = Membership::start(node, (&replicas[0], &replicas[1..]), policies);
-        Ok(Self { replicas, groups: log_groups, _relay, _membership: Arc::new(membership) })
+        let services = Vec::from_iter(Service::all(log_groups).zip(replicas.clone()));
+        let _copies = CopyService::start(node, &services)?;
+        Ok(Self {
+            replicas,
+            groups: log_groups,
+            _relay,
+            _copies,
+            _membership: Arc::new(membership),
+        })
     }
 
     /// Returns the replica of the key-value store.

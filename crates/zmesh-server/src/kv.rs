@@ -9,7 +9,7 @@ pub(crate) mod outbox;
 pub mod script;
 pub(crate) mod whole;
 
-pub(crate) use machine::restore_allowance;
 pub use machine::{KvMachine, LEASE_KEYS_MAX, LEASE_TTL_MAX, LEASE_TTL_MIN, LEASES_MAX, redis};
 pub use machine::{Rehearsal, notifications, rehearse};
+pub(crate) use machine::{StoreBase, restore_allowance};
 pub use zmesh_node::kv::*;

@@ -3,6 +3,8 @@
 //! This is an internal layer. Use the `zmesh` crate, which re-exports the public API.
 
 pub mod backup;
+mod copies;
+mod digest;
 pub mod dump;
 mod feed_repair;
 pub mod host;

@@ -19,6 +19,7 @@ use std::time::Duration;
 use crate::error::{Effect, ErrorCode};
 use crate::kv::{self, Failure, Kv};
 use crate::log;
+use crate::log::scope::is_of_cluster;
 use crate::node::Node;
 
 mod aside;
@@ -33,12 +34,15 @@ mod json;
 mod keys;
 mod notes;
 mod outbox;
+mod parts;
 mod positions;
 mod promotion;
 mod replaced;
 mod revisions;
 mod service;
 mod standby;
+mod standby_groups;
+mod standby_promotion;
 mod status;
 mod steps;
 mod takeover;
@@ -46,6 +50,7 @@ mod target;
 mod tombstones;
 mod topic;
 mod upstream;
+mod whole;
 
 use checks::Clusters;
 pub use cluster::ClusterMirror;
@@ -55,7 +60,9 @@ pub use promotion::{Promotion, Undone, end, force_undo, promote, undo};
 pub use revisions::get;
 pub use service::serve_requests;
 pub(crate) use standby::Standby;
-pub use status::{Report, State, Status, known, reports, status};
+pub(crate) use standby_groups::is_standby;
+pub use status::{Report, State, Status, known, known_with_log, reports, status};
+pub use whole::compare::{ClusterComparison, compare};
 
 /// The TTL of the mirror's lock. After this long without a renewal, another process may take over.
 const LOCK_TTL: Duration = Duration::from_secs(10);
@@ -125,7 +132,7 @@ pub struct Mirror {
     replaces: Arc<AtomicBool>,
     /// The target cluster's time at which the monotonic clock of its node read zero.
     started_at: Arc<AtomicU64>,
-    /// In a part of a [`ClusterMirror`], the number of its topics.
+    /// In one of the [parts](parts) of a cluster, the number of its topics.
     cluster: Option<Arc<AtomicUsize>>,
     /// A revision of the source that the mirrored keys had reached before the topic existed.
     absent_at: u64,
@@ -219,6 +226,9 @@ pub enum MirrorError {
         "cannot replace {0} again: what the last replacement set aside could not be brought back"
     )]
     Unconfirmed(What),
+    /// The target cannot be a standby of this source, for this reason.
+    #[error("the target is unfit as a standby: {0}")]
+    Unfit(String),
 }
 
 impl MirrorError {
@@ -238,7 +248,8 @@ impl MirrorError {
             | Self::SameCluster(_)
             | Self::SourceMissing(_)
             | Self::SourceEmpty(_)
-            | Self::Unconfirmed(_) => false,
+            | Self::Unconfirmed(_)
+            | Self::Unfit(_) => false,
             // A replica that has stopped may be started again.
             Self::Kv(error) => {
                 error.is_retryable()
@@ -429,11 +440,6 @@ impl Mirror {
     }
 }
 
-/// Whether a topic is mirrored with its cluster. The others describe only that cluster.
-fn is_of_cluster(topic: &str) -> bool {
-    topic != zmesh_node::access::AUDIT_TOPIC && !aside::is_aside(topic)
-}
-
 /// Returns whether the source has compacted the changes that are needed next.
 fn is_compacted(error: &kv::Error) -> bool {
     matches!(error, kv::Error::Failed(Failure::Compacted { .. }))
@@ -442,4 +448,9 @@ fn is_compacted(error: &kv::Error) -> bool {
 /// Returns whether the error means that the cluster or the topic was replaced.
 fn is_source_replaced(code: ErrorCode) -> bool {
     matches!(code, ErrorCode::OtherCluster | ErrorCode::TopicRemade)
+}
+
+/// The part by which errors and reports name a whole cluster.
+const fn all_keys() -> What {
+    What::Keys(String::new())
 }

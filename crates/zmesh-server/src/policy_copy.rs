@@ -64,14 +64,7 @@ pub(crate) async fn restore(
             return Ok(None);
         }
         before.clone_from(own);
-        let seal = |(keys, tokens): &(KeyPair, ClusterKey)| {
-            let sealed = ClusterKey::sealed_for(keys, key_holders(own));
-            let ClusterKey { sealed, .. } =
-                sealed.map_err(|it| access::Error::NoRandomness(it.to_string()))?;
-            Ok(LedgerStep::AddClusterKey(ClusterKey { sealed, is_retired: true, ..tokens.clone() }))
-        };
-        let steps = cluster_keys.iter().map(seal).collect::<Result<_, access::Error>>()?;
-        Ok(Some((merged(own, &backup), steps)))
+        Ok(Some((merged(own, &backup), sealed_for(own, &cluster_keys)?)))
     };
     if !rewrite(access, &ledger, merge).await? {
         return Ok(None);
@@ -91,6 +84,20 @@ pub(crate) async fn restore(
         );
     }
     Ok(Some(revived(&before, &after)))
+}
+
+/// The steps that give a cluster the keys of another, by which its join tokens recognize it.
+pub(crate) fn sealed_for(
+    own: &Definition,
+    cluster_keys: &[(KeyPair, ClusterKey)],
+) -> Result<Vec<LedgerStep>, access::Error> {
+    let seal = |(keys, tokens): &(KeyPair, ClusterKey)| {
+        let sealed = ClusterKey::sealed_for(keys, key_holders(own));
+        let ClusterKey { sealed, .. } =
+            sealed.map_err(|it| access::Error::NoRandomness(it.to_string()))?;
+        Ok(LedgerStep::AddClusterKey(ClusterKey { sealed, is_retired: true, ..tokens.clone() }))
+    };
+    cluster_keys.iter().map(seal).collect()
 }
 
 /// The identities that have lost a join token, or a client's key or bearer token. The members and
@@ -122,7 +129,7 @@ pub(crate) async fn replace(
 }
 
 /// Replaces the policy with what `next` makes of it, if anything, and adds the revocations of `ledger`.
-async fn rewrite(
+pub(crate) async fn rewrite(
     access: &Access,
     ledger: &CredentialLedger,
     mut next: impl FnMut(&Definition) -> Result<Option<(Definition, Vec<LedgerStep>)>, access::Error>,
@@ -147,7 +154,7 @@ async fn rewrite(
 impl RestoredCredentials {
     /// Removes the other credentials from `backup`. Returns the cluster's keys that its join tokens
     /// need, each with its record.
-    fn select(
+    pub(crate) fn select(
         &self,
         backup: &mut Definition,
         ledger: &CredentialLedger,

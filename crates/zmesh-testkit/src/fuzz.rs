@@ -34,8 +34,10 @@ use crate::fresh;
 
 mod grammar;
 mod machines;
+mod traffic;
 
 pub use machines::{Fuzzed, Rules, STEP_BYTES, Twins};
+pub use traffic::Traffic;
 
 /// A function that processes one input.
 pub type Target = fn(&[u8]);

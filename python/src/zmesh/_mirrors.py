@@ -19,6 +19,8 @@ class Mirror:
     """In records for a topic, and in revisions of the source for keys."""
     silent_seconds: int
     """The time since the mirror's last report."""
+    lag_seconds: float | None = None
+    """For a standby of a whole cluster, the time whose writes a promotion could lose."""
 
 
 @dataclass(frozen=True)
@@ -38,7 +40,10 @@ class Promotion:
 def mirrors_of(reply: str) -> list[Mirror]:
     """Reads a member's list of mirrors."""
     found = json.loads(reply)["mirrors"]
-    return [Mirror(it["kind"], it["name"], it["state"], it["lag"], it["silent_seconds"]) for it in found]
+    return [
+        Mirror(it["kind"], it["name"], it["state"], it["lag"], it["silent_seconds"], it.get("lag_seconds"))
+        for it in found
+    ]
 
 
 def promotion_of(reply: str) -> Promotion:

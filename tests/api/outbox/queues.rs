@@ -298,7 +298,8 @@ async fn whole_cluster_is_promoted_with_its_queue_pause_feed_and_waiting_records
 async fn hold_of_a_mirror_that_has_stopped_can_be_released() {
     let (site, standby) = (Site::start().await, Site::start().await);
     let (topic, group) = site.queue(TopicOptions::default()).await;
-    let mirror = ClusterMirror::new(site.kv.client().node(), standby.kv.client().node());
+    let mirror =
+        mirror::Mirror::new(&site.node, &standby.node, mirror::What::Topic("jobs".to_owned()));
     tokio::select! {
         error = mirror.run() => panic!("{error}"),
         () = sleep(Duration::from_secs(10)) => {}

@@ -153,7 +153,10 @@ async fn dump_reports_what_it_omits() {
     let report = store.export().write_with_report(&mut dump, &mut |_, _, _| {}).await.unwrap();
     let omitted =
         [report.counts.leased, report.cursors, report.consumer_groups, report.renumbered_topics];
-    assert_eq!(omitted, [1, 1, 0, 1]);
+    assert_eq!(omitted, [1, 0, 0, 1]);
+    let cursor = r#"{"cursor":{"topic":"orders","name":"billing","offset":0}}"#;
+    assert!(String::from_utf8_lossy(&dump).contains(cursor));
+    topic.cursor("billing").clear().await.unwrap();
     topic.group("packers").delete().await.unwrap();
     dump.clear();
     store.export().write(&mut dump, &mut |_, _, _| {}).await.unwrap();
@@ -176,7 +179,7 @@ async fn dump_during(store: &Store, change: impl Future<Output = ()> + Send) -> 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn dump_counts_records_removed_meanwhile_and_continues_to_the_new_end() {
+async fn dump_has_the_records_that_are_removed_meanwhile() {
     let store = Store::start().await;
     let topic = store.cluster.log().topic("orders");
     let overtake = async {
@@ -184,14 +187,14 @@ async fn dump_counts_records_removed_meanwhile_and_continues_to_the_new_end() {
         topic.trim(7).await.unwrap();
     };
     let (report, dump) = dump_during(&store, overtake).await;
-    assert_eq!((report.removed_records, report.renumbered_topics), (7, 1));
-    assert_eq!((report.counts.records, dump.matches(r#""new""#).count()), (5, 5));
+    assert_eq!((report.removed_records, report.renumbered_topics), (0, 0));
+    assert_eq!((report.counts.records, dump.matches(r#""old""#).count()), (5, 5));
 
     let delete = async {
         topic.delete().await.unwrap();
     };
     let (report, _) = dump_during(&store, delete).await;
-    assert_eq!((report.removed_records, report.counts.records), (10, 0));
+    assert_eq!((report.removed_records, report.counts.records), (0, 10));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

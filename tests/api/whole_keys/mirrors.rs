@@ -210,3 +210,18 @@ async fn mirror_of_all_keys_copies_and_protects_numbered_databases() {
     assert!(target.redis("SELECT 2; HSET u f v").await.contains("-READONLY"));
     running.abort();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn large_transaction_is_one_revision_of_the_target() {
+    let (source, target) = (Store::start().await, Store::start().await);
+    let running = run(mirror(&source, &target));
+    catch_up(&source, &target).await;
+    let pairs = Vec::from_iter((0..3_000).map(|number| format!("app:k{number} {number:0300}")));
+    source.redis(&format!("MSET {}", pairs.join(" "))).await;
+    catch_up(&source, &target).await;
+    let keys =
+        target.kv.list(KeyRange::prefix("app:k")).keys_only().limit(5_000).await.unwrap().entries;
+    assert_eq!(keys.len(), 3_000);
+    assert!(keys.iter().all(|key| key.revision == keys[0].revision));
+    running.abort();
+}

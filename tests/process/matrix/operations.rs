@@ -62,11 +62,10 @@ impl Evidence {
         let file = site.cluster.dir().join(format!("dump{}", flags.concat().replace('/', "")));
         let file = file.to_str().unwrap();
         let summary = site.zmesh(&[&["dump", file], flags].concat()).await.unwrap();
-        for (omission, field) in [
-            (Omission::Cursor, "cursors"),
-            (Omission::LeasedKey, "leased_keys"),
-            (Omission::Offsets, "renumbered_topics"),
-        ] {
+        assert_eq!(summary["omitted"]["cursors"], 0);
+        for (omission, field) in
+            [(Omission::LeasedKey, "leased_keys"), (Omission::Offsets, "renumbered_topics")]
+        {
             let count = summary["omitted"][field].as_u64().unwrap();
             *self.reported.entry(omission).or_default() += count;
         }
@@ -119,7 +118,7 @@ async fn restore(is_merge: bool) -> Evidence {
 
 async fn failover() -> Evidence {
     let (mut source, target) = tokio::join!(Site::start(), Site::start());
-    let mut evidence = Evidence::begin(&mut source).await;
+    let evidence = Evidence::begin(&mut source).await;
     let topics = source.clients.log.topics("", "", 100).await.unwrap();
     let (node, mut running) = (target.cluster.client(), tokio::task::JoinSet::new());
     let mirror = ClusterMirror::new(source.cluster.client(), node);
@@ -133,16 +132,11 @@ async fn failover() -> Evidence {
         (current.count() == topics.len() + 1).then_some(())
     })
     .await;
-    // The lag does not cover what follows the records.
-    for data in [Data::ConsumerGroup, Data::Cursor, Data::Feed, Data::Queue] {
-        let copy = async || data.read(&target.clients, OLD).await;
-        let what = format!("the copy of the {data:?}");
-        until(&what, async || copy().await.filter(|it| *it == evidence.before[&data])).await;
-    }
+    let comparison = mirror::compare(source.cluster.client(), node).await.unwrap();
+    assert!(comparison.differing.is_empty() && comparison.is_same_moment, "{comparison:?}");
     source.cluster.kill(0);
     for promotion in mirror::promote_all(node).await.unwrap().mirrors.into_values() {
-        assert!(promotion.not_copied.is_empty(), "{promotion:?}");
-        *evidence.reported.entry(Omission::Lease).or_default() += promotion.expiring_keys;
+        assert!(promotion.not_copied.is_empty() && promotion.expiring_keys == 0, "{promotion:?}");
     }
     let leased = target.clients.kv.get(Data::LeasedKey.name(OLD)).with_attributes().await.unwrap();
     assert!(leased.and_then(|(_, attributes)| attributes.ttl) <= Some(TTL));

@@ -34,14 +34,6 @@ pub(super) fn render() -> String {
 fn cell(outcome: Outcome, notes: &mut Vec<&'static str>) -> String {
     let (text, note) = match outcome {
         Outcome::Kept => return "kept".to_owned(),
-        Outcome::LeftOut(Omission::Cursor) => {
-            ("left out", "`zmesh dump` reports how many cursors it omits.")
-        }
-        Outcome::LeftOut(Omission::Lease) => (
-            "without lease",
-            "The key expires after the lease's TTL instead. `zmesh mirror promote` reports how many \
-             keys do.",
-        ),
         Outcome::LeftOut(Omission::LeasedKey) => (
             "left out",
             "Without its lease, the key would stay forever. `zmesh dump` reports how many leased \

@@ -132,9 +132,17 @@ impl Kv {
         Self::with(Client::with_local_replica(node, SERVICE, local))
     }
 
+    /// A handle that sends each operation alone.
+    pub(crate) fn unmerged(node: &Node, local: Option<Arc<dyn LocalReplica>>) -> Self {
+        Self::of_client(Client::with_local_replica(node, SERVICE, local))
+    }
+
     fn with(client: Client) -> Self {
         let (command, query) = (StoreCommand::is_mergeable, StoreQuery::is_mergeable);
-        let client = client.merging(crate::replica::Mergeable { command, query });
+        Self::of_client(client.merging(crate::replica::Mergeable { command, query }))
+    }
+
+    fn of_client(client: Client) -> Self {
         Self {
             client,
             timeout: Duration::from_secs(5),

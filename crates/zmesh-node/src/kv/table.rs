@@ -17,7 +17,7 @@ use zmesh_protocol::access::ledger::StoredPolicy;
 use zmesh_protocol::access::{Definition, Rejected};
 
 use super::command::ceiling::Ceiling;
-use super::command::edit::KvEdit;
+use super::command::edit::{KvEdit, LargeEdit};
 use super::command::encodings::{AtMost, CheckedOnRead, Json, OptionalCeiling};
 use super::command::outbox::{
     BacklogList, DelayedParcel, Feed, GroupId, Lane, LanePage, OUTPUTS_MAX, OutboxResponse, Output,
@@ -90,6 +90,9 @@ zmesh_protocol::table! {
     /// An [`ApplyEdit`] that may also use the reserve and the history's memory.
     #[wire(check = |it: &Self| it.edit.check())]
     [25] RestoreWrites => RestoreEdit { edit: KvEdit as CheckedOnRead } -> Settled as Tagged<7>;
+    /// Applies what a mirror copies of one or more transactions, atomically.
+    #[wire(check = |it: &Self| it.edit.check())]
+    [32] ClusterCopies => ApplyLargeEdit { edit: LargeEdit as CheckedOnRead } -> Settled as Tagged<7>;
     /// Keeps the current state readable, or renews the pin with this id.
     [13] LogicalKeys => PinState { id: u64 } -> Pinned;
     /// Releases a pin.

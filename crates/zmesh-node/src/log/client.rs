@@ -106,9 +106,12 @@ impl Log {
     /// Operations try these replicas first, and tails are served without network I/O.
     #[cfg(feature = "replica")]
     pub fn local(node: &Node, replicas: Vec<crate::replica::Replica>) -> Self {
-        let groups = u16::try_from(replicas.len()).unwrap_or(GROUPS_MAX);
-        let local = Arc::new(replicas.iter().map(|replica| replica.as_local()).collect());
-        Self { local, ..Self::new(node) }.with_groups(groups)
+        Self::with_local_replicas(node, replicas.iter().map(|replica| replica.as_local()).collect())
+    }
+
+    pub(crate) fn with_local_replicas(node: &Node, local: Vec<Arc<dyn LocalReplica>>) -> Self {
+        let groups = u16::try_from(local.len()).unwrap_or(GROUPS_MAX);
+        Self { local: Arc::new(local), ..Self::new(node) }.with_groups(groups)
     }
 
     /// Sets the number of Raft groups, from 1 to 16 [default: as announced by the replicas]. With a

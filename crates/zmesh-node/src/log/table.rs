@@ -212,6 +212,8 @@ zmesh_protocol::table! {
         -> Placements as Tagged<28>;
     /// A [`ListTopics`] or [`CountScheduled`], limited to the topics that its caller may see.
     [30] Permissions => ListPermitted { restricted: Bytes as Rest } -> Bytes as Rest;
+    /// How much of the next topics after a name a standby has.
+    [32] ClusterCopies => ListCopies { after: Bytes as Name } -> Bytes as Tagged<32, Rest>;
 }
 
 /// What the records of a Raft group take on disk, in bytes.

@@ -528,13 +528,17 @@ impl Client {
     ///
     /// Dropping the future does not cancel the operation.
     pub async fn number_above(&self, number: u64) -> Result<(), ClientError> {
+        self.submit_repeatable(Submission::Above { number }.encode()).await.map(drop)
+    }
+
+    /// Submits something other than a command, until it is answered.
+    pub(crate) async fn submit_repeatable(&self, bytes: Bytes) -> Result<Bytes, ClientError> {
         let deadline = self.clock.now() + self.timeout;
-        let bytes = Submission::Above { number }.encode();
         let mut attempts = RetryState::numbered().of(self.cluster);
-        let lifted = self.repeat(OperationKind::Command, bytes, deadline, &mut attempts).await;
-        let ReplicaAnswer { node, applied, .. } = lifted?;
+        let answer = self.repeat(OperationKind::Command, bytes, deadline, &mut attempts).await;
+        let ReplicaAnswer { node, applied, .. } = answer?;
         match Outcome::decode(&applied.response) {
-            Some(Outcome::Done { .. }) => Ok(()),
+            Some(Outcome::Done { response, .. }) => Ok(response),
             Some(Outcome::Refused(error)) => Err(ClientError::refused_by_session(error)),
             None => Err(ClientError::InvalidAnswer { node }),
         }

@@ -52,7 +52,8 @@ pub(super) async fn metrics(mesh: &Mesh, traffic: &RouteMetrics, format: Format)
         match service {
             Service::Store => {
                 clock_skew_ms = replica.clock_skew_ms();
-                mirrors = mirror::known(replica, mesh.node.wall().unix_ms()).await;
+                let log = mesh.host.as_ref().map(Host::log).unwrap_or_default();
+                mirrors = mirror::known_with_log(replica, log, mesh.node.wall().unix_ms()).await;
             }
             Service::Log(_) => {
                 let leads = status.running().is_some_and(|it| it.role == Role::Leader);

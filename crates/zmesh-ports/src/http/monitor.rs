@@ -59,6 +59,7 @@ pub(super) struct Monitor {
 pub(super) struct State {
     pub(super) roster: NodeRoster,
     pub(super) lags: Lags,
+    mirrors: Vec<conditions::MirrorFact>,
     pub(super) history: FigureHistory,
     pub(super) warnings: Warnings,
 }
@@ -102,10 +103,12 @@ impl Monitor {
         if self.clock.now() < *fresh {
             return;
         }
-        let Ok(sightings) = timeout(SURVEY_TIMEOUT, self.surveyor.nodes()).await else { return };
+        let survey = async { tokio::join!(self.surveyor.nodes(), self.surveyor.mirrors()) };
+        let Ok((sightings, mirrors)) = timeout(SURVEY_TIMEOUT, survey).await else { return };
         let (now, mut state) = (self.clock.now(), self.state());
         *fresh = now + freshness(sightings.len());
         state.roster.update(now, sightings);
+        state.mirrors = mirrors;
         state.check(now, self.wall.unix_ms());
     }
 
@@ -151,8 +154,8 @@ impl State {
     }
 
     fn check(&mut self, now: Time, unix_ms: u64) {
-        let Self { roster, lags, history, warnings } = self;
-        warnings.update(now, &Facts { roster, lags, history, unix_ms });
+        let Self { roster, lags, mirrors, history, warnings } = self;
+        warnings.update(now, &Facts { roster, lags, mirrors, history, unix_ms });
     }
 }
 

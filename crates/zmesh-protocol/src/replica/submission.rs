@@ -32,7 +32,7 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use super::{merged, owner};
+use super::{copy, merged, owner};
 use zmesh_base::error::ErrorCode;
 
 /// The minimum idle timeout of a session, regardless of what its client requests.
@@ -489,7 +489,8 @@ pub fn is_of_client(bytes: &[u8]) -> bool {
 /// Whether an encoded submission has the same effect however often it is applied.
 #[inline]
 pub fn is_repeatable(bytes: &[u8]) -> bool {
-    matches!(bytes.first().copied(), Some(ABOVE | END | MARK | merged::TAG | NUMBERED | OPEN))
+    let tag = bytes.first().copied();
+    matches!(tag, Some(ABOVE | copy::TAG | END | MARK | merged::TAG | NUMBERED | OPEN))
 }
 
 /// Encodes the response for an unknown name, with the index up to which names have been

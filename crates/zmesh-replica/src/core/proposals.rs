@@ -23,6 +23,7 @@ use crate::time::Time;
 use crate::wal::Point;
 use preparing::Preparing;
 
+mod pauses;
 mod preparing;
 
 /// The commands that are accepted and not yet decided.
@@ -35,6 +36,8 @@ pub(super) struct Proposals<T> {
     last_slow: (u64, u64),
     /// Proposed commands and membership changes, by index and term.
     proposed: BTreeMap<(u64, u64), OpenOperation<T>>,
+    /// The cuts that are being taken, and when each pause ends.
+    pauses: BTreeMap<u64, Time>,
     bytes: usize,
 }
 
@@ -42,7 +45,8 @@ impl<T> Proposals<T> {
     pub(super) fn new() -> Self {
         let (queued, proposed) = (Vec::new(), BTreeMap::new());
         let (slow, last_slow) = (VecDeque::new(), (0, 0));
-        Self { preparing: Preparing::default(), queued, slow, last_slow, proposed, bytes: 0 }
+        let (preparing, pauses) = (Preparing::default(), BTreeMap::new());
+        Self { preparing, queued, slow, last_slow, proposed, pauses, bytes: 0 }
     }
 
     /// Waits for a membership change that was proposed at this index and term.
@@ -126,6 +130,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             let applied = Applied { index: 0, term, level: AckLevel::None, response };
             self.answers.push(operation.ticket.take(), Ok(applied));
         }
+        let Some(operation) = self.propose_pause(operation) else { return };
         if self.machine.stage(&operation.bytes) == Stage::Unprepared && self.has_clock() {
             self.await_preparation(operation)
         } else if self.is_slow(&operation.bytes) && !self.is_retry(&operation) {
@@ -176,7 +181,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             || self.consensus.is_transferring()
             || self.awaits_voter_with_space()
             || self.awaits_clock()
-            || self.proposals.is_exclusive()
+            || self.proposals.holds_back()
         {
             return;
         }
@@ -346,6 +351,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.proposals.slow = rest;
         late.into_iter().for_each(|operation| self.reject(operation, ReplicaError::Overloaded));
         self.expire_unprepared();
+        self.expire_pauses();
     }
 
     fn has_other_voters(&self) -> bool {

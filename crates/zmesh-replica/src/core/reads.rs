@@ -344,7 +344,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         is_linearizable: bool,
     ) {
         let depends_on_now = evaluated.depends_on_now && is_linearizable;
-        if depends_on_now && self.proposals.is_exclusive() {
+        if depends_on_now && self.proposals.holds_back() {
             // The read waits until ticks are no longer held back.
             self.proposals.owe_tick();
             let read = OpenOperation { waited: Waited::StalledTtl, ..read };

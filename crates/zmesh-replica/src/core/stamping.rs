@@ -201,7 +201,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
 
     /// When the leader next proposes a tick.
     fn tick_due(&self) -> Option<Time> {
-        let first = self.machine.next_timer(0).filter(|_| !self.proposals.is_exclusive())?;
+        let first = self.machine.next_timer(0).filter(|_| !self.proposals.holds_back())?;
         let Stamp { time: now, step } = self.stamping.clock.stamp(self.now)?;
         let (index, last) = self.stamping.last_tick;
         let due = match (index > self.applier.index(), !self.proposals.has_queued()) {

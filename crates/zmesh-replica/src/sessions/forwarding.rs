@@ -7,24 +7,24 @@ use std::io::Read;
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
+use zmesh_protocol::codec::Wire;
+use zmesh_protocol::replica::copy::CopyCommand;
 
 use super::inner_log::InnerLog;
 use super::names::KEY_BYTES;
 use super::retention::Retain;
 use super::session::ClientSession;
-use super::{Sessions, snapshot, wrap_timer};
+use super::{LEAP, Sessions, snapshot, wrap_timer};
 use crate::account::{DiskUse, Footprint, Growth, Horizon, StatePart};
 use crate::applied_log::AppliedLog;
 use crate::feature::Feature;
 use crate::inspection::Inspector;
-use crate::machine::{Alarm, Effects, Image, InvalidSnapshot, Machine};
+use crate::machine::{Alarm, Copying, Effects, Image, InvalidSnapshot, Machine};
 use crate::preparation::{Attempt, Preparer, Stage};
 use crate::stamp::{Logged, Stamp};
 use crate::submission::{self, CommandId, Inquiry, NUMBER_MAX, Outcome, SessionError, Submission};
 use crate::{merged, owner};
 
-/// How far a [leap](Machine::leap) raises the assigned numbers: more than a cluster uses in years.
-const LEAP: u64 = 1 << 40;
 /// The size of a submission without its command.
 const ENVELOPE_BYTES_MAX: usize = 25 + owner::PREFIX_BYTES;
 
@@ -63,6 +63,13 @@ impl<M: Machine> Machine for Sessions<M> {
             self.retain(retain, effects);
             return Outcome::Done { index, response: Bytes::new() }.encode();
         }
+        if let Some(command) = CopyCommand::of(command)
+            && effects.has(Feature::ClusterCopies)
+            && self.takes_cuts()
+        {
+            let response = self.apply_copy(index, command, effects).to_bytes();
+            return Outcome::Done { index, response }.encode();
+        }
         let (owner, _) = owner::split(command);
         let outcome = match Submission::decode(command) {
             // Respond exactly like builds that do not support owners.
@@ -83,11 +90,11 @@ impl<M: Machine> Machine for Sessions<M> {
     }
 
     fn query(&self, query: &Bytes, past: &dyn AppliedLog) -> Bytes {
-        self.inner.query(query, &InnerLog(past))
+        self.answer_copy(query, past).unwrap_or_else(|| self.inner.query(query, &InnerLog(past)))
     }
 
     fn poll_query(&self, query: &Bytes, past: &dyn AppliedLog) -> Option<Bytes> {
-        self.inner.poll_query(query, &InnerLog(past))
+        self.answer_copy(query, past).or_else(|| self.inner.poll_query(query, &InnerLog(past)))
     }
 
     fn prefetch_commands(&self, commands: &mut dyn Iterator<Item = Bytes>) {
@@ -100,7 +107,7 @@ impl<M: Machine> Machine for Sessions<M> {
     }
 
     fn log_floor(&self) -> Option<u64> {
-        self.inner.log_floor()
+        self.inner.log_floor().into_iter().chain(self.cutting.cuts.log_floor()).min()
     }
 
     fn log_bytes_since(&self, index: u64) -> u64 {
@@ -227,6 +234,19 @@ impl<M: Machine> Machine for Sessions<M> {
         Some(Submission::Mark.encode())
     }
 
+    /// The sessions themselves do the copying.
+    fn copying(&self) -> Option<&dyn Copying> {
+        None
+    }
+
+    fn copying_mut(&mut self) -> Option<&mut dyn Copying> {
+        None
+    }
+
+    fn takes_cuts(&self) -> bool {
+        self.inner.copying().is_some()
+    }
+
     fn format(&self) -> u32 {
         self.inner.format()
     }
@@ -249,6 +269,7 @@ impl<M: Machine> Machine for Sessions<M> {
         let sessions = ClientSession::base_memory(self.sessions.len()) + self.session_bytes;
         footprint.add(StatePart::Sessions, sessions + self.names.memory() + self.responses.bytes());
         footprint.add(StatePart::IdempotencyKeys, self.keys.memory());
+        footprint.add(StatePart::Sessions, self.standby.bytes);
         footprint
     }
 
@@ -280,7 +301,12 @@ impl<M: Machine> Machine for Sessions<M> {
             None if matches!(Submission::decode(submission), Ok(Submission::Open { .. })) => {
                 DiskUse::Frees
             }
-            None => DiskUse::Transient,
+            None => match CopyCommand::of(submission) {
+                Some(CopyCommand::Stage { changes, .. }) => self.inner.disk_use(&changes),
+                // A cluster with a full disk can still be copied, and promoted.
+                Some(_) => DiskUse::Frees,
+                None => DiskUse::Transient,
+            },
         }
     }
 
@@ -293,7 +319,9 @@ impl<M: Machine> Machine for Sessions<M> {
         let is_step = Stamp::detach(submission).is_some_and(|(stamp, _)| stamp.step.is_some());
         let is_slow =
             |command: Bytes| self.inner.is_slow(&command) && !self.is_repeated(submission);
-        (is_step && self.inner.is_slow(&Bytes::new())) || self.commands(submission).any(is_slow)
+        (is_step && self.inner.is_slow(&Bytes::new()))
+            || self.commands(submission).any(is_slow)
+            || CopyCommand::of(submission).is_some_and(|command| self.standby.is_slow(&command))
     }
 
     fn is_slow_query(&self, query: &Bytes) -> bool {
@@ -319,6 +347,8 @@ impl<M: Machine> Machine for Sessions<M> {
         (self.lift, self.names, self.sessions) = (own.lift, own.names, own.sessions);
         (self.keys, self.responses) = (own.keys, own.responses);
         (self.retained_bytes, self.session_bytes) = (own.retained_bytes, own.session_bytes);
+        self.standby = own.standby;
+        self.cutting.changed();
         Ok(())
     }
 }

@@ -2,6 +2,8 @@
 //!
 //! Pure.
 
+use zmesh_protocol::replica::copy;
+
 use crate::applied_log::{AppliedCommands, AppliedLog, AppliedLogError};
 use crate::submission;
 
@@ -13,8 +15,9 @@ impl AppliedLog for InnerLog<'_> {
     fn commands(&self, from: u64, bytes_max: u64) -> Result<AppliedCommands, AppliedLogError> {
         let AppliedCommands { commands, next } = self.0.commands(from, bytes_max)?;
         let inside = commands.into_iter();
-        let inside =
-            inside.filter_map(|(index, bytes)| Some((index, submission::command_of(&bytes)?)));
+        let inside = inside.filter_map(|(index, bytes)| {
+            Some((index, submission::command_of(&bytes).or_else(|| copy::staged_changes(&bytes))?))
+        });
         Ok(AppliedCommands { commands: inside.collect(), next })
     }
 

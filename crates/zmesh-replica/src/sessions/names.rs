@@ -50,8 +50,10 @@ pub(super) struct NameCache {
     /// The cached commands in apply order, shared copy-on-write with snapshots that are being
     /// written.
     kept: Queue<NamedResult>,
-    /// The log index of each name, by its owner.
-    indexes: Map<(u64, (u64, u64)), u64>,
+    /// The place of each name, by its owner. The keys that a standby commits together share an index.
+    places: Map<(u64, (u64, u64)), usize>,
+    /// The place of the oldest.
+    first_place: usize,
     bytes: usize,
     /// The log index of the last evicted name.
     forgotten: u64,
@@ -84,6 +86,11 @@ impl NameCache {
         self.kept.iter()
     }
 
+    /// The commands after a log index.
+    pub(super) fn after(&self, index: u64) -> impl Iterator<Item = &NamedResult> {
+        self.kept.range(self.count_through(index)..self.len())
+    }
+
     pub(super) fn len(&self) -> usize {
         self.kept.len()
     }
@@ -105,16 +112,16 @@ impl NameCache {
     /// Each owner has its own names. But a command with an owner and one without may be the same,
     /// from before and after a change of the policy, so each finds the other.
     pub(super) fn find(&self, id: CommandId, owner: u64) -> Option<&NamedResult> {
-        let index = match owner {
-            0 => &self.indexes.range(key(id, 0)..=key(id, u64::MAX)).next()?.1,
-            _ => self.indexes.get(&key(id, owner)).or_else(|| self.indexes.get(&key(id, 0)))?,
+        let place = match owner {
+            0 => &self.places.range(key(id, 0)..=key(id, u64::MAX)).next()?.1,
+            _ => self.places.get(&key(id, owner)).or_else(|| self.places.get(&key(id, 0)))?,
         };
-        self.kept.get(self.kept.partition_point(|named| named.index < *index))
+        self.kept.get(place.wrapping_sub(self.first_place))
     }
 
     pub(super) fn push(&mut self, named: NamedResult) {
         self.bytes += named.bytes();
-        self.indexes.insert(key(named.id, named.owner), named.index);
+        self.places.insert(key(named.id, named.owner), self.first_place.wrapping_add(self.len()));
         self.kept.push_back(named);
     }
 
@@ -122,7 +129,8 @@ impl NameCache {
     pub(super) fn pop(&mut self) -> Option<NamedResult> {
         let oldest = self.kept.pop_front()?;
         self.bytes -= oldest.bytes();
-        self.indexes.remove(&key(oldest.id, oldest.owner));
+        self.places.remove(&key(oldest.id, oldest.owner));
+        self.first_place = self.first_place.wrapping_add(1);
         self.forgotten = oldest.index;
         Some(oldest)
     }

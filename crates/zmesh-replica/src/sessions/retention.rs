@@ -83,7 +83,9 @@ impl<M: Machine> Sessions<M> {
         };
         let count = self.keys.count_through(horizon.expired).min(EXPIRED_MAX);
         let count = count.min(self.keys.len().saturating_sub(kept_min));
-        let last = (count >= expired_min).then(|| self.keys.index_at(count - 1)).flatten();
+        // The keys of a standby expire with those of its source.
+        let expires = count >= expired_min && !self.standby.state.phase.is_standby();
+        let last = expires.then(|| self.keys.index_at(count - 1)).flatten();
         let retain = Retain { bytes, settled, expired: last.unwrap_or(0) };
         let is_news = self.retained_bytes != Some(bytes) || settled > 0 || last.is_some();
         (is_news && Feature::RetryRetention.is_enabled_at(horizon.level)).then_some(retain)

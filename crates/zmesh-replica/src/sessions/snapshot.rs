@@ -17,6 +17,13 @@
 //! cached     index u64, with bit 63 set if it is pinned | response bytes u64 | response
 //! ```
 //!
+//! Version 6 is for a Raft group that has been a standby. Its keys may share an index, and this follows
+//! the sessions:
+//!
+//! ```text
+//! standby    bytes u64 | state | next part u64 | count u64 | (bytes u64 | staged part)...
+//! ```
+//!
 //! The writer uses the lowest version that can represent the state, so that equal states produce
 //! equal bytes in every build. Numbers are little endian. Pure; the input is validated, and memory
 //! use is bounded by its size.
@@ -26,20 +33,26 @@ use std::io::{self, Read, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
+use zmesh_protocol::codec::Wire;
+
+use super::cuts::Cutting;
 use super::names::{NameCache, NameLimits, NamedResult};
 use super::responses::{KeptResponse, ResponseCache};
 use super::session::{CachedResponse, ClientSession, Fingerprint};
+use super::standby::StandbyProgress;
 use super::{SessionLimits, Sessions};
 use crate::machine::InvalidSnapshot;
 use crate::submission::{self, CommandId, IDLE_MAX, IDLE_MIN, NUMBER_MAX};
 
 /// The format versions. `LIFTED` adds the offset between log indexes and assigned numbers,
-/// `NAMED` the cache of named commands, `OWNED` the owners, and `RETAINED` the retention.
+/// `NAMED` the cache of named commands, `OWNED` the owners, `RETAINED` the retention, and
+/// `STANDBY` the progress of a standby.
 const PLAIN: u8 = 1;
 const LIFTED: u8 = 2;
 const NAMED: u8 = 3;
 const OWNED: u8 = 4;
 const RETAINED: u8 = 5;
+const STANDBY: u8 = 6;
 
 /// Set in the size of a response that is in the cache, or was evicted.
 const CACHED: u64 = 1 << 63;
@@ -54,6 +67,7 @@ pub(super) fn write(state: &Sessions<()>, out: &mut dyn Write) -> io::Result<()>
     // Before version 5, a name is only evicted by a newer one, so the cache is never empty after an
     // eviction.
     let version = match lift {
+        _ if state.standby.state.run > 0 => STANDBY,
         _ if state.retained_bytes.is_some() => RETAINED,
         _ if has_owners => OWNED,
         _ if names.len() > 0 => NAMED,
@@ -92,6 +106,12 @@ pub(super) fn write(state: &Sessions<()>, out: &mut dyn Write) -> io::Result<()>
             out.put_response(&kept.response)?;
         }
     }
+    if version == STANDBY {
+        out.put_message(&state.standby.state)?;
+        out.put_u64(state.standby.next_part)?;
+        out.put_u64(state.standby.parts.len() as u64)?;
+        state.standby.parts.iter().try_for_each(|part| out.put_message(part))?;
+    }
     let checksum = out.checksum;
     out.put(&checksum.to_le_bytes())
 }
@@ -119,7 +139,7 @@ pub(super) fn read(
 ) -> Result<Sessions<()>, InvalidSnapshot> {
     let mut input = Summing { inner: snapshot, checksum: 0 };
     let [version] = input.take::<1>()?;
-    if !(PLAIN..=RETAINED).contains(&version) {
+    if !(PLAIN..=STANDBY).contains(&version) {
         return Err(InvalidSnapshot::new("unknown version of the sessions"));
     }
     let lift = if version >= LIFTED { input.take_u64()? } else { 0 };
@@ -127,7 +147,7 @@ pub(super) fn read(
         return Err(InvalidSnapshot::new("invalid number offset"));
     }
     let (mut retained_bytes, mut responses, mut keys) = Default::default();
-    if version == RETAINED {
+    if version >= RETAINED {
         retained_bytes = Some(input.take_u64()?);
         responses = read_responses(&mut input)?;
         keys = read_names(&mut input, version, None)?;
@@ -145,6 +165,13 @@ pub(super) fn read(
         }
         sessions.insert(id, Arc::new(session));
     }
+    let mut standby = StandbyProgress::default();
+    if version == STANDBY {
+        (standby.state, standby.next_part) = (input.take_message()?, input.take_u64()?);
+        for _ in 0..input.take_u64()? {
+            standby.push(input.take_message()?);
+        }
+    }
     let checksum = input.checksum;
     if input.take::<4>()? != checksum.to_le_bytes() {
         return Err(InvalidSnapshot::new("wrong checksum of the sessions"));
@@ -160,6 +187,8 @@ pub(super) fn read(
         retained_bytes,
         session_bytes,
         lift,
+        standby,
+        cutting: Cutting::default(),
     })
 }
 
@@ -188,7 +217,8 @@ fn read_names(
         let id = CommandId { session: input.take_u64()?, serial: input.take_u64()? };
         let (index, began) = (input.take_u64()?, input.take_u64()?);
         let response = input.take_response(version)?;
-        if !submission::is_name(id) || index <= last || names.find(id, owner).is_some() {
+        let follows = index > last || (index == last && version == STANDBY);
+        if !submission::is_name(id) || !follows || names.find(id, owner).is_some() {
             return Err(InvalidSnapshot::new("invalid command name"));
         }
         last = index;
@@ -246,6 +276,12 @@ impl Summing<&mut dyn Write> {
         self.put(&number.to_le_bytes())
     }
 
+    fn put_message(&mut self, message: &impl Wire) -> io::Result<()> {
+        let bytes = message.to_bytes();
+        self.put_u64(bytes.len() as u64)?;
+        self.put(&bytes)
+    }
+
     fn put_response(&mut self, response: &KeptResponse) -> io::Result<()> {
         match response {
             KeptResponse::Cached(bytes) => self.put_u64(*bytes as u64 | CACHED),
@@ -269,10 +305,16 @@ impl Summing<&mut dyn Read> {
         Ok(u64::from_le_bytes(self.take()?))
     }
 
+    fn take_message<T: Wire>(&mut self) -> Result<T, InvalidSnapshot> {
+        let bytes = self.take_u64()?;
+        let message = T::from_bytes(self.take_bytes(bytes)?.into());
+        message.map_err(|_| InvalidSnapshot::new("invalid progress of a standby"))
+    }
+
     fn take_response(&mut self, version: u8) -> Result<KeptResponse, InvalidSnapshot> {
         let bytes = self.take_u64()?;
         match u32::try_from(bytes ^ CACHED) {
-            Ok(bytes) if version == RETAINED => Ok(KeptResponse::Cached(bytes as usize)),
+            Ok(bytes) if version >= RETAINED => Ok(KeptResponse::Cached(bytes as usize)),
             Ok(_) | Err(_) => {
                 Ok(KeptResponse::Inline(self.take_bytes(bytes)?.into_boxed_slice().into()))
             }

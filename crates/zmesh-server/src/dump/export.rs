@@ -1,9 +1,11 @@
 //! Shell: Exports everything that a cluster stores to a dump.
 //!
-//! All keys are read from a snapshot, however long the export takes. Each topic is written from its
-//! oldest record to the end offset that it has when its export starts, as far as the [`cut`] allows.
-//! If retention removes records before they are read, they are counted, and the export continues
-//! once to the topic's new end, likewise.
+//! Everything is read from a cut that the members hold, however long the export takes.
+//!
+//! Members of earlier releases hold only the keys. Each topic is then written from its oldest record
+//! to the end offset that it has when its export starts, as far as the [`cut`] allows. If retention
+//! removes records before they are read, they are counted, and the export continues once to the
+//! topic's new end, likewise.
 
 mod cut;
 mod groups;
@@ -26,7 +28,9 @@ use super::group::DumpedGroup;
 use super::leased::Leased;
 use super::line::Line;
 use super::piece::Piece;
-use super::{Counts, Header, Item, TYPED_VERSION, VERSION, VERSION_MAX, Writer};
+use super::{Counts, Header, Item, QUEUES_VERSION, TYPED_VERSION, VERSION, VERSION_MAX, Writer};
+use crate::copies::held::HeldCut;
+use crate::error::ErrorCode;
 use crate::kv::mirror::is_note;
 use crate::kv::whole::{Key, KeyContent, Pin, PinnedView};
 use crate::kv::{self, KeyRange, Kind, Kv};
@@ -34,8 +38,9 @@ use crate::log::control::MARK;
 use crate::log::groups::GroupError;
 use crate::log::schedule::payloads::id_in;
 use crate::log::{self, Log, ReadLimits, Record, Refusal, Stored, Topic, TopicView};
-use crate::node::Node;
+use crate::node::{HandlerError, Node};
 use crate::protocol::headers::Headers;
+use crate::replica::ClientError;
 use crate::service::Service;
 use cut::Cut;
 use groups::Numbering;
@@ -80,7 +85,7 @@ pub struct Export {
 pub struct Report {
     /// The items in the dump, and the omitted leased keys, which include locks.
     pub counts: Counts,
-    /// The omitted cursors of the dumped topics.
+    /// The omitted cursors of the dumped topics: all of them below feature level 6.
     pub cursors: u64,
     /// The omitted consumer groups of the dumped topics: all of them below feature level 4, and
     /// otherwise those that were created during the export.
@@ -89,7 +94,8 @@ pub struct Report {
     /// compaction has removed some.
     pub renumbered_topics: u64,
     /// The records that retention, a trim or the deletion of their topic removed during the export,
-    /// before it had read them. In a compacted topic, this is an upper bound.
+    /// before it had read them. In a compacted topic, this is an upper bound. From feature level 6
+    /// on, there are none.
     pub removed_records: u64,
 }
 
@@ -116,6 +122,15 @@ pub enum ExportError {
     /// much, or new consumer groups processed jobs, while the topics were listed.
     #[error("the cluster changed too fast to begin a consistent dump: try again")]
     Overtaken,
+    /// A queue needed the space of jobs that the dump had yet to read. From feature level 6 on, that
+    /// cannot happen.
+    #[error("the queue {topic} dropped {records} records before the dump had read them")]
+    JobsRemoved {
+        /// Its name.
+        topic: String,
+        /// The number of records.
+        records: u64,
+    },
 }
 
 impl Export {
@@ -195,6 +210,45 @@ impl Export {
         out: W,
         progress: Progress<'_>,
     ) -> Result<Report, ExportError> {
+        let Some(held) = self.hold().await? else { return self.write_running(out, progress).await };
+        let (kv, log) = held.clients();
+        let (kv, log) = (kv.with_timeout(OPERATION_MAX), log.with_timeout(OPERATION_MAX));
+        let export = Self { kv: kv.clone(), log: Some(log.clone()), ..self.clone() };
+        let report = async {
+            let has_scheduled = !log.scheduled_counts().await?.is_empty();
+            let (cut, view) = Cut::of_held(&kv, &log).await?;
+            export.write_view(view, Some(&cut), has_scheduled, &mut None, out, progress).await
+        };
+        let report = report.await;
+        held.release().await;
+        report
+    }
+
+    /// Has the members hold a cut, unless the keys suffice, or they do not do that for this caller.
+    async fn hold(&self) -> Result<Option<HeldCut>, ExportError> {
+        if self.log.is_none() {
+            return Ok(None);
+        }
+        // This waits for a member, and says why there is none.
+        self.kv.state().await?;
+        match HeldCut::take(self.kv.client().node()).await {
+            Ok(held) => Ok(Some(held)),
+            Err(HandlerError {
+                code: ErrorCode::NoHandler | ErrorCode::Outdated | ErrorCode::Refused,
+                ..
+            }) => Ok(None),
+            Err(HandlerError { code, message }) => {
+                Err(kv::Error::from(ClientError::Refused { code, message }).into())
+            }
+        }
+    }
+
+    /// Writes the dump while the topics change.
+    async fn write_running<W: Write>(
+        &self,
+        out: W,
+        progress: Progress<'_>,
+    ) -> Result<Report, ExportError> {
         // A record that is scheduled now may fall due beyond the cut.
         let has_scheduled = match &self.log {
             Some(log) => !log.scheduled_counts().await?.is_empty(),
@@ -232,8 +286,14 @@ impl Export {
         };
         let has_groups = cut.is_some_and(|cut| !cut.groups.is_empty());
         let has_queues = cut.is_some_and(|cut| !cut.queues.is_empty() || cut.groups.has_paused());
-        let version = if has_queues || outbox.as_ref().is_some_and(OutboxExport::has_delayed) {
+        let has_cursors = match self.log.as_ref().zip(cut) {
+            Some((log, cut)) => has_cursors(log, cut).await?,
+            None => false,
+        };
+        let version = if has_cursors {
             VERSION_MAX
+        } else if has_queues || outbox.as_ref().is_some_and(OutboxExport::has_delayed) {
+            QUEUES_VERSION
         } else if outbox.is_some() || has_scheduled || has_groups {
             TYPED_VERSION
         } else {
@@ -297,7 +357,7 @@ impl Export {
         };
         let (policy, version) = match policy {
             Some(policy) if !policy.ledger.is_empty() => {
-                (Some(Line::Access(Box::new(policy))), VERSION_MAX)
+                (Some(Line::Access(Box::new(policy))), QUEUES_VERSION)
             }
             Some(policy) => (Some(Line::Policy(Box::new(policy.definition))), TYPED_VERSION),
             None => (None, if is_typed { TYPED_VERSION } else { VERSION }),
@@ -387,7 +447,17 @@ async fn write_rows<W: Write>(
     Ok(writer.write_rows(builder.finish(), id)?)
 }
 
-/// Writes the topics, and then their consumer groups and queue options.
+/// Whether the dump has a cursor. Only a cut that the members hold has exact ones.
+async fn has_cursors(log: &Log, cut: &Cut) -> Result<bool, log::Error> {
+    for (name, (view, _)) in cut.topics.iter().filter(|_| cut.is_held) {
+        if !groups::cursors(&log.topic(name.clone()), view).await?.is_empty() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Writes the topics, and then their consumer groups, cursors and queue options.
 ///
 /// Without `has_scheduled`, the dump's version may lack scheduled records, and
 /// any that exist were scheduled after the export began.
@@ -400,14 +470,15 @@ async fn topics<W: Write>(
     report: &mut Report,
     progress: Progress<'_>,
 ) -> Result<(), ExportError> {
-    let (mut groups, mut queues) = (Vec::new(), Vec::new());
+    let (mut groups, mut cursors, mut queues) = (Vec::new(), Vec::new(), Vec::new());
     for (name, (noted, _)) in &cut.topics {
         let (topic, before) = (log.topic(name.clone()), writer.counts().records);
         let view = cut.latest(&topic).await?.unwrap_or(*noted);
         let mut options = view.options;
         queues.extend(cut.queues.line(name, &mut options));
         writer.write(&Item::Topic { name: name.clone(), options })?;
-        let mut numbering = cut.groups.numbering(name, view.id);
+        let own = if cut.is_held { groups::cursors(&topic, &view).await? } else { Vec::new() };
+        let mut numbering = cut.groups.numbering(name, view.id, own);
         let (mut removed, mut end) =
             records(&topic, &view, cut, writer, &mut numbering, progress).await?;
         let pending = if has_scheduled { scheduled::page(&topic, view.id, 0).await? } else { None };
@@ -430,18 +501,24 @@ async fn topics<W: Write>(
         if let Some(pending) = pending {
             removed += scheduled::write(&topic, end, pending, &held_ids, writer).await?;
         }
+        if removed > 0 && cut.queues.has_jobs(name) {
+            return Err(ExportError::JobsRemoved { topic: name.clone(), records: removed });
+        }
         report.removed_records += removed;
         report.renumbered_topics += u64::from(!is_whole);
-        let own = numbering.finish();
-        match count_positions(&topic, &view, own.len(), report).await {
-            Ok(()) | Err(log::Error::Refused(Refusal::TopicUnknown)) => {}
-            Err(error) => return Err(error.into()),
+        let (own_groups, own_cursors) = numbering.finish();
+        if !cut.is_held {
+            match count_positions(&topic, &view, own_groups.len(), report).await {
+                Ok(()) | Err(log::Error::Refused(Refusal::TopicUnknown)) => {}
+                Err(error) => return Err(error.into()),
+            }
         }
-        groups.extend(own);
+        groups.extend(own_groups);
+        cursors.extend(own_cursors.into_iter().map(Line::Cursor));
     }
     let groups = groups.into_iter().flat_map(DumpedGroup::into_lines);
     let groups = groups.map(|line| Line::ConsumerGroup(line.into()));
-    Ok(groups.chain(queues).try_for_each(|line| writer.line(&line))?)
+    Ok(groups.chain(cursors).chain(queues).try_for_each(|line| writer.line(&line))?)
 }
 
 /// Adds a topic's cursors and omitted consumer groups to the report.

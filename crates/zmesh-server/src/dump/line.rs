@@ -78,6 +78,7 @@ pub(super) enum Line {
     },
     #[serde(rename = "consumer_group")]
     ConsumerGroup(Box<GroupLine>),
+    Cursor(CursorLine),
     Queue(QueueLine),
     Outbox(PendingLine),
     Feed(FeedLine),
@@ -109,6 +110,15 @@ pub(super) struct GroupLine {
     pub(super) dead: Vec<(u64, u32)>,
     pub(super) keys: Vec<BacklogLine>,
     pub(super) processed: Vec<Range<u64>>,
+}
+
+/// A cursor. Its offset counts the dump's records of the topic from 0.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct CursorLine {
+    pub(super) topic: String,
+    pub(super) name: String,
+    pub(super) offset: u64,
 }
 
 /// The queue options of a topic, and the consumer groups that a poll must not recreate.

@@ -1,9 +1,9 @@
-//! Shell: The consumer groups, feeds and pending records of a dump, as they are read and restored.
+//! Shell: The consumer groups, cursors, feeds and pending records of a dump, as they are read and restored.
 
 use bytes::Bytes;
 
 use super::group::DumpedGroup;
-use super::line::{Blob, FeedLine, PendingLine, QueueLine, RecordLine};
+use super::line::{Blob, CursorLine, FeedLine, PendingLine, QueueLine, RecordLine};
 use crate::codec::Wire;
 use crate::feed_repair;
 use crate::kv::command::outbox::{Feed, Lane};
@@ -12,12 +12,13 @@ use crate::kv::table::AddFeed;
 use crate::kv::{self, KeyRange, Kv, OutboxCommand};
 use crate::log::position::client::note_deleted;
 use crate::log::relayed::{Parcel, sequence};
-use crate::log::{Log, QueueOptions, Record, TopicOptions, is_name};
+use crate::log::{self, Log, QueueOptions, Record, Refusal, TopicOptions, is_name};
 use crate::mirror::WaitingEntry;
 
 /// A part of the outbox, as it is restored.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(super) enum OutboxPart {
+    Cursor(CursorLine),
     Feed(Feed),
     Group(Box<DumpedGroup>),
     Pending(Parcel, EntryOrigin),
@@ -34,6 +35,11 @@ pub(super) struct EntryOrigin {
 }
 
 impl OutboxPart {
+    pub(super) fn of_cursor(line: CursorLine) -> Result<Self, String> {
+        let are_names = is_name(line.topic.as_bytes()) && is_name(line.name.as_bytes());
+        are_names.then_some(Self::Cursor(line)).ok_or_else(|| "a name is invalid".to_owned())
+    }
+
     pub(super) fn of_feed(line: FeedLine) -> Result<Self, String> {
         let mut feed =
             Feed::new(line.name, line.topic, line.prefix.bytes()?, line.record_bytes_max);
@@ -72,7 +78,7 @@ impl OutboxPart {
             Self::Feed(feed) => feed.prefix.len() + feed.topic.len() + 2 * feed.name.len(),
             Self::Group(group) if is_compact => group.processed.len() * 4 + group.topic.len(),
             Self::Group(group) => group.processed.len() * (150 + group.topic.len()),
-            Self::Queue(_) => return 0,
+            Self::Cursor(_) | Self::Queue(_) => return 0,
             Self::Pending(parcel, _) => parcel.records.len() + 2 * parcel.topic.len(),
         };
         bytes as u64 + 150
@@ -88,6 +94,13 @@ impl OutboxPart {
     ) -> Result<u64, kv::Error> {
         let source = kv.client().node().unique_id();
         match self {
+            Self::Cursor(CursorLine { topic, name, offset }) => {
+                // A merge keeps the position of a reader that is running.
+                match log.topic(topic).cursor(name).store_if(None, offset).await {
+                    Err(log::Error::Refused(Refusal::CursorMismatch { .. })) => {}
+                    stored => stored?,
+                }
+            }
             Self::Feed(feed) => {
                 kv.change_outbox(&OutboxCommand::AddFeed(AddFeed { source, feed: feed.clone() }))
                     .await?;

@@ -17,7 +17,7 @@ use super::line::{
 };
 use super::outbox;
 use super::piece::Piece;
-use super::{Counts, DumpError, Header, Item, TYPED_VERSION, VERSION_MAX};
+use super::{Counts, DumpError, Header, Item, QUEUES_VERSION, TYPED_VERSION, VERSION_MAX};
 use crate::kv::InvalidCommand;
 use crate::kv::command::is_internal;
 use crate::kv::layout::mixed;
@@ -236,6 +236,13 @@ impl<R: BufRead> Reader<R> {
                 self.rename(&mut group.topic);
                 Piece::Outbox(outbox::OutboxPart::Group(DumpedGroup::of_line(*group)?.into()))
             }
+            Line::Cursor(_) if self.header.version < VERSION_MAX => {
+                return Err(format!("cursors need version {VERSION_MAX}"));
+            }
+            Line::Cursor(mut cursor) => {
+                self.rename(&mut cursor.topic);
+                Piece::Outbox(outbox::OutboxPart::of_cursor(cursor)?)
+            }
             Line::Queue(mut queue) => {
                 self.rename(&mut queue.topic);
                 Piece::Outbox(outbox::OutboxPart::of_queue(queue)?)
@@ -252,7 +259,7 @@ impl<R: BufRead> Reader<R> {
                 self.tally.add_key(&key, &value);
                 Piece::String { key, value, expires_at }
             }
-            Line::Access(policy) => return self.set_policy(*policy, VERSION_MAX),
+            Line::Access(policy) => return self.set_policy(*policy, QUEUES_VERSION),
             Line::Policy(definition) => {
                 let policy = StoredPolicy { definition: *definition, ..StoredPolicy::default() };
                 return self.set_policy(policy, TYPED_VERSION);
@@ -281,7 +288,11 @@ impl<R: BufRead> Reader<R> {
     fn check_place(&mut self, line: &Line) -> Result<(), String> {
         let is_of_outbox = matches!(
             line,
-            Line::ConsumerGroup(_) | Line::Feed(_) | Line::Outbox(_) | Line::Queue(_)
+            Line::ConsumerGroup(_)
+                | Line::Cursor(_)
+                | Line::Feed(_)
+                | Line::Outbox(_)
+                | Line::Queue(_)
         );
         if std::mem::replace(&mut self.has_outbox, is_of_outbox) && !is_of_outbox {
             return Err("consumer groups, feeds and pending records must come last".to_owned());

@@ -18,6 +18,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use zmesh_base::feature::Feature;
+use zmesh_node::__private::Copying;
 
 use super::command::ceiling::Ceiling;
 use super::command::edit::{KvEdit, Step};
@@ -41,6 +42,7 @@ mod batches;
 mod capacity;
 mod chunked;
 mod commands;
+mod copy;
 mod costs;
 mod draft;
 mod elements;
@@ -90,10 +92,12 @@ mod view;
 mod watched;
 
 pub(crate) use capacity::restore_allowance;
+pub(crate) use copy::StoreBase;
 pub use leases::{LEASE_KEYS_MAX, LEASE_TTL_MAX, LEASE_TTL_MIN, LEASES_MAX};
 pub use scripted::rehearsal::{Rehearsal, rehearse};
 
 use capacity::{Gauge, SpacePriority};
+use copy::standby::StoreStandby;
 use draft::{Draft, DraftAccess, Drafted, RowChanges};
 use features::StoreFeatures;
 use index::StoreIndex;
@@ -122,6 +126,7 @@ pub struct KvMachine {
     index: StoreIndex,
     policy: Arc<PolicyTable>,
     spool: Spool,
+    standby: Option<Arc<StoreStandby>>,
     /// Converts log indexes to revisions for waiting queries. This and the following fields are not
     /// part of the replicated state.
     revision_offset: RevisionOffsets,
@@ -140,6 +145,8 @@ pub struct KvMachine {
     is_redis_commit: bool,
     /// Whether the stamp of the entry that is being applied has started the clock.
     is_first_stamp: bool,
+    /// Whether its command has tried to change a standby.
+    has_dropped_changes: bool,
     /// The agreed feature level as of that entry.
     level: u32,
     /// Runs scripts while this replica is the leader.
@@ -304,7 +311,8 @@ impl KvMachine {
 
     fn commit_draft(&mut self, revision: u64, drafted: Drafted) {
         self.commit(revision, drafted.changes, self.commit_mode());
-        if let Some(purge) = drafted.purge {
+        self.has_dropped_changes |= drafted.purge.is_some() && self.standby.is_some();
+        if let Some(purge) = drafted.purge.filter(|_| self.standby.is_none()) {
             self.purge(revision, purge);
         }
         self.gauge.expired += drafted.expired;
@@ -332,6 +340,10 @@ impl KvMachine {
         changes: impl IntoIterator<Item = (&'c [u8], Option<NewValue<'c>>)>,
         mode: CommitMode,
     ) {
+        if self.standby.is_some() {
+            self.has_dropped_changes |= changes.into_iter().next().is_some();
+            return;
+        }
         let Self { store, leases, index, meter, .. } = self;
         let (mut has_marks_changed, earlier) = (false, store.events.len());
         store.commit(revision, changes, mode, |event| {
@@ -367,6 +379,7 @@ impl PartialEq for KvMachine {
     fn eq(&self, other: &Self) -> bool {
         (&self.store, &self.leases, self.time, &self.index, &self.policy, &self.spool)
             == (&other.store, &other.leases, other.time, &other.index, &other.policy, &other.spool)
+            && self.standby == other.standby
     }
 }
 
@@ -386,7 +399,10 @@ impl Machine for KvMachine {
         let features = self.features();
         let response = StoreCommand::read(command, |feature| features.allows(feature, effects))
             .map_err(Response::Refused)
-            .and_then(|command| self.run(revision, command, effects))
+            .and_then(|command| match self.standby {
+                None => self.run(revision, command, effects),
+                Some(_) => self.run_on_standby(revision, command, effects),
+            })
             .unwrap_or_else(|refusal| refusal.encode());
         self.restriction = None;
         self.update_gauge();
@@ -394,7 +410,9 @@ impl Machine for KvMachine {
     }
 
     fn query(&self, query: &Bytes, past: &dyn AppliedLog) -> Bytes {
-        let moment = Moment::new(self.time, past.now());
+        let time = self.shown_time();
+        let now = past.now().map(|now| (now + time.ahead).saturating_sub(self.time.ahead));
+        let moment = Moment::new(time, now);
         let response = self.answer(query, &moment).unwrap_or_else(|refusal| refusal.encode());
         if moment.is_ahead_of_log() {
             past.depends_on_now();
@@ -424,7 +442,13 @@ impl Machine for KvMachine {
         // Without its restriction, a query matches more changes.
         match Unwrapped::decode(&query.slice_ref(Restriction::skip(query))) {
             Ok(Unwrapped { query: StoreQuery::GetEvents(events), lens, .. }) => {
-                self.store.may_answer(&events.query, lens, self.revision_offset.revision(since))
+                // The revisions of a standby do not follow from its indexes.
+                self.standby.is_some()
+                    || self.store.may_answer(
+                        &events.query,
+                        lens,
+                        self.revision_offset.revision(since),
+                    )
             }
             Ok(Unwrapped { query: StoreQuery::GetEntries(_), .. }) | Err(_) => true,
             Ok(Unwrapped { query, at_least, .. }) => self.is_ready(&query, at_least),
@@ -482,12 +506,14 @@ impl Machine for KvMachine {
         let revision = effects.number(index);
         self.level = effects.level();
         self.revision_offset.observe(index, revision);
-        self.run_timers(revision, effects);
+        if self.standby.is_none() {
+            self.run_timers(revision, effects);
+        }
         self.update_gauge();
     }
 
     fn next_timer(&self, after: u64) -> Option<u64> {
-        self.next_work(after)
+        self.next_work(after).filter(|_| self.standby.is_none())
     }
 
     fn footprint(&self) -> Footprint {
@@ -512,6 +538,14 @@ impl Machine for KvMachine {
 
     fn fork(&self) -> Option<Self> {
         Some(Self { watched: self.watched.shared(), ..self.clone() })
+    }
+
+    fn copying(&self) -> Option<&dyn Copying> {
+        Some(self)
+    }
+
+    fn copying_mut(&mut self) -> Option<&mut dyn Copying> {
+        Some(self)
     }
 
     fn snapshot(&self) -> Image {

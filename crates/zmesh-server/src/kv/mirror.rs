@@ -2,6 +2,8 @@
 //!
 //! Pure.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 
 use super::command::KEY_BYTES_MAX;
@@ -14,6 +16,11 @@ pub(crate) const TOPIC_MARKS: &[u8] = b"_mirror/topics/";
 /// The prefix of the keys that store each mirrored key's revision in the source cluster. The
 /// mirrored key follows the prefix.
 pub(crate) const REVISIONS: &[u8] = b"_mirror-revision/";
+
+/// The prefixes of the keys that a replacement has set aside, and of their manifests.
+pub(crate) const SET_ASIDE: [&[u8]; 2] = [b"_mirror/was/", b"_mirror/undo/"];
+/// How long they are kept.
+pub(crate) const SET_ASIDE_FOR: Duration = Duration::from_secs(24 * 3600);
 
 /// How much of a long key its note's name contains. A checksum of the key follows.
 pub(crate) const STEM_BYTES: usize = KEY_BYTES_MAX - REVISIONS.len() - 8;

@@ -20,7 +20,7 @@ use crate::codec::{List, Plain, Rest, Wire};
 use crate::log::batch::Batch;
 use crate::log::index::points::{self, IndexPoint, POINT_BYTES};
 use crate::log::table::{CopyRecords, LogCommand};
-use crate::log::{InvalidCommand, ValidName, record};
+use crate::log::{InvalidCommand, ValidName, changes, record};
 
 /// Maximum number of points that one command replaces.
 pub(crate) const SOURCES_MAX: usize = 512;
@@ -131,11 +131,16 @@ pub(super) enum Moved {
     Copied(CopyRecords),
     /// The parts of a release of scheduled records.
     Released(Bytes),
+    /// The batches of each change that a standby has staged.
+    Staged(Vec<Bytes>),
 }
 
 impl Moved {
     /// Decodes `command` if it is one of these commands.
     pub(super) fn peek(command: &Bytes) -> Option<Self> {
+        if let Some(batches) = changes::staged_batches(command) {
+            return Some(Self::Staged(batches));
+        }
         match LogCommand::decode(command, |_| true)? {
             Ok(LogCommand::CompactTopic(it)) => {
                 Compact::from_bytes(it.step).ok().map(Self::Compacted)

@@ -24,6 +24,7 @@ mod position;
 mod relayed;
 mod revocations;
 mod snapshot;
+mod takeover;
 mod timing;
 mod unfinished;
 mod wheel;

@@ -13,6 +13,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use zmesh_node::__private::Copying;
 
 use super::command::answer::{AppendedRange, NamedPage, Page, TopicView};
 use super::command::query::{PAGE_ROWS_MAX, Read};
@@ -29,6 +30,7 @@ use crate::replica::{
     Alarm, AppliedLog, DiskUse, Effects, Footprint, Growth, Image, Inspector, InvalidSnapshot,
     Logged, Machine, Stamp,
 };
+use copy::standby::LogStandby;
 use legacy::apply_timer_changes;
 use part::RelocationPart;
 use relayed::RelayState;
@@ -38,6 +40,7 @@ use timers::LogTimers;
 use topic::{RecordLocation, TopicState};
 
 mod clock;
+pub(crate) mod copy;
 mod costs;
 mod dispatch;
 mod groups;
@@ -84,6 +87,7 @@ pub struct LogMachine {
     key_scans: BTreeSet<Bytes>,
     relayed: RelayState,
     schedules: Schedules,
+    standby: Option<LogStandby>,
     /// Measures record age: seconds elapsed while there was a leader and an age limit to enforce.
     pub(super) clock: u32,
     /// Tracks the total size of all commands.
@@ -350,10 +354,18 @@ impl LogMachine {
                 continue;
             }
             let topic = self.topics.get(&part.topic);
-            if let Some(name) = topic.filter(|topic| part.is_next_of(topic)).map(|_| &part.topic) {
+            let may_move = |topic: &TopicState| topic.points.swept() < self.movable_points(topic);
+            if let Some(name) =
+                topic.filter(|it| part.is_next_of(it) && may_move(it)).map(|_| &part.topic)
+            {
                 self.with(name, |topic| topic.carry(index)).ok();
             }
         }
+    }
+
+    /// The number of points of a topic that may be relocated now. See [`copy::standby`].
+    fn movable_points(&self, topic: &TopicState) -> usize {
+        topic.points.len().saturating_sub(usize::from(self.has_staged() && topic.origin.is_some()))
     }
 
     /// Collects the records to relocate: those whose old entries keep the Raft log from being
@@ -379,6 +391,7 @@ impl LogMachine {
 
     /// Collects the next records of the topics that have some in entries below `end`.
     fn relocation_below(&self, end: u64, mut carry: Relocation<'_>) -> Result<Bytes, Refusal> {
+        carry.spares_last_points = self.has_staged();
         for name in self.low_water_marks.range(..(end, 0)).map(|(_, name)| name) {
             if let Some(topic) = self.topics.get(name) {
                 carry.add_below(name, topic, end)?;
@@ -477,7 +490,8 @@ impl Machine for LogMachine {
     }
 
     fn log_floor(&self) -> Option<u64> {
-        self.low_water_marks.first_key_value().map(|((floor, _), _)| *floor)
+        let retained = self.low_water_marks.first_key_value().map(|((floor, _), _)| *floor);
+        retained.into_iter().chain(self.standby.and_then(|it| it.staged_from)).min()
     }
 
     fn log_bytes_since(&self, index: u64) -> u64 {
@@ -514,6 +528,14 @@ impl Machine for LogMachine {
 
     fn disk_use(&self, command: &Bytes) -> DiskUse {
         costs::disk_use(command)
+    }
+
+    fn copying(&self) -> Option<&dyn Copying> {
+        Some(self)
+    }
+
+    fn copying_mut(&mut self) -> Option<&mut dyn Copying> {
+        Some(self)
     }
 
     fn snapshot(&self) -> Image {

@@ -9,19 +9,20 @@
 //! group, which depends on its name.
 
 use super::checkpoint::{self, Promoted};
-use super::{Mirror, MirrorError, target};
+use super::{MirrorError, What, target};
 use crate::codec::Wire;
 use crate::kv::command::outbox::{Lane, LaneEntry};
 use crate::kv::outbox::{DELAYED, entry_rows};
 use crate::kv::whole::PinnedView;
 use crate::kv::{KeyRange, Kv};
 use crate::log::control::MirrorAction;
+use crate::log::scope::{REPLACED, UNDONE};
 use crate::log::{
-    Error, Log, NAME_BYTES_MAX, PAGE_ROWS_MAX, Topic, TopicOptions, TopicView, group_of,
+    Error, Log, NAME_BYTES_MAX, PAGE_ROWS_MAX, RECORD_BYTES_MAX, Topic, TopicOptions, TopicView,
+    group_of,
 };
+use crate::node::Node;
 
-const REPLACED: &str = "replaced";
-const UNDONE: &str = "undone";
 /// The longest name that leaves space for a suffix.
 const STEM_BYTES_MAX: usize = NAME_BYTES_MAX - 32;
 
@@ -91,14 +92,6 @@ impl Siblings {
     }
 }
 
-/// Whether a topic has the name of one that was set aside.
-pub(super) fn is_aside(topic: &str) -> bool {
-    let suffix = topic.rsplit_once('.').and_then(|(_, suffix)| suffix.split_once('-'));
-    suffix.is_some_and(|(kind, number)| {
-        [REPLACED, UNDONE].contains(&kind) && number.parse::<u32>().is_ok()
-    })
-}
-
 /// Makes `restored` skip the offsets that `present` has used. `present` takes no more records until
 /// it is renamed or promoted.
 pub(super) async fn skip_used(present: &Topic, restored: &Topic) -> Result<(), Error> {
@@ -131,16 +124,25 @@ pub(super) async fn move_waiting(
     );
     // No consumer makes space there.
     if aside.queue_status().await?.is_full {
-        aside
-            .configure(TopicOptions { bytes: None, records: None, ..aside.view().await?.options })
-            .await?;
+        let options = aside.view().await?.options;
+        aside.configure(TopicOptions { bytes: None, records: None, ..options }).await?;
     }
     while let Some(row) = rows.next().await? {
         let entry = LaneEntry::from_bytes(row.value).ok();
         if let Some(parcel) =
             entry.as_ref().and_then(LaneEntry::parcel).filter(|it| it.topic == name)
         {
-            moved += aside.append_batch(parcel.decode_records().map_err(Error::from)?).await?.count;
+            let records = parcel.decode_records().map_err(Error::from)?;
+            let mut appended = aside.append_batch(records.clone()).await;
+            // The topic's options may be the reason why they have waited.
+            if let Err(Error::Refused(_)) = appended {
+                let record_bytes_max = u32::try_from(RECORD_BYTES_MAX).unwrap_or(u32::MAX);
+                aside
+                    .configure(TopicOptions { record_bytes_max, ..TopicOptions::default() })
+                    .await?;
+                appended = aside.append_batch(records).await;
+            }
+            moved += appended?.count;
         }
     }
     pin.release().await;
@@ -179,7 +181,7 @@ fn stem(name: &str) -> String {
 
 /// Describes what the target's topic holds, for the operator who replaces it.
 pub(super) async fn describe(
-    mirror: &Mirror,
+    source: &Node,
     topic: &Topic,
     view: &TopicView,
 ) -> Result<String, MirrorError> {
@@ -188,7 +190,9 @@ pub(super) async fn describe(
         records => format!("{records} records at offsets {} to {}", view.first, view.next - 1),
     };
     // After a failover, the source knows how much of this topic it had copied.
-    let promoted = Kv::new(&mirror.source).get(checkpoint::promoted_key(&mirror.what)).await?;
+    let promoted = Kv::new(source)
+        .get(checkpoint::promoted_key(&What::Topic(topic.name().to_owned())))
+        .await?;
     let Promoted { position, tail, .. } =
         promoted.map(|entry| Promoted::of(&entry.value)).unwrap_or_default();
     let copied = checkpoint::number_of(position.as_deref());

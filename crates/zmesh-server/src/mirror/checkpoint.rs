@@ -136,6 +136,9 @@ pub(super) struct Promoted {
     /// Whether an undo ended the mirror, and may therefore be repeated.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_undo: bool,
+    /// Whether it was part of a standby, whose promotion leaves nothing to do for its parts.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_of_standby: bool,
     /// Once a topic has begun to receive its held records: the end of what was copied, and the offset
     /// of the first record that the source had not appended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -231,7 +234,16 @@ impl Promoted {
             What::Keys(prefix) => is_catching_up || !(is_whole || prefix.is_empty()),
             What::Topic(_) => lacks_scheduled,
         };
-        Self { position, end, told, is_partial, is_undo: false, tail: None, outbox }
+        Self {
+            position,
+            end,
+            told,
+            is_partial,
+            is_undo: false,
+            is_of_standby: false,
+            tail: None,
+            outbox,
+        }
     }
 
     /// Moves the position of a topic to another offset.

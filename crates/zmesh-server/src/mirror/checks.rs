@@ -1,5 +1,6 @@
 //! Shell: Checks that a mirror makes before it changes the target, which may hold the only copy.
 
+use std::collections::BTreeSet;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -8,7 +9,8 @@ use uuid::Uuid;
 use super::{Mirror, MirrorError, OPERATION_TIMEOUT, What, checkpoint, status, target, upstream};
 use crate::kv::mirror::is_of_system;
 use crate::kv::{self, KeyRange, Kv};
-use crate::log;
+use crate::log::scope::is_of_cluster;
+use crate::log::{self, Log, PAGE_ROWS_MAX};
 use crate::node::Node;
 use crate::replica::{Client, ClientError};
 
@@ -90,4 +92,32 @@ pub(super) async fn first_contact<T>(mirror: &Mirror, contact: impl Future<Outpu
     }
     tracing::warn!(what = %mirror.what, "waiting for the source cluster to respond");
     contact.await
+}
+
+/// The first topic that has had a record, and is no mirror unless `mirrors_count`.
+pub(super) async fn first_own(
+    node: &Node,
+    mirrors_count: bool,
+) -> Result<Option<What>, log::Error> {
+    for name in list(node).await? {
+        let topic = target::topic(node, &name);
+        if target::used(&topic).await?.is_some()
+            && (mirrors_count || target::mark(&topic).load().await?.is_none())
+        {
+            return Ok(Some(What::Topic(name)));
+        }
+    }
+    Ok(None)
+}
+
+/// The topics of a cluster that are mirrored with it.
+pub(super) async fn list(node: &Node) -> Result<BTreeSet<String>, log::Error> {
+    let log = Log::new(node).with_timeout(OPERATION_TIMEOUT);
+    let (mut all, mut after) = (BTreeSet::new(), String::new());
+    loop {
+        let page = log.topics("", &after, PAGE_ROWS_MAX).await?;
+        let Some((last, _)) = page.last() else { return Ok(all) };
+        after.clone_from(last);
+        all.extend(page.into_iter().map(|(name, _)| name).filter(|name| is_of_cluster(name)));
+    }
 }

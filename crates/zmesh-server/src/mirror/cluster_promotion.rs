@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::notes::{ClusterNotes, NOT_YET};
 use super::standby::Standby;
 use super::{MirrorError, OPERATION_TIMEOUT, Promotion, What};
-use super::{checkpoint, cluster, held, promote, status, takeover, target};
+use super::{checkpoint, checks, held, promote, standby_promotion, status, takeover, target};
 use crate::kv::whole::PinnedView;
 use crate::kv::{self, Kv};
 use crate::node::Node;
@@ -31,8 +31,8 @@ impl ClusterPromotion {
     }
 }
 
-/// [Promotes](promote) every mirror in a cluster. After a [`ClusterMirror`](super::ClusterMirror), it also applies the
-/// source's access policy, without its join tokens. The source is not contacted.
+/// [Promotes](promote) every mirror in a cluster. The standby of a [`ClusterMirror`](super::ClusterMirror)
+/// then has a state that its source had. The source is not contacted.
 ///
 /// # Errors
 ///
@@ -44,6 +44,8 @@ impl ClusterPromotion {
 pub async fn promote_all(target: &Node) -> Result<ClusterPromotion, MirrorError> {
     let (store, mut promotion) =
         (Kv::new(target).with_timeout(OPERATION_TIMEOUT), ClusterPromotion::default());
+    let standby = standby_promotion::promote(target, false).await?;
+    promotion.has_applied_policy = standby.has_policy;
     // The keys come first, because they decide what the topics get. A topic may begin meanwhile.
     loop {
         let mut all = BTreeSet::from_iter(
@@ -58,6 +60,9 @@ pub async fn promote_all(target: &Node) -> Result<ClusterPromotion, MirrorError>
             break;
         }
     }
+    for (what, part) in &mut promotion.mirrors {
+        part.is_new |= standby.parts.contains(what);
+    }
     // What is unmatched or repeated is final only now, and the topics have said it.
     for (_, keys) in promotion.mirrors.iter_mut().filter(|(what, _)| matches!(what, What::Keys(_)))
     {
@@ -65,7 +70,7 @@ pub async fn promote_all(target: &Node) -> Result<ClusterPromotion, MirrorError>
     }
     requeue_uncopied(&store, &mut promotion.omitted).await?;
     // A topic whose mirror was interrupted as it began is read-only, and has no checkpoint.
-    for name in cluster::list(target).await? {
+    for name in checks::list(target).await? {
         if target::mark(&target::topic(target, &name)).load().await?.is_some() {
             let what = What::Topic(name);
             promotion.mirrors.extend(promote(target, &what).await?.map(|it| (what, it)));

@@ -23,7 +23,7 @@ impl Report {
         json!({
             "kind": what.kind(), "name": what.name(), "state": self.state.name(),
             "position": position, "lag": lag, "silent_seconds": silent.as_secs(),
-            "incomplete": self.is_incomplete,
+            "incomplete": self.is_incomplete, "lag_seconds": self.behind.map(|it| it.as_secs_f64()),
         })
     }
 }

@@ -344,6 +344,7 @@ impl KeyMirror<'_> {
             position.number = position.number.max(page.next.revision.saturating_sub(1));
             let whole = events.partition_point(|event| event.revision <= position.number);
             let rest = events.split_off(whole);
+            tracker.has_large_windows = self.writer.has_large_edits();
             let windows = tracker.windows(&std::mem::replace(&mut events, rest));
             // Every edit records that the source is ahead, until the last window is complete.
             let end = if position.number < page.revision {
@@ -437,7 +438,8 @@ impl KeyMirror<'_> {
     async fn write(&mut self, window: &ChangeWindow, view: &PinnedView) -> Result<(), kv::Error> {
         // A window may need several edits. Replaying all of it after a crash is harmless, but
         // replaying only its first revisions would patch collections that are ahead of them.
-        self.checkpoint.is_whole = !window.is_merged;
+        // Where that is rare, a promotion in between must say that a transaction is torn.
+        self.checkpoint.is_whole = !window.is_merged && !self.writer.has_large_edits();
         self.set_mark();
         let rows = window.changes.iter().map(|(name, change)| (name.clone(), change.rows.clone()));
         let rows: BTreeMap<Bytes, _> = rows.collect();

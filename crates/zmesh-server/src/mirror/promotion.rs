@@ -11,10 +11,18 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::ops::Range;
 
+use zmesh_protocol::replica::copy::StandbyPhase;
+
+use super::all_keys;
 use super::checkpoint::{self, MirrorCheckpoint, Promoted};
 use super::checks::{Clusters, check_start, first_contact, has_data};
 use super::replaced::Replacement;
-use super::{Mirror, MirrorError, RETRY_DELAY, What, aside, keys, takeover, target, topic};
+use super::standby_groups::state_of;
+use super::{
+    Mirror, MirrorError, RETRY_DELAY, What, aside, is_of_cluster, keys, standby_promotion,
+    takeover, target, topic,
+};
+use crate::copies::note::StandbyNote;
 use crate::kv::{self, Condition, Fence, KeyRange, Kv, OPERATIONS_MAX, Operation, Txn};
 use crate::log::control::MirrorAction;
 use crate::log::{self, Log, Refusal, Topic, TopicView};
@@ -84,7 +92,8 @@ pub struct Undone {
 }
 
 /// Turns a mirror into an ordinary topic or ordinary keys, which other clients can write. Returns
-/// `None` if there never was such a mirror. The source is not contacted.
+/// `None` if there never was such a mirror. The source is not contacted. The standby of a whole
+/// cluster is promoted as a whole.
 ///
 /// The promotion is durable: running mirrors stop, and only one that is started later with
 /// [`Mirror::replace`] begins again. A topic continues at the last known end of its source, so that
@@ -100,10 +109,14 @@ pub struct Undone {
 /// Dropping the future is like an error.
 pub async fn promote(target: &Node, what: &What) -> Result<Option<Promotion>, MirrorError> {
     let store = Kv::new(target);
+    let is_new = is_of_standby(&store, what).await? && {
+        tracing::warn!(%what, "this is part of a standby, all of which is promoted");
+        standby_promotion::promote(target, false).await?.parts.contains(what)
+    };
     // Consumers may join as soon as the topic is promoted.
     let redelivered = redelivered(topic_of(&store, what)).await?;
     let Some(promotion) = stop(&store, what, false).await? else { return Ok(None) };
-    let mut promotion = Promotion { redelivered, ..promotion };
+    let mut promotion = Promotion { redelivered, is_new: is_new || promotion.is_new, ..promotion };
     if let What::Keys(prefix) = what {
         promotion.expiring_keys = keys::promote(&store, prefix).await?;
     }
@@ -155,6 +168,18 @@ pub async fn force_undo(target: &Node, what: &What) -> Result<Undone, MirrorErro
 
 async fn bring_back(target: &Node, what: &What, is_forced: bool) -> Result<Undone, MirrorError> {
     let (store, nothing) = (Kv::new(target), MirrorError::NothingSetAside(what.clone()));
+    if is_of_standby(&store, what).await? {
+        let has_aside = match what {
+            What::Keys(_) => StandbyNote::of(&state_of(&store).await?.note).has_aside,
+            What::Topic(name) => {
+                aside::Siblings::of(&Log::new(target), name).await?.replaced().is_some()
+            }
+        };
+        if !has_aside {
+            return Err(nothing);
+        }
+        standby_promotion::promote(target, true).await?;
+    }
     let is_promoted = is_promoted(&store, what).await?;
     match what {
         What::Keys(prefix) => {
@@ -190,12 +215,34 @@ async fn bring_back(target: &Node, what: &What, is_forced: bool) -> Result<Undon
     }
 }
 
+/// Whether the cluster is a standby of a whole cluster, and this is one of its parts.
+async fn is_of_standby(store: &Kv, what: &What) -> Result<bool, MirrorError> {
+    if state_of(store).await?.phase == StandbyPhase::Independent {
+        return Ok(false);
+    }
+    let (What::Topic(name), node) = (what, store.client().node()) else {
+        return Ok(what.name().is_empty());
+    };
+    let has_aside = async {
+        Ok::<_, log::Error>(aside::Siblings::of(&Log::new(node), name).await?.replaced().is_some())
+    };
+    Ok(is_of_cluster(name)
+        && (target::view(&target::topic(node, name)).await?.is_some() || has_aside.await?))
+}
+
 /// Whether the data is no longer a mirror, for another reason than an undo.
 async fn is_promoted(store: &Kv, what: &What) -> Result<bool, MirrorError> {
     Ok(match store.get(checkpoint::promoted_key(what)).await? {
         Some(record) => !Promoted::of(&record.value).is_undo,
+        // The undo of another part has ended a standby whose source lacked this topic.
+        None if is_undone_standby(store).await? => false,
         None => !is_mirror(store, what).await?,
     })
+}
+
+async fn is_undone_standby(store: &Kv) -> Result<bool, kv::Error> {
+    let record = store.get(checkpoint::promoted_key(&all_keys())).await?;
+    Ok(record.map(|it| Promoted::of(&it.value)).is_some_and(|it| it.is_of_standby && it.is_undo))
 }
 
 async fn is_mirror(store: &Kv, what: &What) -> Result<bool, MirrorError> {
@@ -239,10 +286,13 @@ async fn stop(store: &Kv, what: &What, is_undo: bool) -> Result<Option<Promotion
     // An offset names the next record, but a revision the last change.
     let (copied, shift) = (checkpoint::number_of(record.position.as_deref()), topic.is_none());
     let not_copied = copied + u64::from(shift)..record.end.max(copied) + u64::from(shift);
-    let standby = takeover::standby(store, what, &record).await?;
-    let mismatches = takeover::Mismatches::of(&standby.pairs(|it, _| it == what));
-    if !is_undo {
-        takeover::repair_feeds(store, what, &standby).await?;
+    let mut mismatches = takeover::Mismatches::default();
+    if !record.is_of_standby {
+        let standby = takeover::standby(store, what, &record).await?;
+        mismatches = takeover::Mismatches::of(&standby.pairs(|it, _| it == what));
+        if !is_undo {
+            takeover::repair_feeds(store, what, &standby).await?;
+        }
     }
     let (is_incomplete, position) = (record.is_incomplete(), record.position);
     Ok(Some(Promotion {
@@ -343,6 +393,9 @@ pub(super) async fn admit(
     store: &Kv,
     may_override: bool,
 ) -> Result<(), MirrorError> {
+    if state_of(store).await?.phase.is_standby() {
+        return Err(MirrorError::Overlaps(all_keys()));
+    }
     let (what, key) = (&mirror.what, checkpoint::promoted_key(&mirror.what));
     let Some(record) = store.get(key.clone()).await? else { return Ok(()) };
     let is_in_use = has_data(&mirror.target, what).await?;

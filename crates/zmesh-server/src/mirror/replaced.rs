@@ -4,6 +4,7 @@
 //! _mirror/undo/PREFIX       the manifest: {"id": 7, "since": 812, "keys": 2, "until": null}
 //! _mirror/was/ID/N/name     expiry u64, 0 none | the name of the Nth key
 //! _mirror/was/ID/N/value    its content, of any type
+//! _mirror/was/ID/~N         the name of a key that a standby has got with an early revision
 //! ```
 //!
 //! Keys are numbered because a name may already have the maximum length. Keys that are equal in
@@ -23,13 +24,13 @@ use super::compare::{KeyComparison, KeyMatch, next_mirrored};
 use super::revisions::{LeaseTtls, clear_range};
 use super::{MirrorError, What};
 use crate::kv::command::edit::{Expiry, Step};
+use crate::kv::mirror::SET_ASIDE_FOR;
 use crate::kv::whole::{
     KeyContent, PinnedView, Writer, collection_cost, string_cost, string_steps,
 };
 use crate::kv::{Error, KeyRange, Kv, Operation};
 
-/// How long the manifest is kept once the copy has caught up, and how much longer its keys are.
-const KEPT_FOR: Duration = Duration::from_secs(24 * 3600);
+/// How much longer than the manifest its keys are kept.
 const MARGIN: Duration = Duration::from_secs(3600);
 /// An upper bound on the name of a kept key.
 const NAME_BYTES: usize = 64;
@@ -89,6 +90,41 @@ impl Replacement {
         let id = target.client().node().unique_id();
         let manifest = Self { id, ..Self::default() }.to_bytes();
         Ok(Step::Operation(Operation::set(manifest_key(prefix), manifest)))
+    }
+
+    /// Plans the replacement of a whole store, and keeps its keys. `lift` runs once it is certain that
+    /// they fit. Returns whether an undo would do anything.
+    pub(super) async fn of_whole(
+        target: &Kv,
+        source_view: &PinnedView,
+        target_view: &PinnedView,
+        lift: impl Future<Output = Result<(), Error>>,
+    ) -> Result<bool, MirrorError> {
+        let (start, range) =
+            (Self::plan(target, "", source_view, target_view).await?, KeyRange::prefix(""));
+        lift.await?;
+        target.txn().then_step(start).await?;
+        let Some(replacement) = Self::load(target, "").await? else { return Ok(false) };
+        let (prefix, mut writer) = (replacement.kept_prefix(), Writer::new(target, None));
+        replacement.keep(target, &mut writer, &range, source_view, target_view).await?;
+        // A standby's keys have the source's revisions, which do not show that these are new.
+        let (mut comparison, mut count) =
+            (KeyComparison::new(source_view, target_view, &range), 0_u64);
+        while let Some(pair) = comparison.next().await? {
+            if let KeyMatch::Different { source: Some(key), target: None } = pair
+                && key.created <= target_view.revision.number
+            {
+                writer
+                    .push(vec![Step::Operation(Operation::set(
+                        format!("{prefix}~{count}"),
+                        key.name,
+                    ))])
+                    .await?;
+                count += 1;
+            }
+        }
+        writer.flush().await?;
+        Ok(true)
     }
 
     pub(super) async fn load(target: &Kv, prefix: &str) -> Result<Option<Self>, Error> {
@@ -172,12 +208,12 @@ impl Replacement {
         while let Some(rest) = range {
             let page = target.list(rest.clone()).keys_only().await?;
             for entry in page.entries {
-                let expiry = Expiry::After(KEPT_FOR + MARGIN);
+                let expiry = Expiry::After(SET_ASIDE_FOR + MARGIN);
                 writer.push(vec![Step::Expire { key: entry.key, expiry }]).await?;
             }
             range = page.next.map(|next| rest.starting_at(&next, false));
         }
-        let expiry = Expiry::After(KEPT_FOR);
+        let expiry = Expiry::After(SET_ASIDE_FOR);
         writer.push(vec![Step::Expire { key: self.key.clone(), expiry }]).await?;
         writer.flush().await
     }
@@ -227,7 +263,17 @@ impl Replacement {
                 writer.push(vec![Step::Operation(Operation::clear(key.name))]).await?;
             }
         }
-        let (mut kept, mut restored) = (view.keys(&self.kept()), 0);
+        let added = format!("{}~", self.kept_prefix());
+        let mut names = view.keys(&KeyRange::prefix(added.clone()));
+        while let Some(record) = names.next().await? {
+            if let KeyContent::String(name) = record.value
+                && !newer.contains(&name)
+            {
+                writer.push(vec![Step::Operation(Operation::clear(name))]).await?;
+            }
+        }
+        let (mut kept, mut restored) =
+            (view.keys(&KeyRange::between(self.kept_prefix(), added)), 0);
         while let (Some(record), Some(key)) = (kept.next().await?, kept.next().await?) {
             let KeyContent::String(mut name) = record.value else { continue };
             let expires_at = name.try_get_u64_le().ok().filter(|time| *time > 0);

@@ -15,6 +15,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use zmesh_base::feature::Feature;
 
+use super::standby_groups::state_of;
+use crate::copies::note::StandbyNote;
 use crate::kv::command::edit::Step;
 use crate::kv::command::{DATABASES, RESERVED};
 use crate::kv::mirror::{REVISIONS, STEM_BYTES, TTL, note_name};
@@ -147,7 +149,14 @@ pub async fn get(
     }
     let note = target.get(note_name(&entry.key)).at(page.revision).await?;
     let note = note.filter(|note| note.revision == entry.revision);
-    Ok(Some((entry, note.and_then(|note| Some(parse(&note.value)?.0)))))
+    if let Some(note) = note {
+        return Ok(Some((entry, parse(&note.value).map(|it| it.0))));
+    }
+    // The keys of a standby have the revisions of its source.
+    let standby = Some(state_of(target).await?).filter(|it| it.phase.is_standby());
+    let position = standby.and_then(|it| StandbyNote::of(&it.note).position());
+    let revision = position.map(|it| Revision { number: entry.revision, ..it });
+    Ok(Some((entry, revision)))
 }
 
 /// Makes the keys with a prefix that had a lease in the source expire after its TTL, unless they

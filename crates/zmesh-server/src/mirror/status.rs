@@ -3,17 +3,25 @@
 //! A mirror stamps its checkpoint with the target's clock, and the age of the stamp is measured on
 //! the same clock, so the clocks of the mirror's machine and of the observer do not matter.
 
+mod standby;
+
 use std::fmt;
 use std::time::Duration;
 
+use zmesh_protocol::replica::copy::{self, CopyQuery, StandbyPhase};
+
 use super::What;
 use super::checkpoint::{self, MirrorCheckpoint, Promoted};
+use super::standby_groups::{StandbyGroups, list_positions, state_of};
+use crate::codec::Wire;
+use crate::error::ErrorCode;
 use crate::kv::{self, Entry, KeyRange, Kv};
 use crate::node::Node;
 use crate::replica::Replica;
 
 /// The number of report intervals after which a mirror counts as having no contact.
 const INTERVALS_MISSED_MAX: u32 = 3;
+pub(super) const SILENT_MAX: Duration = super::REPORT_INTERVAL.saturating_mul(INTERVALS_MISSED_MAX);
 
 /// The progress of a mirror.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -41,6 +49,9 @@ pub struct Report {
     /// Whether it was promoted with an [incomplete](super::Promotion::is_incomplete) copy. The lag is
     /// then at least 1.
     pub is_incomplete: bool,
+    /// For a standby of a whole cluster, how long ago its source is last known to have had its state.
+    /// A promotion now would lose the writes of at most this time.
+    pub behind: Option<Duration>,
 }
 
 /// What a mirror is doing.
@@ -92,14 +103,19 @@ impl Report {
         };
         // Scripts and alerts take a lag of 0 as proof that the copy is complete.
         let lag = status.lag.max(u64::from(state != State::Following || lacks_records));
-        Self { state, status: Status { lag, ..status }, is_incomplete: false }
+        Self { state, status: Status { lag, ..status }, is_incomplete: false, behind: None }
     }
 
     fn of_promoted(what: What, record: Promoted, now: u64) -> Self {
         let is_incomplete = record.is_incomplete();
         let status = progress(what, record, now);
         let lag = status.lag.max(u64::from(is_incomplete));
-        Self { state: State::Promoted, status: Status { lag, ..status }, is_incomplete }
+        Self {
+            state: State::Promoted,
+            status: Status { lag, ..status },
+            is_incomplete,
+            behind: None,
+        }
     }
 }
 
@@ -135,6 +151,14 @@ pub async fn status(target: &Node) -> Result<Vec<Status>, kv::Error> {
 /// Dropping the future has no effect.
 pub async fn reports(target: &Node) -> Result<Vec<Report>, kv::Error> {
     let store = Kv::new(target);
+    let standby = state_of(&store).await?;
+    if standby.phase != StandbyPhase::Independent {
+        let topics = match async { StandbyGroups::of(target).await?.positions().await }.await {
+            Err(error) if error.code() == ErrorCode::Refused => Vec::new(),
+            topics => topics?,
+        };
+        return Ok(standby::reports(&standby, &topics, time_of(&store).await?));
+    }
     let mut entries = checkpoints(&store).await?;
     entries.extend(entries_of(&store, checkpoint::LOCKS).await?);
     Ok(judge(&entries, time_of(&store).await?))
@@ -144,6 +168,28 @@ pub async fn reports(target: &Node) -> Result<Vec<Report>, kv::Error> {
 /// of its node.
 #[doc(hidden)]
 pub async fn known(store: &Replica, now: u64) -> Vec<Report> {
+    known_with_log(store, &[], now).await
+}
+
+/// Like [`reports`], but reads only a member's own replicas, which may be stale. `now` is the wall
+/// clock of its node, in milliseconds since the Unix epoch.
+///
+/// # Cancel safety
+///
+/// Dropping the future has no effect.
+pub async fn known_with_log(store: &Replica, log: &[Replica], now: u64) -> Vec<Report> {
+    // Log time stands still on a replica without a leader, which must not look like contact.
+    let now = now.saturating_add_signed(store.clock_skew_ms().unwrap_or(0).saturating_neg());
+    let standby = store.read_stale(CopyQuery::State {}.to_bytes()).await;
+    let standby = standby.map(|it| copy::state_of(&it.response)).unwrap_or_default();
+    if standby.phase != StandbyPhase::Independent {
+        let mut topics = Vec::new();
+        for replica in log {
+            let query = |query| async { replica.read_stale(query).await.map(|it| it.response) };
+            topics.extend(list_positions(query).await.unwrap_or_default());
+        }
+        return standby::reports(&standby, &topics, now);
+    }
     let mut entries = Vec::new();
     for prefix in checkpoint::PREFIXES.into_iter().chain([checkpoint::LOCKS]) {
         let query = kv::Query::List(kv::Selection::of(KeyRange::prefix(prefix))).encode();
@@ -153,9 +199,7 @@ pub async fn known(store: &Replica, now: u64) -> Vec<Report> {
             entries.extend(page.entries);
         }
     }
-    // Log time stands still on a replica without a leader, which must not look like contact.
-    let skew = store.clock_skew_ms().unwrap_or(0);
-    judge(&entries, now.saturating_add_signed(skew.saturating_neg()))
+    judge(&entries, now)
 }
 
 /// Returns a cluster's time in milliseconds since the Unix epoch. While a member runs a release

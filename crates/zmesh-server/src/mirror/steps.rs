@@ -22,6 +22,9 @@ use crate::kv::{Entry, Event, KEY_BYTES_MAX, KeyRange, Kind, OPERATIONS_MAX};
 /// The maximum number of keys in a window of several revisions. Its edit also holds their
 /// revisions, the checkpoint and a condition.
 const KEYS_MAX: usize = (OPERATIONS_MAX - 8) / 2;
+/// The same for a target that takes large edits. One round trip then carries a page of changes.
+const LARGE_KEYS_MAX: usize = 4_096;
+const LARGE_BYTES_MAX: usize = 2 << 20;
 /// The maximum size of a window of several revisions.
 const BYTES_MAX: usize = 512 << 10;
 /// The maximum size of a patch. Every node accepts an edit of this size.
@@ -37,6 +40,8 @@ pub(super) struct KeyTracker {
     streams: BTreeMap<u64, Entry>,
     /// Whether any key may have a header. If not, no header needs to be looked up.
     has_headers: bool,
+    /// Whether the target takes large edits.
+    pub(super) has_large_windows: bool,
 }
 
 /// The changes of consecutive revisions.
@@ -68,7 +73,7 @@ pub(super) struct Patch {
 
 impl KeyTracker {
     pub(super) fn new(range: KeyRange) -> Self {
-        Self { range, streams: BTreeMap::new(), has_headers: false }
+        Self { range, streams: BTreeMap::new(), has_headers: false, has_large_windows: false }
     }
 
     /// Records a header row that the source has.
@@ -90,7 +95,7 @@ impl KeyTracker {
             let next = self.revision(together);
             match windows.last_mut() {
                 _ if next.changes.is_empty() => {}
-                Some(last) if last.has_space_for(&next) => last.merge(next),
+                Some(last) if last.has_space_for(&next, self.has_large_windows) => last.merge(next),
                 Some(_) | None => windows.push(next),
             }
         }
@@ -170,11 +175,13 @@ impl ChangeWindow {
         self.changes.entry(key).or_default()
     }
 
-    fn has_space_for(&self, next: &Self) -> bool {
+    fn has_space_for(&self, next: &Self, is_large: bool) -> bool {
+        let (keys_max, bytes_max) =
+            if is_large { (LARGE_KEYS_MAX, LARGE_BYTES_MAX) } else { (KEYS_MAX, BYTES_MAX) };
         let added = next.changes.keys().filter(|key| !self.changes.contains_key(*key)).count();
         !self.has_trims
-            && self.changes.len() + added <= KEYS_MAX
-            && self.bytes + next.bytes <= BYTES_MAX
+            && self.changes.len() + added <= keys_max
+            && self.bytes + next.bytes <= bytes_max
     }
 
     fn merge(&mut self, next: Self) {

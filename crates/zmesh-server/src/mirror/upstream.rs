@@ -5,8 +5,11 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::checkpoint::{self, MirrorCheckpoint};
+use super::standby_groups::state_of;
 use super::{Mirror, MirrorError, OPERATION_TIMEOUT, What, status};
+use crate::copies::note::StandbyNote;
 use crate::kv::{Condition, Kv, Operation};
+use crate::node::Node;
 
 /// A cluster from which a mirror receives data, directly or through other mirrors.
 #[derive(Clone, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
@@ -24,21 +27,9 @@ pub(super) async fn trace(
 ) -> Result<(), MirrorError> {
     let store = |node| Kv::new(node).with_timeout(OPERATION_TIMEOUT);
     let (source, target) = (store(&mirror.source), store(&mirror.target));
-    let upstream = |cluster: &str, what: &What| Upstream {
-        cluster: cluster.to_owned(),
-        name: what.name().to_owned(),
-    };
-    let mut all = vec![upstream(&source_id.unwrap_or_default().to_string(), &mirror.what)];
-    for entry in status::checkpoints(&source).await? {
-        let Some(other) = checkpoint::what_of(&entry.key) else { continue };
-        let Some(both) = other.shared(&mirror.what) else { continue };
-        let position = MirrorCheckpoint::of(&entry.value).position;
-        let direct = position.as_deref().and_then(checkpoint::cluster_of);
-        all.extend(direct.map(|cluster| upstream(cluster, both)));
-        let stored = source.get(checkpoint::upstream_key(&other)).await?;
-        let stored = stored.and_then(|entry| serde_json::from_slice(&entry.value).ok());
-        all.extend(narrow(stored.unwrap_or_default(), both));
-    }
+    let cluster = source_id.unwrap_or_default().to_string();
+    let mut all = vec![Upstream { cluster, name: mirror.what.name().to_owned() }];
+    all.extend(beyond(&source, &mirror.what).await?);
     let own = target_id.unwrap_or_default().to_string();
     if all.iter().any(|upstream| upstream.cluster == own) {
         return Err(MirrorError::Reversed(mirror.what.clone()));
@@ -52,6 +43,38 @@ pub(super) async fn trace(
         target.txn().when(is_mirror).then(Operation::set(key, value)).await?;
     }
     Ok(())
+}
+
+/// The clusters from which a source has received some of `what`.
+pub(super) async fn of_source(source: &Node, what: &What) -> Result<Vec<Uuid>, MirrorError> {
+    let all = beyond(&Kv::new(source).with_timeout(OPERATION_TIMEOUT), what).await?;
+    Ok(all.iter().filter_map(|upstream| upstream.cluster.parse().ok()).collect())
+}
+
+async fn beyond(source: &Kv, what: &What) -> Result<Vec<Upstream>, MirrorError> {
+    let upstream = |cluster: &str, what: &What| Upstream {
+        cluster: cluster.to_owned(),
+        name: what.name().to_owned(),
+    };
+    let mut all = Vec::new();
+    let standby = state_of(source).await?;
+    if standby.phase.is_standby() {
+        let note = StandbyNote::of(&standby.note);
+        all.extend(
+            note.clusters.iter().chain(&note.upstream).map(|it| upstream(&it.to_string(), what)),
+        );
+    }
+    for entry in status::checkpoints(source).await? {
+        let Some(other) = checkpoint::what_of(&entry.key) else { continue };
+        let Some(both) = other.shared(what) else { continue };
+        let position = MirrorCheckpoint::of(&entry.value).position;
+        let direct = position.as_deref().and_then(checkpoint::cluster_of);
+        all.extend(direct.map(|cluster| upstream(cluster, both)));
+        let stored = source.get(checkpoint::upstream_key(&other)).await?;
+        let stored = stored.and_then(|entry| serde_json::from_slice(&entry.value).ok());
+        all.extend(narrow(stored.unwrap_or_default(), both));
+    }
+    Ok(all)
 }
 
 /// Deletes what [`trace`] stored for a mirror that did not begin after all.

@@ -46,7 +46,7 @@ pub trait Fuzzed: Default + Machine {
 }
 
 /// A grammar, which is loaded once.
-pub struct Rules(LazyLock<Grammar>);
+pub struct Rules(pub(super) LazyLock<Grammar>);
 
 impl Fuzzed for KvMachine {
     fn tables() -> Vec<RowTable> {

@@ -207,7 +207,7 @@ fn failed(error: &ExportError, args: &Args) -> Failure {
     if let ExportError::Log(error) = error {
         return Failure::from_code(error.code(), Effect::None, error).next(remedy(error.code()));
     }
-    if let ExportError::TopicRemade { .. } = error {
+    if let ExportError::TopicRemade { .. } | ExportError::JobsRemoved { .. } = error {
         return Failure::from_error(Exit::Refused, error).next("run the command again");
     }
     if let ExportError::Output(error) = error

@@ -7,8 +7,8 @@ use std::path::PathBuf;
 
 use serde_json::json;
 use zmesh::mirror::{
-    self, ClusterMirror, ClusterPromotion, Mirror, MirrorError, Promotion, Report, State, Status,
-    What,
+    self, ClusterComparison, ClusterMirror, ClusterPromotion, Mirror, MirrorError, Promotion,
+    Report, State, Status, What,
 };
 use zmesh::{Address, Effect, ErrorCode, Node};
 
@@ -22,6 +22,25 @@ use crate::cli::{ClientAccess, Connect, Context, interrupted};
 pub(crate) struct Args {
     #[command(subcommand)]
     command: Option<Command>,
+    #[command(flatten)]
+    source: SourceArgs,
+    #[command(flatten)]
+    what: MirroredArgs,
+    /// At startup, set the target's topic or keys aside if they were not copied from this source,
+    /// and override an earlier promotion.
+    #[arg(long)]
+    replace: bool,
+    /// With --all, make the join tokens of the source's services valid in the target too. FILE is the
+    /// source's admin.token, or the key file of one of its administrators or members.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["topic", "prefix"])]
+    keep_tokens: Option<PathBuf>,
+    #[command(flatten)]
+    connect: Connect,
+}
+
+/// The source cluster.
+#[derive(Debug, clap::Args)]
+struct SourceArgs {
     /// Address of a node in the source cluster; may be repeated.
     #[arg(long, value_name = "ADDRESS", value_delimiter = ',')]
     #[arg(required_unless_present = "from_token_file")]
@@ -32,14 +51,6 @@ pub(crate) struct Args {
     /// Name of the source mesh [default: the value of --cluster].
     #[arg(long, value_name = "NAME")]
     from_cluster: Option<String>,
-    #[command(flatten)]
-    what: MirroredArgs,
-    /// At startup, set the target's topic or keys aside if they were not copied from this source,
-    /// and override an earlier promotion.
-    #[arg(long)]
-    replace: bool,
-    #[command(flatten)]
-    connect: Connect,
 }
 
 /// Subcommands of `zmesh mirror`.
@@ -47,6 +58,8 @@ pub(crate) struct Args {
 enum Command {
     /// List a cluster's mirrors with their state and lag.
     Status(StatusArgs),
+    /// Check that a standby equals its source, and name the parts that differ.
+    Compare(CompareArgs),
     /// Stop a mirror for good, and make its topic or keys writable.
     Promote(NamedArgs),
     /// Stop a mirror for good, and bring back what --replace set aside.
@@ -57,6 +70,14 @@ enum Command {
 
 #[derive(Debug, clap::Args)]
 struct StatusArgs {
+    #[command(flatten)]
+    connect: Connect,
+}
+
+#[derive(Debug, clap::Args)]
+struct CompareArgs {
+    #[command(flatten)]
+    source: SourceArgs,
     #[command(flatten)]
     connect: Connect,
 }
@@ -106,6 +127,7 @@ impl MirroredArgs {
 pub(crate) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     match &args.command {
         None => copy(args).await,
+        Some(Command::Compare(args)) => compare(args, context).await,
         Some(Command::End(args)) => promote(args, false, context).await,
         Some(Command::Promote(args)) => promote(args, true, context).await,
         Some(Command::Undo(args)) => undo(args, context).await,
@@ -114,10 +136,10 @@ pub(crate) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 }
 
 /// Starts the node that reads from the source, to which the target's token means nothing.
-fn start_source(args: &Args) -> Result<Node, Failure> {
+fn start_source(args: &SourceArgs, target: &Connect) -> Result<Node, Failure> {
     let Some(file) = &args.from_token_file else {
-        let cluster = args.from_cluster.as_ref().unwrap_or(&args.connect.cluster);
-        let access = ClientAccess { token: None, ..args.connect.access.clone() };
+        let cluster = args.from_cluster.as_ref().unwrap_or(&target.cluster);
+        let access = ClientAccess { token: None, ..target.access.clone() };
         return client::start(cluster, &args.from, &access);
     };
     let token = zmesh::env::read_join_token(file).map_err(|it| Failure::new(Exit::Usage, it))?;
@@ -133,11 +155,13 @@ async fn copy(args: &Args) -> Result<(), Failure> {
         // Only a connection shows who has its addresses.
         Client::connect(&args.connect).await?.close().await;
     }
-    let source = start_source(args)?;
+    let holder = args.keep_tokens.as_deref().map(super::restore::read_holder).transpose()?;
+    let source = start_source(&args.source, &args.connect)?;
     let target = client::start(cluster, connect, access)?;
     let copying = async {
         let Some(what) = args.what.what() else {
             let mirror = ClusterMirror::new(&source, &target);
+            let mirror = holder.into_iter().fold(mirror, ClusterMirror::keep_tokens);
             return if args.replace { mirror.replace() } else { mirror }.run().await;
         };
         let mirror = Mirror::new(&source, &target, what);
@@ -150,6 +174,34 @@ async fn copy(args: &Args) -> Result<(), Failure> {
     source.stop().await;
     target.stop().await;
     ended
+}
+
+async fn compare(args: &CompareArgs, context: &Context) -> Result<(), Failure> {
+    let client = Client::connect(&args.connect).await?;
+    let source = start_source(&args.source, &args.connect)?;
+    let compared = mirror::compare(&source, &client.node).await;
+    source.stop().await;
+    client.close().await;
+    let ClusterComparison { parts, differing, is_same_moment, .. } = compared?;
+    if context.out.is_json() {
+        let (equal, same_moment) = (differing.is_empty(), is_same_moment);
+        let json = json!({ "equal": equal, "parts": parts, "differing": differing, "same_moment": same_moment });
+        context.out.json(&json)?;
+    } else if differing.is_empty() {
+        context.out.text(&format!("all {parts} parts are equal"))?;
+    } else {
+        differing.iter().try_for_each(|part| context.out.text(&format!("differs: {part}")))?;
+    }
+    if differing.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::new(Exit::Refused, format!("{} of {parts} parts differ", differing.len())).next(
+        if is_same_moment {
+            "do not rely on this standby: check the members of both clusters with `zmesh check`, and mirror into an empty cluster"
+        } else {
+            "no mirror is following this source, so its later writes count as differences; see `zmesh mirror status`"
+        },
+    ))
 }
 
 async fn promote(args: &NamedArgs, may_repeat: bool, context: &Context) -> Result<(), Failure> {
@@ -315,9 +367,9 @@ async fn status(args: &StatusArgs, context: &Context) -> Result<(), Failure> {
             let lag =
                 if state == State::NoContact { "unknown".to_owned() } else { lag.to_string() };
             let at = position.unwrap_or_else(|| "the first copy is not complete".to_owned());
-            context
-                .out
-                .text(&format!("{what}  {state}  lag {lag}  heard {silent} s ago  at {at}"))?;
+            let behind = report.behind.map(|it| format!("  {:.1} s behind", it.as_secs_f64()));
+            let line = format!("{what}  {state}  lag {lag}  heard {silent} s ago  at {at}");
+            context.out.text(&(line + &behind.unwrap_or_default()))?;
         }
     }
     Ok(())
@@ -368,6 +420,8 @@ impl From<MirrorError> for Failure {
             failure.next("nothing was changed; to undo anyway, run `zmesh dump`, then pass --force")
         } else if let MirrorError::Unconfirmed(_) = error {
             failure.next("first run `zmesh mirror undo` to bring it back, or `zmesh mirror promote` to give it up")
+        } else if let MirrorError::Unfit(_) = error {
+            failure.next("give the target the source's settings, and run this command again")
         } else if let MirrorError::SameCluster(_) = error {
             failure.next("name the source with --from and the target with --connect")
         } else if let MirrorError::SourceEmpty(_) = error {

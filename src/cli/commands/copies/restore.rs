@@ -160,7 +160,7 @@ async fn restore(
 }
 
 /// Reads the keys of a former administrator or member from a token or a key file.
-fn read_holder(file: &Path) -> Result<KeyPair, Failure> {
+pub(super) fn read_holder(file: &Path) -> Result<KeyPair, Failure> {
     let of_token = zmesh::env::read_join_token(file).ok().and_then(|token| token.guest());
     of_token.map_or_else(|| read_key_pair(file), Ok).map_err(|_| {
         let message = "the file of --keep-tokens is neither a readable token nor a key file";

@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde::Serialize;
 use zmesh::config::{Period, Size};
 use zmesh::consensus::Role;
+use zmesh::mirror;
 use zmesh::publish::Publications;
 use zmesh::replica::{CLOCK_SKEW_MAX, Divergence};
 use zmesh::site::Sites;
@@ -25,6 +26,9 @@ use crate::cli::{Connect, Context};
 
 mod resources;
 
+/// How long the state of the mirrors may delay the status.
+const MIRRORS_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// How many remote nodes are named in a remark; `zmesh peers` lists all.
 const REMOTE_NAMES_MAX: usize = 10;
 
@@ -43,6 +47,9 @@ pub(crate) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let client = Client::connect(&args.connect).await?;
     let own = client.node.id().clone();
     let overviews = fetch(args, &client).await;
+    let has_leader = |it: &Overview| it.status.running().is_some_and(|it| it.leader.is_some());
+    let wants_mirrors = !context.out.is_json() && overviews.iter().flatten().any(has_leader);
+    let mirrors = if wants_mirrors { mirror_remark(&client).await } else { None };
     client.close().await;
     let rows = overviews?.into_iter().map(|overview| {
         let Overview {
@@ -78,7 +85,21 @@ pub(crate) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             unlinked_members,
         }
     });
-    print(&rows.collect::<Vec<_>>(), context.out)
+    print(&rows.collect::<Vec<_>>(), context.out)?;
+    mirrors.map_or(Ok(()), |remark| context.out.text(&remark))
+}
+
+/// Says how far a standby is behind its source, or that a mirror has stopped.
+async fn mirror_remark(client: &Client) -> Option<String> {
+    let reports = tokio::time::timeout(MIRRORS_TIMEOUT, mirror::reports(&client.node));
+    let reports = reports.await.ok()?.ok()?;
+    let has_stopped = reports.iter().any(|it| it.state == mirror::State::NoContact);
+    let stopped =
+        has_stopped.then(|| "warning: a mirror has stopped; see `zmesh mirror status`".to_owned());
+    let behind = reports.iter().find_map(|it| it.behind).map(|behind| {
+        format!("this cluster is a standby, {:.1} s behind its source", behind.as_secs_f64())
+    });
+    behind.into_iter().chain(stopped).reduce(|first, second| format!("{first}\n{second}"))
 }
 
 async fn fetch(args: &Args, client: &Client) -> Result<Vec<Overview>, Failure> {

@@ -21,7 +21,7 @@ use zmesh::kv::Kv;
 use zmesh::log::groups::GroupOptions;
 use zmesh::log::{Log, Start};
 use zmesh::mirror::{self, ClusterMirror, MirrorError, Promotion, State};
-use zmesh::replica::ReplicaSettings;
+use zmesh::replica::{FEATURE_LEVEL, ReplicaSettings, understand_only};
 use zmesh::transport::Options;
 use zmesh::transport::memory::{Faults, Network};
 use zmesh::wal::MemoryDisk;
@@ -352,6 +352,8 @@ impl Story {
 
 fn run(seed: u64, trace: Trace) -> Result<Moves, String> {
     fastrand::seed(seed);
+    // Below level 6, the parts of a cluster are mirrored separately.
+    understand_only(if seed % 2 == 1 { 5 } else { FEATURE_LEVEL });
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
     runtime.unwrap().block_on(async {
@@ -375,7 +377,7 @@ fn run(seed: u64, trace: Trace) -> Result<Moves, String> {
 
 #[test]
 fn seeds_keep_one_state_through_promotions_and_restores() {
-    let reports = SIMULATION.run_seeds(scale(1, SEEDS));
+    let reports = SIMULATION.run_seeds(scale(2, SEEDS));
     if reports.len() as u64 >= SEEDS {
         let sum = |count: fn(&Moves) -> usize| reports.iter().map(count).sum::<usize>();
         for (what, sum) in [
@@ -409,7 +411,8 @@ fn faults_of_the_releases_are_found() {
     ];
     for (fault, plant) in faults {
         plant(true);
-        let found = (0..60).find_map(|seed| Some((seed, run(seed, Trace::default()).err()?)));
+        let found =
+            (1..120).step_by(2).find_map(|seed| Some((seed, run(seed, Trace::default()).err()?)));
         plant(false);
         let (seed, failure) = found.unwrap_or_else(|| panic!("{fault} was not found"));
         println!("{fault} is found by seed {seed}: {failure}");

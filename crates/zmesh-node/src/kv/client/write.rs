@@ -6,12 +6,12 @@ use bytes::Bytes;
 
 use super::requests::{StoreAnswer, unexpected_answer};
 use super::{Fence, Kv, Revision, Task, Written};
-use crate::kv::command::edit::{Expiry, KvEdit, Step};
+use crate::kv::command::edit::{Expiry, KvEdit, LargeEdit, Step};
 use crate::kv::command::{
     Condition, InvalidCommand, KeyRange, Operation, Settled, StepResult, Transaction, is_internal,
 };
 use crate::kv::error::Error;
-use crate::kv::table::{ApplyEdit, ClearKey, RestoreEdit, SetKey, Transact};
+use crate::kv::table::{ApplyEdit, ApplyLargeEdit, ClearKey, RestoreEdit, SetKey, Transact};
 
 /// A write of one key, created by [`Kv::set`]. Await it to run it.
 ///
@@ -328,6 +328,12 @@ fn first(settled: Settled) -> Result<StepResult, Error> {
         Some(unmet) => Err(Error::Conflict { current: unmet.current }),
         // Callers reject this placeholder as a result of the wrong kind.
         None => Ok(settled.results.into_iter().next().unwrap_or(StepResult::Got(None))),
+    }
+}
+
+impl Kv {
+    pub(crate) async fn apply_large_edit(&self, edit: LargeEdit) -> Result<Settled, Error> {
+        Ok(self.command(&ApplyLargeEdit { edit }).await?.found)
     }
 }
 

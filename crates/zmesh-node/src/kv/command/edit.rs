@@ -22,6 +22,19 @@ use crate::codec::{Encoding, Key, List, Optional, Reader, Value, Wire};
 /// expiry, except for one.
 pub const STEPS_MAX: usize = 2 * OPERATIONS_MAX - 1;
 
+/// Maximum steps of a [`LargeEdit`], which bounds the time of its turn.
+pub const LARGE_STEPS_MAX: usize = 1 << 15;
+
+/// An edit without a second branch, which may have more steps. Their results are not returned.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Wire)]
+#[wire(error = InvalidCommand, check = Self::check_limits)]
+pub struct LargeEdit {
+    #[wire(with = List<CheckedOnRead, u8>)]
+    pub conditions: Vec<Condition>,
+    #[wire(with = List<AnyStep, u16>)]
+    pub steps: Vec<Step>,
+}
+
 /// A [`Transaction`] with more kinds of operations.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Wire)]
 #[wire(error = InvalidCommand, check = Self::check_limits)]
@@ -146,6 +159,39 @@ impl KvEdit {
         }
         self.conditions.iter().try_for_each(Condition::check)?;
         self.steps().try_for_each(Step::check)
+    }
+}
+
+impl LargeEdit {
+    fn check_limits(&self) -> Result<(), InvalidCommand> {
+        // Neither a range nor a read may multiply the work.
+        let is_write = |step: &Step| {
+            !matches!(step, Step::ClearAll { .. } | Step::Operation(_))
+                || matches!(
+                    step,
+                    Step::Operation(
+                        Operation::Clear { wants_previous: false, .. }
+                            | Operation::Set { wants_previous: false, .. }
+                    )
+                )
+        };
+        if self.conditions.len() > STEPS_MAX || self.steps.len() > LARGE_STEPS_MAX {
+            return Err(InvalidCommand::TooMany);
+        }
+        let keys = self.conditions.iter().map(Condition::key);
+        if keys.chain(self.steps.iter().filter_map(Step::key)).any(|key| is_internal(key)) {
+            return Err(InvalidCommand::Reserved);
+        }
+        self.conditions.iter().try_for_each(Condition::check)?;
+        let check =
+            |step: &Step| if is_write(step) { step.check() } else { Err(InvalidCommand::Unknown) };
+        self.steps.iter().try_for_each(check)
+    }
+}
+
+impl From<LargeEdit> for KvEdit {
+    fn from(LargeEdit { conditions, steps }: LargeEdit) -> Self {
+        Self { conditions, then: steps, otherwise: Vec::new() }
     }
 }
 

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use zmesh_protocol::access::{Cause, Denied, Identity, Rights, Verb};
+use zmesh_protocol::replica::copy::CopyQuery;
 use zmesh_protocol::replica::owner;
 use zmesh_replica::__private::{Enforcer, inspection};
 use zmesh_replica::{Checked, Inspection, Inspector};
@@ -200,6 +201,10 @@ impl AccessCheck {
 
     fn inspect_query(&self, inspection: &mut Inspection<'_>, query: &Bytes) -> Checked {
         match self.inspector {
+            // It has what the keys of other mirrors have.
+            Some(_) if CopyQuery::of(query) == Some(CopyQuery::State {}) => {
+                inspection.require(Verb::Read, b"_mirror/").map(|()| None)
+            }
             Some(inspector) => inspector.query(inspection, query),
             None => inspection.require(Verb::Call, self.name.as_bytes()).map(|()| None),
         }

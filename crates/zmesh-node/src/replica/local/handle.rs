@@ -11,7 +11,7 @@ use uuid::Uuid;
 use zmesh_base::watch;
 use zmesh_protocol::replica::error::{ReplicaError, StopCause, Stopped, stopped_by};
 use zmesh_replica::__private::{DriverHandle, DriverInput, ReplicaPhase, run};
-use zmesh_replica::{InSync, Leadership, Machine, Progress, ReplicaSettings, Reply, Sessions};
+use zmesh_replica::{InSync, Leadership, Machine, Progress, ReplicaSettings, Reply};
 
 use super::admission::{AccessCheck, Asker};
 use super::disk_gauge::DiskGauge;
@@ -179,7 +179,8 @@ impl Replica {
                     let cluster = store.identity().cluster;
                     // A replica has only one store, so the cell is still empty.
                     let _ = running.driver.cluster.set(cluster);
-                    let (mesh, machine) = (NodeMesh::new(&of_node, &running), Sessions::new(machine));
+                    let mesh = NodeMesh::new(&of_node, &running);
+                    let machine = zmesh_replica::__private::pinning(machine, running.cuts.clone());
                     let rejoining = Rejoining { node: &of_node, shared: &running };
                     let rejoined = rejoining.finish(disk.as_ref(), &settings);
                     let superseded = superseded(&running, &of_node, name, cluster);
@@ -207,6 +208,10 @@ impl Replica {
         });
         let (node, task_failures) = (node.bare(), TaskFailures::default());
         Ok(Self { handle: Arc::new(ReplicaOwner { shared, node, disk_gauge, task_failures }) })
+    }
+
+    pub(crate) fn cuts(&self) -> &zmesh_replica::__private::PinnedCuts {
+        &self.handle.shared.cuts
     }
 
     /// Watches the current leader.

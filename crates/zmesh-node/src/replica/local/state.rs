@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use zmesh_replica::__private::{DriverHandle, DriverInput};
+use zmesh_replica::__private::{DriverHandle, DriverInput, PinnedCuts};
 use zmesh_replica::Reply;
 
 use super::admission::AccessCheck;
@@ -26,6 +26,7 @@ pub(super) struct ReplicaState {
     pub(super) name: &'static str,
     pub(super) driver: DriverHandle,
     pub(super) admission: AccessCheck,
+    pub(super) cuts: PinnedCuts,
     pub(super) gate: OnceLock<Box<dyn CommandGate>>,
     /// The node's locator for the replica's cluster, once an operation has been forwarded.
     pub(super) locator: OnceLock<Arc<Locator>>,
@@ -45,7 +46,8 @@ impl ReplicaState {
     ) -> Self {
         let (held_bytes, bytes_max) = held.unwrap_or_else(|| (Arc::default(), HELD_BYTES_MAX));
         let (locator, held_bytes_max) = (OnceLock::new(), bytes_max.min(HELD_BYTES_MAX));
-        Self { name, driver, admission, gate: OnceLock::new(), locator, held_bytes, held_bytes_max }
+        let (cuts, gate) = (PinnedCuts::default(), OnceLock::new());
+        Self { name, driver, admission, cuts, gate, locator, held_bytes, held_bytes_max }
     }
 
     /// Reserves `bytes` for a client operation, unless that exceeds the budget.

@@ -24,6 +24,11 @@ pub(super) fn mirrors(found: &[Report], text: &mut MetricsText) {
     for mirror in present() {
         lag.with(&labels(mirror), mirror.status.lag);
     }
+    let help = "The time whose writes a standby may lack.";
+    let mut behind = text.gauge("zmesh_mirror_lag_seconds", help);
+    for (mirror, time) in present().filter_map(|mirror| Some((mirror, mirror.behind?))) {
+        behind.with(&labels(mirror), time.as_secs());
+    }
     let help = "Time since a mirror last reported its progress.";
     let mut silent = text.gauge("zmesh_mirror_silent_seconds", help);
     for mirror in present() {

@@ -3,6 +3,7 @@
 //! Pure. Each function mirrors the PromQL expression of the rule with its name.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use super::figures::{LOST, TERM};
 use super::history::{FigureHistory, SeriesSubject};
@@ -22,9 +23,20 @@ pub(super) type AlertLabels = BTreeMap<&'static str, String>;
 pub(super) struct Facts<'a> {
     pub(super) roster: &'a NodeRoster,
     pub(super) lags: &'a Lags,
+    pub(super) mirrors: &'a [MirrorFact],
     pub(super) history: &'a FigureHistory,
     /// The wall clock, in milliseconds since the Unix epoch.
     pub(super) unix_ms: u64,
+}
+
+/// A mirror whose target is this cluster.
+#[derive(Debug)]
+pub(super) struct MirrorFact {
+    pub(super) has_stopped: bool,
+    /// The time since its last report.
+    pub(super) silent: Duration,
+    /// How far a standby is behind its source.
+    pub(super) behind: Option<Duration>,
 }
 
 /// One case in which a condition holds.
@@ -198,6 +210,18 @@ pub(super) fn backup_overdue(facts: &Facts<'_>) -> Vec<Finding> {
     let is_overdue = !states.is_empty() && states.iter().all(|it| it.is_overdue(facts.unix_ms));
     let error = states.iter().find_map(|it| it.error.as_deref()).unwrap_or_default();
     Vec::from_iter(is_overdue.then(|| Finding::new(&[], error)))
+}
+
+pub(super) fn mirror_stopped(facts: &Facts<'_>) -> Vec<Finding> {
+    let silent =
+        facts.mirrors.iter().filter(|it| it.has_stopped).map(|it| it.silent.as_secs()).max();
+    Vec::from_iter(silent.map(|it| Finding::new(&[], format!("last contact {it} s ago"))))
+}
+
+pub(super) fn standby_behind(facts: &Facts<'_>) -> Vec<Finding> {
+    let behind = facts.mirrors.iter().filter_map(|it| Some(it.behind?.as_secs())).min();
+    let finding = |seconds| Finding { value: format!("{seconds}s"), ..Finding::new(&[], "") };
+    Vec::from_iter(behind.filter(|seconds| *seconds > 60).map(finding))
 }
 
 pub(super) fn losses(facts: &Facts<'_>) -> Vec<Finding> {

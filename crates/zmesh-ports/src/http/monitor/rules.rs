@@ -213,6 +213,25 @@ pub(in crate::http) const RULES: &[AlertRule] = &[
         check: conditions::backup_overdue,
     },
     AlertRule {
+        alert: "ZmeshMirrorStopped",
+        expr: "max by (job) (min by (job, kind, name) (zmesh_mirror_state{state=\"no_contact\"})) \
+               == 1",
+        for_seconds: 0,
+        severity: "critical",
+        summary: "A mirror has stopped, so this cluster's copy is getting old",
+        next: "Find it with zmesh mirror status, then check its process and the source.",
+        check: conditions::mirror_stopped,
+    },
+    AlertRule {
+        alert: "ZmeshStandbyBehind",
+        expr: "min by (job) (zmesh_mirror_lag_seconds) > 60",
+        for_seconds: 300,
+        severity: "warning",
+        summary: "The standby is {{ $value | humanizeDuration }} behind its source",
+        next: "Check the mirror's log output, the link to the source, and this cluster's disks.",
+        check: conditions::standby_behind,
+    },
+    AlertRule {
         alert: "ZmeshLosses",
         expr: "sum by (job, instance, cause) (rate(zmesh_drops_total[5m])) > 1",
         for_seconds: 600,

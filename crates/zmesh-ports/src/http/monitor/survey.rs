@@ -4,10 +4,12 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 
+use super::conditions::MirrorFact;
 use super::roster::{Answer, Sighting};
 use crate::host::Host;
 use crate::http::consumers::{Consumers, GroupSource};
 use crate::log::{self, Log};
+use crate::mirror;
 use crate::node::{Node, RequestError};
 use crate::replica::Client;
 use crate::status::{AskError, Build, Overview, overview};
@@ -67,6 +69,23 @@ impl Surveyor {
         let (node, labels) = (own.status.node.clone(), own.status.labels.clone());
         found.push(Sighting { node, labels, via: None, answer: Answer::Report(Box::new(own)) });
         found
+    }
+
+    /// Returns the mirrors whose target is this cluster.
+    pub(super) async fn mirrors(&self) -> Vec<MirrorFact> {
+        let reports = async {
+            match &self.host {
+                Some(host) => mirror::known(host.store(), self.node.wall().unix_ms()).await,
+                None => mirror::reports(&self.node).await.unwrap_or_default(),
+            }
+        };
+        let fact = |it: mirror::Report| MirrorFact {
+            has_stopped: it.state == mirror::State::NoContact,
+            silent: it.status.silent,
+            behind: it.behind,
+        };
+        let reports = tokio::time::timeout(PEER_TIMEOUT, reports).await.unwrap_or_default();
+        reports.into_iter().map(fact).collect()
     }
 
     /// Returns the topics and consumer groups of the whole log.

@@ -14,6 +14,8 @@ struct World {
     lag: u64,
     dead: u64,
     skipped: u64,
+    has_mirror_stopped: bool,
+    seconds_behind: u64,
 }
 
 /// Changes a healthy world at a step.
@@ -37,7 +39,14 @@ fn healthy(step: u64) -> World {
         "store": { "bytes": 90, "bytes_max": 100, "leases": 50_000 },
         "latencies": { "sync": { "count": 100 * step, "seconds": 1, "buckets": buckets } },
     });
-    World { status, lag: 20_000 - step, dead: 3, skipped: 2 }
+    World {
+        status,
+        lag: 20_000 - step,
+        dead: 3,
+        skipped: 2,
+        has_mirror_stopped: false,
+        seconds_behind: 60,
+    }
 }
 
 fn sighting(status: &Value) -> Sighting {
@@ -78,6 +87,10 @@ fn warnings(fault: Fault) -> Vec<Value> {
         fault(&mut world, step);
         state.roster.update(at(step), vec![sighting(&world.status)]);
         state.lags.update(at(step), consumers(&world));
+        let (has_stopped, behind) =
+            (world.has_mirror_stopped, Duration::from_secs(world.seconds_behind));
+        let mirror = conditions::MirrorFact { has_stopped, silent: behind, behind: Some(behind) };
+        state.mirrors = vec![mirror];
         state.check(at(step), 1_600);
         state.record(at(step));
     }
@@ -111,6 +124,8 @@ fn every_rule_warns_about_its_fault_and_no_other() {
         ("SlowDisk", |it, step| it.status["latencies"]["sync"]["buckets"][12] = json!(2 * step)),
         ("Damaged", |it, _| it.status["replica"]["damage"] = json!("segment 7")),
         ("BackupOverdue", |it, _| it.status["labels"]["_backup"] = json!("idle 1000 99 99 ")),
+        ("MirrorStopped", |it, _| it.has_mirror_stopped = true),
+        ("StandbyBehind", |it, _| it.seconds_behind = 61),
         ("Losses", |it, step| it.status["drops"]["expired"] = json!(11 * step)),
         ("GroupBehind", |it, _| it.lag = 10_001),
         ("DeadLetters", |it, step| it.dead += step.min(1)),

@@ -97,12 +97,12 @@ impl<T> OpenOperation<T> {
 }
 
 impl<T> Proposals<T> {
-    /// Whether commands and ticks are held back for an exclusive round.
-    pub(in crate::core) fn is_exclusive(&self) -> bool {
-        self.preparing.is_exclusive
+    /// Whether commands and ticks are held back, for an exclusive round or a cut.
+    pub(in crate::core) fn holds_back(&self) -> bool {
+        self.preparing.is_exclusive || self.is_cutting()
     }
 
-    /// Makes the end of the exclusive round propose a tick, for which a read waits.
+    /// Makes the end of that propose a tick, for which a read waits.
     pub(in crate::core) fn owe_tick(&mut self) {
         self.preparing.owes_tick = true;
     }
@@ -217,8 +217,9 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     pub(crate) fn prepared(&mut self, now: Time, attempts: Vec<Attempt>) {
         self.now = now;
         self.expire();
+        let is_cutting = self.proposals.is_cutting();
         match &mut self.proposals.preparing.round {
-            Some(round) if round.awaits_retry() => {
+            Some(round) if is_cutting || round.awaits_retry() => {
                 round.unclaimed = Some((attempts, now + ABANDONED_MAX))
             }
             Some(_) | None => self.end_round(attempts),
@@ -227,6 +228,9 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
 
     /// Ends a round whose result has waited, once a retry has adopted it or none is to be expected.
     fn claim_result(&mut self) {
+        if self.proposals.is_cutting() {
+            return;
+        }
         let Some(round) = &mut self.proposals.preparing.round else { return };
         let Some((attempts, end)) = round.unclaimed.take() else { return };
         if round.awaits_retry() && self.now < end {
@@ -407,12 +411,18 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.acknowledge(applied, operation.acks, operation.deadline, ticket);
     }
 
-    /// Proposes what was held back. Commands go first, because they may renew a lease.
     fn end_exclusion(&mut self) {
-        if !std::mem::take(&mut self.proposals.preparing.is_exclusive) {
+        if std::mem::take(&mut self.proposals.preparing.is_exclusive) {
+            self.release_held();
+        }
+    }
+
+    /// Proposes what was held back. Commands go first, because they may renew a lease.
+    pub(super) fn release_held(&mut self) {
+        self.has_more = true;
+        if self.proposals.holds_back() {
             return;
         }
-        self.has_more = true;
         self.propose_queued();
         if std::mem::take(&mut self.proposals.preparing.owes_tick) {
             // Without a tick, the reads wait for the next entry or their deadline.

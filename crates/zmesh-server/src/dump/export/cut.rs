@@ -1,6 +1,7 @@
 //! Shell: Chooses a revision of the store and an end of each topic that agree on every transaction.
 //!
-//! The store is pinned, and the log then reports where each topic ended before it received a later
+//! From feature level 6 on, the members hold such a cut, and nothing here can be overtaken. Below
+//! that, the store is pinned, and the log then reports where each topic ended before it received a later
 //! entry of the outbox, together with its *mark*, the last entry before that. Entries above the mark
 //! were appended after the pin, so the pinned outbox has them and no dumped key depends on their
 //! processing. The positions of consumer groups are read before the pin, so none is ahead of the
@@ -17,7 +18,7 @@ use super::groups::DumpedGroups;
 use super::queues::DumpedQueues;
 use crate::dump::outbox::source_of;
 use crate::kv::whole::{Pin, PinnedView, concurrently};
-use crate::kv::{self, Kv};
+use crate::kv::{self, Kv, Revision};
 use crate::log::{self, Log, PAGE_ROWS_MAX, Refusal, Topic, TopicView};
 use crate::mirror::Standby;
 
@@ -36,13 +37,28 @@ pub(super) struct Cut {
     pub(super) queues: Arc<DumpedQueues>,
     /// The mirrors of the cluster. Their part of the cut was made when it was copied.
     pub(super) standby: Standby,
+    /// Whether the members hold it.
+    pub(super) is_held: bool,
 }
 
 impl Cut {
+    /// Reads a cut that the members hold, through its clients.
+    pub(super) async fn of_held(kv: &Kv, log: &Log) -> Result<(Self, PinnedView), ExportError> {
+        let (usage, topics) = (kv.usage().await?, list(log).await?);
+        let revision = Revision { cluster: kv.client().cluster(), number: usage.state.revision };
+        let view = PinnedView::of_history(kv, revision, usage.time);
+        let names = topics.iter().map(|(name, _)| name.clone()).collect();
+        let queues = Arc::new(DumpedQueues::find(log, names).await.map_err(flatten)?);
+        let groups = DumpedGroups::read(kv, log, topics.clone()).await.map_err(flatten)?;
+        let cut = Self::at(kv, log, &view, topics, groups, &queues).await.map_err(flatten)?;
+        Ok((Self { is_held: true, ..cut.ok_or(ExportError::Overtaken)? }, view))
+    }
+
     /// Returns a cut with the pinned store.
     pub(super) async fn take(kv: &Kv, log: &Log) -> Result<(Self, PinnedView, Pin), ExportError> {
         let names = list(log).await?.into_iter().map(|(name, _)| name).collect();
-        let queues = Arc::new(DumpedQueues::hold(kv, log, names).await.map_err(flatten)?);
+        let queues =
+            Arc::new(DumpedQueues::find(log, names).await.map_err(flatten)?.hold(kv, log).await);
         for _ in 0..=RETRIES_MAX {
             let earlier = list(log).await?;
             let groups = DumpedGroups::read(kv, log, earlier.clone()).await.map_err(flatten)?;
@@ -101,7 +117,15 @@ impl Cut {
         processed.extend(view.processed().await?);
         let is_complete = groups.add_processed(log, processed).await?;
         let (kv, queues) = (kv.clone(), Arc::clone(queues));
-        Ok(is_complete.then_some(Self { kv, source, topics, groups, queues, standby }))
+        Ok(is_complete.then_some(Self {
+            kv,
+            source,
+            topics,
+            groups,
+            queues,
+            standby,
+            is_held: false,
+        }))
     }
 
     /// The last sequence number that the dump has as a record of the topic, or 0.

@@ -1,4 +1,4 @@
-//! Shell: The consumer groups in a dump.
+//! Shell: The consumer groups and cursors in a dump.
 //!
 //! A restore numbers the records of a topic from 0, so positions are renumbered while the records
 //! are written.
@@ -8,22 +8,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use zmesh_base::feature::Feature;
 
 use crate::dump::group::DumpedGroup;
+use crate::dump::line::CursorLine;
 use crate::kv::command::outbox::GroupId;
 use crate::kv::whole::concurrently;
 use crate::kv::{self, Kv};
-use crate::log::position::GroupPosition;
+use crate::log::control::MARK;
 use crate::log::position::client::{paused, positions};
+use crate::log::position::{GroupPosition, HOLD};
 use crate::log::relayed::{Lineage, Run};
-use crate::log::{self, Log, Refusal, TopicView};
+use crate::log::{self, Log, PAGE_ROWS_MAX, Refusal, Topic, TopicView};
 
 /// The consumer groups by topic name and id.
 #[derive(Debug, Default)]
 pub(super) struct DumpedGroups(BTreeMap<String, (u64, Vec<(Lineage, DumpedGroup)>)>);
 
-/// Counts the dumped records of a topic before each offset that its consumer groups refer to.
+/// Counts the dumped records of a topic before each offset that its readers refer to.
 #[derive(Debug)]
 pub(super) struct Numbering<'a> {
     groups: &'a [(Lineage, DumpedGroup)],
+    cursors: Vec<CursorLine>,
     /// Sorted. `numbers` has the counts of those that the dump has passed.
     offsets: Vec<u64>,
     numbers: Vec<u64>,
@@ -95,16 +98,22 @@ impl DumpedGroups {
         self.0.is_empty()
     }
 
-    /// Starts to renumber the consumer groups of the topic with this name and id.
-    pub(super) fn numbering(&self, topic: &str, id: u64) -> Numbering<'_> {
+    /// Starts to renumber the cursors and consumer groups of the topic with this name and id.
+    pub(super) fn numbering(
+        &self,
+        topic: &str,
+        id: u64,
+        cursors: Vec<CursorLine>,
+    ) -> Numbering<'_> {
         let groups = self.0.get(topic).filter(|it| it.0 == id).map_or(&[][..], |it| &it.1[..]);
-        let mut offsets = BTreeSet::new();
+        let mut offsets = BTreeSet::from_iter(cursors.iter().map(|cursor| cursor.offset));
         for (_, group) in groups {
             offsets.extend(group.position.offsets());
             offsets.extend(group.processed.iter().flat_map(|range| [range.start, range.end]));
         }
         Numbering {
             groups,
+            cursors,
             offsets: offsets.into_iter().collect(),
             numbers: Vec::new(),
             records: 0,
@@ -121,8 +130,8 @@ impl Numbering<'_> {
         self.records += 1;
     }
 
-    /// The consumer groups, with the offsets that a restore gives to the records.
-    pub(super) fn finish(self) -> Vec<DumpedGroup> {
+    /// The consumer groups and cursors, with the offsets that a restore gives to the records.
+    pub(super) fn finish(self) -> (Vec<DumpedGroup>, Vec<CursorLine>) {
         let number = |offset: u64| {
             let passed = self.numbers.get(self.offsets.partition_point(|it| *it < offset));
             passed.copied().unwrap_or(self.records)
@@ -140,6 +149,26 @@ impl Numbering<'_> {
                 processed,
             }
         };
-        self.groups.iter().map(renumbered).collect()
+        let cursors = self.cursors.iter();
+        let cursors = cursors.map(|it| CursorLine { offset: number(it.offset), ..it.clone() });
+        (self.groups.iter().map(renumbered).collect(), cursors.collect())
     }
+}
+
+/// The cursors of a topic, without those that zmesh keeps for itself.
+pub(super) async fn cursors(
+    topic: &Topic,
+    view: &TopicView,
+) -> Result<Vec<CursorLine>, log::Error> {
+    let mut all = Vec::<(String, u64)>::new();
+    while all.len() < view.cursors as usize {
+        let page = topic.cursors(all.last().map_or("", |last| &last.0), PAGE_ROWS_MAX).await?;
+        if page.is_empty() {
+            break;
+        }
+        all.extend(page);
+    }
+    all.retain(|(name, _)| name.as_bytes() != MARK && name != HOLD);
+    let line = |(name, offset)| CursorLine { topic: topic.name().to_owned(), name, offset };
+    Ok(all.into_iter().map(line).collect())
 }

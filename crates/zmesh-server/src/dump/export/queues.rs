@@ -1,7 +1,8 @@
 //! Shell: The queues in a dump.
 //!
-//! A job that finishes after the keys were pinned runs again after a restore. So a queue must keep
-//! its records until the dump has read them. The hold ends by itself if the dump dies.
+//! A job that finishes after the keys were pinned runs again after a restore. So where the members
+//! cannot hold a cut, a queue must keep its records until the dump has read them. That hold ends by
+//! itself if the dump dies.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,7 +20,7 @@ use crate::log::{self, Log, QueueOptions, Refusal, Topic, TopicOptions};
 const HOLD_DURATION: Duration = Duration::from_secs(120);
 
 /// The topics that are queues, or have deleted consumer groups. Dropping it ends the renewal of their holds.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct DumpedQueues {
     lines: BTreeMap<String, QueueLine>,
     held: Vec<Topic>,
@@ -28,8 +29,8 @@ pub(super) struct DumpedQueues {
 }
 
 impl DumpedQueues {
-    /// Finds the queues among these topics, and holds their records.
-    pub(super) async fn hold(kv: &Kv, log: &Log, topics: Vec<String>) -> Result<Self, kv::Error> {
+    /// Finds the queues among these topics.
+    pub(super) async fn find(log: &Log, topics: Vec<String>) -> Result<Self, kv::Error> {
         let reads = Vec::from_iter(topics.into_iter().map(|name| read(log.topic(name))));
         let lines = concurrently(reads).await?.into_iter().flatten();
         let mut lines = BTreeMap::from_iter(lines.map(|it| (it.topic.clone(), it)));
@@ -37,6 +38,12 @@ impl DumpedQueues {
         if !lines.values().any(|it| it.until_consumed || it.rejects_when_full) {
             lines.clear();
         }
+        Ok(Self { lines, ..Self::default() })
+    }
+
+    /// Holds the records of the queues.
+    pub(super) async fn hold(self, kv: &Kv, log: &Log) -> Self {
+        let lines = self.lines;
         let held =
             lines.values().filter(|it| it.until_consumed).map(|it| log.topic(it.topic.clone()));
         let (held, node) = (Vec::from_iter(held), kv.client().node());
@@ -50,11 +57,16 @@ impl DumpedQueues {
                 hold_all(&topics, &holder, HOLD_DURATION).await;
             }
         });
-        Ok(Self { lines, held, name, renewal: renewal.into() })
+        Self { lines, held, name, renewal: renewal.into() }
     }
 
     pub(super) fn is_empty(&self) -> bool {
         self.lines.is_empty()
+    }
+
+    /// Whether a topic keeps its records until they are consumed.
+    pub(super) fn has_jobs(&self, topic: &str) -> bool {
+        self.lines.get(topic).is_some_and(|line| line.until_consumed)
     }
 
     /// The line of a topic that needs one. A queue's size limits move there from its `options`.

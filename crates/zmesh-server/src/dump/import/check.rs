@@ -64,6 +64,9 @@ pub(super) async fn check<R: BufRead>(
     mut open: impl FnMut() -> Result<Reader<R>, DumpError>,
 ) -> Result<DumpPreview, ImportError> {
     let usage = kv.usage().await?;
+    if crate::mirror::is_standby(kv).await? {
+        return Err(ImportError::Mirrored { what: "the whole cluster".to_owned() });
+    }
     let (state, mirrored) = (usage.state, mirrored_prefixes(kv).await?);
     let (mut pieces, mut needs, mut topic) = (WholeKeys::new(open()?), Needs::default(), None);
     needs.is_compact = Feature::LargeRedis.is_enabled_at(kv.client().agreed_level());
@@ -94,7 +97,9 @@ pub(super) async fn check<R: BufRead>(
         zmesh_node::__private::require(kv, Feature::LargeRedis).await?;
     }
     let may_exceed = Feature::RestoreWrites.is_enabled_at(kv.client().agreed_level());
-    let beyond = if may_exceed { kv::restore_allowance(state.limits) } else { 0 };
+    let lowered = (usage.ceiling.zip(usage.configured_limits))
+        .filter(|_| Feature::ClusterCopies.is_enabled_at(kv.client().agreed_level()));
+    let beyond = if may_exceed { kv::restore_allowance(state.limits, lowered) } else { 0 };
     let free = state.limits.bytes_max.saturating_add(beyond).saturating_sub(state.bytes);
     let mut bytes = needs.bytes;
     if state.keys > 0

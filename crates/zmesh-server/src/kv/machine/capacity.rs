@@ -9,11 +9,14 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
+use zmesh_base::account::STORE_COPIES;
+use zmesh_base::feature::Feature;
 
-use super::draft::DraftAccess;
+use super::draft::{Draft, DraftAccess};
 use super::keyspace::Keyspace;
 use super::notifications::EVICTED;
 use super::store::KeyStore;
+use crate::kv::command::ceiling::Ceiling;
 use crate::kv::command::{Limits, is_internal};
 use crate::kv::layout::header_row;
 
@@ -101,17 +104,26 @@ pub(super) fn reserve(limits: Limits) -> u64 {
 }
 
 /// How far a write may exceed the limit.
-fn allowance(store: &KeyStore, priority: SpacePriority) -> u64 {
+fn allowance(draft: &Draft<'_>, priority: SpacePriority) -> u64 {
+    let store = draft.store;
     if priority == SpacePriority::Restore {
-        return restore_allowance(store.limits);
+        let ceiling = store.ceiling.filter(|_| draft.supports(Feature::ClusterCopies));
+        return restore_allowance(store.limits, ceiling.map(|it| (it, store.configured)));
     }
     reserve(store.limits) / 4 * priority as u64
 }
 
 /// How far a restore may exceed the limit: by the reserve, and by up to a quarter, for which the
 /// history gives way. A store can be that large after a change of its limits or of its members.
-pub(crate) fn restore_allowance(limits: Limits) -> u64 {
-    reserve(limits).saturating_add(limits.history_bytes_max.min(limits.bytes_max / 4))
+///
+/// A member that restarts with less memory keeps its store. So limits that a ceiling has `lowered`
+/// from the configured ones also give way to the memory that is planned for a transient copy.
+pub(crate) fn restore_allowance(limits: Limits, lowered: Option<(Ceiling, Limits)>) -> u64 {
+    let held = |(ceiling, configured): (Ceiling, Limits)| {
+        configured.bytes_max.min(ceiling.bytes.saturating_mul(STORE_COPIES))
+    };
+    let usual = reserve(limits).saturating_add(limits.history_bytes_max.min(limits.bytes_max / 4));
+    usual.max(lowered.map_or(0, held).saturating_sub(limits.bytes_max))
 }
 
 impl Keyspace<'_> {
@@ -129,7 +141,7 @@ impl Keyspace<'_> {
         if freed < needed {
             freed += self.evict(needed - freed);
         }
-        freed >= needed || over - freed <= i128::from(allowance(self.draft.store, priority))
+        freed >= needed || over - freed <= i128::from(allowance(&self.draft, priority))
     }
 
     /// Reclaims garbage and expired keys ahead of the ticks, until they add up to `needed` bytes.

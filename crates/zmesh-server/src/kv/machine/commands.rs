@@ -16,9 +16,11 @@ use super::redis::scripts::{ScriptMode, Scripting};
 use super::restricted::owner;
 use super::{KvMachine, capacity, failed, scripted};
 use crate::codec::{Feature, Row, Wire};
+use crate::kv::Settled;
 use crate::kv::command::ceiling::Ceiling;
+use crate::kv::command::edit::LargeEdit;
 use crate::kv::command::replies::{Granted, KvDone, Pinned};
-use crate::kv::command::{Eviction, InvalidCommand, Limits, Response};
+use crate::kv::command::{Eviction, Failure, InvalidCommand, Limits, Response};
 use crate::kv::table::{StoreCommand, TransactJobs};
 use crate::replica::Effects;
 
@@ -40,6 +42,7 @@ impl KvMachine {
                 it.answer(|it| self.transact(revision, &it.transaction.into(), None, effects))
             }
             C::ApplyEdit(it) => it.answer(|it| self.transact(revision, &it.edit, None, effects)),
+            C::ApplyLargeEdit(it) => it.answer(|it| self.edit_many(revision, it.edit, effects)),
             C::RestoreEdit(it) => it.answer(|it| {
                 self.transact_with(revision, &it.edit, None, SpacePriority::Restore, effects)
             }),
@@ -105,6 +108,31 @@ impl KvMachine {
             // The restriction is invalid, or follows another.
             C::RestrictedCommand(_) => Err(Response::Refused(InvalidCommand::Unknown)),
         }
+    }
+
+    /// Like [`run`](Self::run), on a standby. Most writes fail as those to a mirror do, and the
+    /// changes of the others are dropped.
+    pub(super) fn run_on_standby(
+        &mut self,
+        revision: u64,
+        command: StoreCommand,
+        effects: &mut Effects,
+    ) -> Result<Bytes, Response> {
+        use StoreCommand as C;
+        if matches!(
+            command,
+            C::ExpireLease(_) | C::GrantLease(_) | C::KeepLease(_) | C::RevokeLease(_)
+        ) {
+            return Err(failed(Failure::Mirrored));
+        }
+        // Those drop only what is incidental, such as a cached script or an expired key.
+        let is_redis = matches!(
+            command,
+            C::RunBatch(_) | C::RunPrepared(_) | C::RunSpooled(_) | C::RunSpooledPrepared(_)
+        );
+        let response = self.run(revision, command, effects);
+        let is_refused = std::mem::take(&mut self.has_dropped_changes) && !is_redis;
+        if is_refused { Err(failed(Failure::Mirrored)) } else { response }
     }
 
     pub(super) fn done(&self) -> KvDone {
@@ -181,6 +209,16 @@ impl KvMachine {
     fn set_limits(&mut self, limits: Limits) -> KvDone {
         self.store.limit(limits, self.store.ceiling);
         self.done()
+    }
+
+    fn edit_many(
+        &mut self,
+        revision: u64,
+        edit: LargeEdit,
+        effects: &Effects,
+    ) -> Result<Settled, Response> {
+        let settled = self.transact(revision, &edit.into(), None, effects)?;
+        Ok(Settled { results: Vec::new(), ..settled })
     }
 
     fn set_ceiling(&mut self, ceiling: Option<Ceiling>) -> KvDone {

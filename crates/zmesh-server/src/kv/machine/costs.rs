@@ -16,8 +16,8 @@ use crate::kv::command::edit::{KvEdit, Step};
 use crate::kv::command::{KeyRange, Operation};
 use crate::kv::layout::SCRIPTS;
 use crate::kv::table::{
-    ApplyEdit, GrantLease, QueryBatch, RevokeLease, RunBatch, RunPrepared, RunSpooled,
-    RunSpooledPrepared, SetEviction, StoreCommand,
+    ApplyEdit, ApplyLargeEdit, GrantLease, QueryBatch, RevokeLease, RunBatch, RunPrepared,
+    RunSpooled, RunSpooledPrepared, SetEviction, StoreCommand,
 };
 use crate::replica::{DiskUse, Footprint, Growth, StatePart};
 use crate::restriction::Restriction;
@@ -30,6 +30,7 @@ impl KvMachine {
         let (state, mut footprint) = (self.store.state(), Footprint::default());
         let outbox = self.index.backlogs.bytes().min(state.bytes);
         footprint.add(StatePart::Keys, state.bytes - outbox);
+        footprint.add(StatePart::Keys, self.standby.as_ref().map_or(0, |it| it.bytes()));
         footprint.add(StatePart::Outbox, outbox);
         footprint.add(StatePart::History, state.history_bytes + self.watched.bytes());
         footprint.add(StatePart::Leases, self.leases.open.len() as u64 * LEASE_BYTES);
@@ -53,7 +54,10 @@ impl KvMachine {
         if is_large && inner.len() < command.len() && self.needs_first_scan(command) {
             return true;
         }
-        if RunSpooled::matches(inner) || RunSpooledPrepared::matches(inner) {
+        if ApplyLargeEdit::matches(inner)
+            || RunSpooled::matches(inner)
+            || RunSpooledPrepared::matches(inner)
+        {
             return true;
         }
         let batch = inner.strip_prefix(RunPrepared::OPCODE).unwrap_or(inner);
@@ -115,6 +119,7 @@ pub(super) fn disk_use(command: &Bytes) -> DiskUse {
             | C::SetLimits(_),
         ) => true,
         Ok(C::ApplyEdit(it)) => only_deletes(&it.edit),
+        Ok(C::ApplyLargeEdit(it)) => only_deletes(&it.edit.into()),
         Ok(C::Transact(it)) => only_deletes(&it.transaction.into()),
         Ok(C::RunBatch(it)) => RedisBatch::from_bytes(it.batch).is_ok_and(|batch| {
             let shrinks = |words: &Vec<Bytes>| commands::find(words).is_ok_and(|it| it.shrinks);

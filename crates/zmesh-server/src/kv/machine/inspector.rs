@@ -94,6 +94,7 @@ impl RightsCheck<'_, '_> {
             C::ClearKey(ClearKey { key }) | C::SetKey(SetKey { key, .. }) => self.write(&key),
             C::Transact(it) => self.edit(&it.transaction.into()),
             C::ApplyEdit(it) => self.edit(&it.edit),
+            C::ApplyLargeEdit(it) => self.edit(&it.edit.into()),
             // It exceeds the store's limit, which only a caller that owns all keys may.
             C::RestoreEdit(it) => {
                 self.inspection.require_all(Write, b"", b"").and_then(|()| self.edit(&it.edit))

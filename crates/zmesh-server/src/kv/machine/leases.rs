@@ -81,6 +81,11 @@ impl Timing<'_> {
 }
 
 impl LeaseTable {
+    /// A cheap clone, which does not know the attached keys.
+    pub(super) fn without_keys(&self) -> Self {
+        Self { open: self.open.clone(), attached: BTreeMap::new() }
+    }
+
     pub(super) fn grant(
         &mut self,
         index: u64,

@@ -13,6 +13,9 @@ use super::super::command::{Failure, KeyRange};
 use super::store::KeyStore;
 use crate::kv::mirror::{MARKS, is_of_system};
 
+/// Stands for the mark of all keys of a standby. No write can change it.
+const STANDBY_MARK: &[u8] = b"";
+
 /// Whether a key is a mirror mark.
 pub(super) fn is_mark(key: &[u8]) -> bool {
     key.starts_with(MARKS)
@@ -20,7 +23,7 @@ pub(super) fn is_mark(key: &[u8]) -> bool {
 
 /// Whether the store has any mirror marks.
 pub(super) fn any(store: &KeyStore) -> bool {
-    store.range(&KeyRange::prefix(MARKS)).next().is_some()
+    store.is_standby || store.range(&KeyRange::prefix(MARKS)).next().is_some()
 }
 
 /// Rejects a write that changes marked keys without changing their mark.
@@ -51,6 +54,9 @@ pub(super) fn is_marked(store: &KeyStore, key: &[u8]) -> bool {
 
 /// Finds the mark that covers a key.
 fn mark<'a>(store: &'a KeyStore, key: &[u8]) -> Option<&'a [u8]> {
+    if store.is_standby {
+        return Some(STANDBY_MARK);
+    }
     if is_of_system(key) {
         return None;
     }

@@ -229,6 +229,10 @@ impl KvMachine {
     }
 
     pub(super) fn read_lane(&self, lane: &Lane, after: u128) -> LanePage {
+        if self.standby.is_some() {
+            let (reason, entries) = Default::default();
+            return LanePage { source: self.source(), is_copying: false, reason, entries };
+        }
         LanePage {
             source: self.source(),
             is_copying: !lane.is_acks && self.index.feeds.copying(&lane.topic).is_some(),

@@ -171,7 +171,9 @@ impl KvMachine {
     /// Whether a waiting query has an answer, unless it waits for changes.
     pub(super) fn is_ready(&self, query: &StoreQuery, at_least: u64) -> bool {
         if let StoreQuery::ListBacklogs(query) = query {
-            return self.has_backlog_after(query.after);
+            // The relay of a standby forgets what it has seen, and then waits for the promotion.
+            let has_news = || self.has_backlog_after(query.after);
+            return self.standby.as_ref().map_or_else(has_news, |_| query.after > 0);
         }
         self.revision() >= at_least
     }
@@ -288,6 +290,9 @@ impl KeyReader<'_> {
     }
 
     fn backlogs(&self, after: u64) -> BacklogList {
+        if self.machine.standby.is_some() {
+            return BacklogList { revision: 0, backlogs: Vec::new() };
+        }
         let mut backlogs = self.machine.backlogs(after);
         backlogs.retain(|it| {
             self.restriction.is_none_or(|own| own.topics.contains(it.topic.as_bytes()))

@@ -4,13 +4,14 @@
 //! ```text
 //! snapshot  version u8 | revision u64 | first u64 | limits u64, three times
 //!           | from version 3: log time u64 | ahead u64 | eviction u64
-//!           | in version 4: ceiling u64, twice
+//!           | from version 4: ceiling u64, twice
 //!           | leases u64 | lease...
 //!           | if bit 3 of the version is set: the scores
 //!           | versions u64 | version...
 //!           | if bit 7 of the version is set: bytes u64 | the access policy as JSON
 //!           | if bit 5 of the version is set: the spool
 //!           | if bit 4 of the version is set: the archive
+//!           | in version 5: bytes u64 | the state of a standby
 //! lease     id u64 | time to live in ms u64 | kept u64 | from version 3: deadline u64
 //!           | if bit 6 of the version is set: owner u64
 //! version   key bytes u32 | value bytes u32 | revision u64 | created u64 | version u64 | lease u64
@@ -27,7 +28,7 @@
 //! changes of the scores, newest first. Those are the entries of the score index without versions.
 //!
 //! A store without a clock is written as version 2, so that its bytes are the same in every release.
-//! Version 4 is for a store with a ceiling. The limits are the configured ones.
+//! Version 4 is for a store with a ceiling, and 5 for a standby. The limits are the configured ones.
 //!
 //! Pure. Allocations while reading are bounded by the input size.
 
@@ -39,6 +40,7 @@ use std::time::Duration;
 use super::super::command::ceiling::Ceiling;
 use super::super::command::{Eviction, KEY_BYTES_MAX, Limits, LogTime, Position, VALUE_BYTES_MAX};
 use super::archive::{Archive, ArchivedChange};
+use super::copy::standby::StoreStandby;
 use super::history::HistoryEvent;
 use super::index::StoreIndex;
 use super::key::Key;
@@ -49,6 +51,7 @@ use super::store::KeyStore;
 use super::timers::ExpiryTimer;
 use super::version::{Version, VersionMetadata, VersionNumbers};
 use super::{KvMachine, policy};
+use crate::codec::Wire;
 use crate::cow::Map;
 use crate::kv::layout::{LONG_ROW_BYTES_MAX, is_score_row};
 use crate::replica::{Image, InvalidSnapshot};
@@ -57,6 +60,7 @@ use crate::replica::{Image, InvalidSnapshot};
 const UNTIMED: u8 = 2;
 const TIMED: u8 = 3;
 const CAPPED: u8 = 4;
+const STANDBY: u8 = 5;
 /// Added to the version if the store has an access policy.
 const WITH_POLICY: u8 = 0x80;
 /// Added to the version if a lease has an owner.
@@ -80,12 +84,17 @@ pub(super) fn image(machine: &KvMachine) -> Image {
     let flags = table.as_ref().map_or(0, |_| WITH_POLICY)
         | spool.as_ref().map_or(0, |_| WITH_SPOOL)
         | store.archive.as_ref().map_or(0, |_| WITH_ARCHIVE);
+    let standby = machine.standby.clone();
     Box::new(move |out| {
         let out = &mut BufWriter::with_capacity(BUFFER_BYTES, out);
         write(&store, &leases, time, eviction, flags, out)?;
         table.iter().try_for_each(|table| policy::write(table, out))?;
         spool.iter().try_for_each(|spool| spool.write(out))?;
         store.archive.iter().try_for_each(|archive| write_archive(out, archive))?;
+        if let Some(standby) = standby.map(|it| it.to_bytes()) {
+            write_numbers(out, &[standby.len() as u64])?;
+            out.write_all(&standby)?;
+        }
         out.flush()
     })
 }
@@ -106,13 +115,15 @@ fn write(
     let has_scores = entries > 0 || changes().next().is_some();
     let flags =
         flags | if has_owners { WITH_OWNERS } else { 0 } | if has_scores { WITH_SCORES } else { 0 };
-    out.write_all(&[store.ceiling.map_or(uncapped, |_| CAPPED) | flags])?;
+    let version =
+        if store.is_standby { STANDBY } else { store.ceiling.map_or(uncapped, |_| CAPPED) };
+    out.write_all(&[version | flags])?;
     write_numbers(out, &[store.revision, store.first])?;
     write_numbers(out, &store.configured.numbers())?;
     if is_timed {
         write_numbers(out, &[time.now, time.ahead, eviction as u64])?;
     }
-    if store.ceiling.is_some() {
+    if version >= CAPPED {
         write_numbers(out, &Ceiling::numbers(store.ceiling))?;
     }
     write_numbers(out, &[leases.len() as u64])?;
@@ -180,7 +191,7 @@ pub(super) fn read(input: &mut dyn Read) -> Result<KvMachine, InvalidSnapshot> {
     let has_archive = format[0] & WITH_ARCHIVE != 0;
     let has_scores = format[0] & WITH_SCORES != 0;
     format[0] &= !(WITH_POLICY | WITH_OWNERS | WITH_SPOOL | WITH_ARCHIVE | WITH_SCORES);
-    let is_timed = matches!(format, [TIMED | CAPPED]);
+    let is_timed = matches!(format, [TIMED | CAPPED | STANDBY]);
     if !is_timed && format != [UNTIMED] {
         return Err(InvalidSnapshot::new("unknown version"));
     }
@@ -192,9 +203,9 @@ pub(super) fn read(input: &mut dyn Read) -> Result<KvMachine, InvalidSnapshot> {
     };
     let (time, eviction) = if is_timed { read_settings(input)? } else { Default::default() };
     let mut store = KeyStore::at(revision, first, limits);
-    if format == [CAPPED] {
+    if format >= [CAPPED] {
         let ceiling = Ceiling::from_numbers([number(input)?, number(input)?]).ok().flatten();
-        ensure(ceiling.is_some(), "invalid ceiling")?;
+        ensure(ceiling.is_some() || format == [STANDBY], "invalid ceiling")?;
         store.limit(limits, ceiling);
     }
     let leases = read_leases(input, is_timed, has_owners)?;
@@ -213,6 +224,11 @@ pub(super) fn read(input: &mut dyn Read) -> Result<KvMachine, InvalidSnapshot> {
     }
     if has_archive {
         machine.store.archive = Some(read_archive(input, first)?);
+    }
+    if format == [STANDBY] {
+        let count = usize::try_from(number(input)?).unwrap_or(usize::MAX);
+        let standby = StoreStandby::from_bytes(bytes(input, count)?.into());
+        machine.set_standby(Some(standby.map_err(|_| InvalidSnapshot::new("invalid standby"))?));
     }
     ensure(input.read(&mut [0])? == 0, "trailing bytes")?;
     machine.index = StoreIndex::of(&machine.store, eviction);

@@ -57,11 +57,13 @@ pub(super) struct KeyStore {
     pub(super) limits: Limits,
     pub(super) configured: Limits,
     pub(super) ceiling: Option<Ceiling>,
+    /// Whether all keys are [marked](super::mirrors), because the store is a standby.
+    pub(super) is_standby: bool,
     /// The size of the current versions.
-    live_bytes: u64,
+    pub(super) live_bytes: u64,
     /// The number of old versions, and their size.
-    past_count: u64,
-    past_bytes: u64,
+    pub(super) past_count: u64,
+    pub(super) past_bytes: u64,
     /// The size of all versions that this replica has dropped. It is not replicated.
     pub(super) dropped_bytes: u64,
 }
@@ -558,6 +560,27 @@ impl KeyStore {
     /// Replays the next change from a snapshot. Returns false if it deletes a key that does not
     /// exist.
     pub(super) fn replay(&mut self, version: Version) -> bool {
+        self.replay_with(version, |_| {})
+    }
+
+    /// Makes a change of another cluster, and passes it to `changed`.
+    pub(super) fn put_copied(
+        &mut self,
+        version: Version,
+        is_unversioned: bool,
+        changed: impl FnOnce(&HistoryEvent),
+    ) {
+        if !is_unversioned {
+            self.replay_with(version, changed);
+        } else if let Some(event) =
+            self.change_unversioned(version.key(), !version.is_clear(), version.revision)
+        {
+            changed(&event);
+            self.record(event);
+        }
+    }
+
+    fn replay_with(&mut self, version: Version, changed: impl FnOnce(&HistoryEvent)) -> bool {
         let made = version.clone();
         let event = if version.is_clear() {
             self.clear(version.key(), |_| made)
@@ -567,6 +590,7 @@ impl KeyStore {
         };
         let has_existed = event.is_some();
         let event = event.unwrap_or_else(|| self.trace(version));
+        changed(&event);
         self.record(event);
         has_existed
     }

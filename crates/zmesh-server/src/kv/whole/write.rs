@@ -15,11 +15,17 @@ use zmesh_base::feature::Feature;
 
 use super::key::{Key, KeyContent, StoredElement};
 use super::read::PinnedView;
-use crate::kv::command::edit::{CollectionShape, Expiry, KvEdit, STEPS_MAX, Step};
+use crate::kv::command::edit::{
+    CollectionShape, Expiry, KvEdit, LARGE_STEPS_MAX, LargeEdit, STEPS_MAX, Step,
+};
 use crate::kv::{Condition, Error, Kv, OPERATIONS_MAX, Operation, Txn};
 
 /// The maximum size of an edit with more than one key.
 const EDIT_BYTES_MAX: usize = 1 << 20;
+/// The same for a [`LargeEdit`], which leaves space in a command for its mark.
+const LARGE_EDIT_BYTES_MAX: usize = 7 << 20;
+/// An upper bound on what a step's encoding adds to its size.
+const STEP_BYTES: usize = 48;
 /// The maximum size of a stage with more than one element.
 pub(crate) const STAGE_BYTES_MAX: usize = 512 << 10;
 /// What an element counts in addition to its bytes, which bounds the rows per edit.
@@ -68,6 +74,11 @@ impl Writer {
         Self { kv: kv.clone(), mark, steps, bytes: 0, pending: 0, written: 0, staged }
     }
 
+    /// Whether an edit may have thousands of keys. A mirror needs that to keep transactions whole.
+    pub(crate) fn has_large_edits(&self) -> bool {
+        self.mark.is_some() && Feature::ClusterCopies.is_enabled_at(self.kv.client().agreed_level())
+    }
+
     /// Adds the steps of one key. Applies the earlier ones first if the edit is full.
     pub(crate) async fn push(&mut self, steps: Vec<Step>) -> Result<(), Error> {
         self.amend(steps).await?;
@@ -78,9 +89,15 @@ impl Writer {
     /// Like [`push`](Self::push), for a key that is already counted.
     pub(crate) async fn amend(&mut self, steps: Vec<Step>) -> Result<(), Error> {
         let bytes: usize = steps.iter().map(size).sum();
-        let is_plain = self.steps.iter().chain(&steps).all(|it| matches!(it, Step::Operation(_)));
-        let steps_max = if is_plain { OPERATIONS_MAX } else { STEPS_MAX } - MARK_STEPS;
-        if self.steps.len() + steps.len() > steps_max || self.bytes + bytes > EDIT_BYTES_MAX {
+        let (count, total) = (self.steps.len() + steps.len() + MARK_STEPS, self.bytes + bytes);
+        let fits = if self.has_large_edits() {
+            count <= LARGE_STEPS_MAX && total + count * STEP_BYTES <= LARGE_EDIT_BYTES_MAX
+        } else {
+            let is_plain =
+                self.steps.iter().chain(&steps).all(|it| matches!(it, Step::Operation(_)));
+            count <= if is_plain { OPERATIONS_MAX } else { STEPS_MAX } && total <= EDIT_BYTES_MAX
+        };
+        if !fits {
             self.flush().await?;
         }
         self.steps.extend(steps);
@@ -109,7 +126,12 @@ impl Writer {
         let published: Vec<_> = self.steps.iter().filter_map(id).collect();
         edit.then.append(&mut self.steps);
         self.require_level(&edit.then).await?;
-        let settled = Txn::of_edit(&self.kv, edit).await?;
+        let settled = if self.has_large_edits() && edit.then.len() >= OPERATIONS_MAX {
+            let edit = LargeEdit { conditions: edit.conditions, steps: edit.then };
+            zmesh_node::__private::apply_large_edit(&self.kv, edit).await?
+        } else {
+            Txn::of_edit(&self.kv, edit).await?
+        };
         if let Some(unmet) = settled.unmet {
             return Err(Error::Conflict { current: unmet.current });
         }

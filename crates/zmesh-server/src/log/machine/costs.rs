@@ -9,6 +9,7 @@ use zmesh_base::feature::LEVEL_MAX;
 
 use super::LogMachine;
 use super::topic::TopicState;
+use crate::log::changes;
 use crate::log::consumers::table::ConsumerCommand;
 use crate::log::index::points::ENCODED_BYTES;
 use crate::log::table::{DiskReport, LogCommand};
@@ -98,6 +99,9 @@ impl LogMachine {
 
 pub(super) fn disk_use(command: &Bytes) -> DiskUse {
     use LogCommand as C;
+    if command.first() == Some(&changes::STAGED) {
+        return if changes::has_records(command) { DiskUse::Retains } else { DiskUse::Frees };
+    }
     let Ok((command, _)) = LogCommand::parse(command, LEVEL_MAX, |_| true) else {
         return DiskUse::Transient;
     };

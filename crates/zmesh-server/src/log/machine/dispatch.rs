@@ -41,6 +41,7 @@ impl LogMachine {
         );
         let response = parsed.map_err(Refusal::from).and_then(|(command, id)| {
             self.check_id(&command, id)?;
+            self.standby.map_or(Ok(()), |_| self.check_standby(&command))?;
             self.handle_command(index, command, effects)
         });
         let response = response.unwrap_or_else(|refusal| {
@@ -160,6 +161,7 @@ impl LogMachine {
             LogQuery::ListPlacements(it) => it.answer(|it| Ok(self.placements(&it))),
             LogQuery::NextPinnedQueue(it) => it.answer(|it| Ok(self.next_pinned(&it.after))),
             LogQuery::GetTopic(it) => it.answer(|it| Ok(self.existing(&it.topic)?.view())),
+            LogQuery::ListCopies(it) => it.answer(|it| Ok(self.positions_after(&it.after))),
             LogQuery::ListCursors(it) => it.answer(|it| self.list_cursors(&it)),
             LogQuery::ListPermitted(_) => self.list_permitted(bytes),
             LogQuery::ListScheduled(it) => it.answer(|it| self.list_scheduled(&it, past)),

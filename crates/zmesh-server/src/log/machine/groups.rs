@@ -9,6 +9,7 @@ use zmesh_base::feature::Feature;
 
 use super::legacy::apply_timer_changes;
 use super::timers::LogTimer;
+use super::topic::TopicState;
 use super::{CONSUMER_GROUPS_MAX, LogMachine};
 use crate::codec::{Encoding, Row};
 use crate::log::command::refusal::Refusal;
@@ -30,6 +31,12 @@ impl LogMachine {
             Ok(command) => command,
             Err(refusal) => return Ok(encode(Err(refusal))),
         };
+        // Ids must rise across a promotion, because the store remembers processed jobs by them.
+        let has_copies = self.has(Feature::ClusterCopies, effects);
+        let number = if has_copies { effects.number(index) } else { index };
+        if self.is_copied(name) {
+            return self.idle_consumer(number, name, command);
+        }
         if let Some(fetch) = command.fetch()
             && self.is_held(name)
         {
@@ -54,7 +61,7 @@ impl LogMachine {
         }
         let (mut alarms, before) = (Vec::new(), topic.groups.len());
         let context = GroupContext {
-            index,
+            index: number,
             bounds: topic.bounds(),
             now,
             counts_revocations,
@@ -117,16 +124,18 @@ impl LogMachine {
         })
     }
 
-    /// Whether a restore [holds](HOLD) the consumer groups of a topic. The clock stands for feature
-    /// level 4.
+    /// Whether a restore [holds](HOLD) the consumer groups of a topic, or it is that of a standby.
+    /// The clock stands for feature level 4.
     pub(super) fn is_held(&self, name: &Bytes) -> bool {
-        self.has_clock()
-            && self.topics.get(name).is_some_and(|it| it.cursors.contains_key(HOLD.as_bytes()))
+        let is_held = |it: &TopicState| it.cursors.contains_key(HOLD.as_bytes());
+        self.has_clock() && self.topics.get(name).is_some_and(|it| is_held(it))
+            || self.is_copied(name)
     }
 
     /// Restarts all ack and session timeouts on the clock, after its start or a step.
     pub(super) fn restart_group_timeouts(&mut self, effects: &mut Effects) {
-        let timed = self.topics.iter().filter(|(_, topic)| topic.groups.has_timers());
+        let timed =
+            self.topics.iter().filter(|(_, it)| it.groups.has_timers() && it.origin.is_none());
         for name in Vec::from_iter(timed.map(|(name, _)| name.clone())) {
             if let Some(topic) = self.topics.get_mut(&name).map(Arc::make_mut) {
                 topic.groups.alarms().for_each(|alarm| effects.clear_alarm(alarm.id));
@@ -147,7 +156,9 @@ impl LogMachine {
     pub(super) fn update_group_timers(&mut self, name: &Bytes) {
         // Use the stored name: `name` may be a slice that would keep a whole frame alive.
         let (name, due) = match self.topics.get_key_value(name) {
-            Some((stored, topic)) => (stored.clone(), topic.groups.next_timer()),
+            Some((stored, topic)) => {
+                (stored.clone(), topic.groups.next_timer().filter(|_| topic.origin.is_none()))
+            }
             None => (name.clone(), None),
         };
         self.update_key_scans(&name);

@@ -53,6 +53,7 @@ impl Inspector for LogInspector {
             LogQuery::ReadRecords(it) => inspection.require(Consume, &it.read.topic),
             LogQuery::GetDiskReport(_)
             | LogQuery::NextRelocationBelow(_)
+            | LogQuery::ListCopies(_)
             | LogQuery::ListPermitted(_)
             | LogQuery::NextDirty(_)
             | LogQuery::NextIndexPages(_)

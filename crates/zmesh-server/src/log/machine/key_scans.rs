@@ -96,7 +96,8 @@ impl TopicState {
     /// a mirror's source needs none, because it is replaced whenever the source's changes.
     fn key_scans(&self) -> impl Iterator<Item = (u64, impl Iterator<Item = u64>)> {
         let scans = self.groups.scans(self.next);
-        let local = scans.filter(|(name, ..)| !self.copied.groups.contains(*name));
+        let local =
+            scans.filter(|(name, ..)| self.origin.is_none() && !self.copied.groups.contains(*name));
         local.map(|(_, id, from)| (id, from))
     }
 }

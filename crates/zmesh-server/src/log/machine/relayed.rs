@@ -20,6 +20,7 @@ use std::sync::Arc;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use zmesh_base::feature::Feature;
 
+use super::topic::TopicState;
 use super::{LogMachine, TOPICS_MAX};
 use crate::codec::{Malformed, Reader, Writer};
 use crate::log::command::answer::AppendedRange;
@@ -43,7 +44,7 @@ const TRANSACTIONS_MAX: usize = zmesh_base::limit::LOCATED_TRANSACTIONS;
 pub(super) struct RelayState {
     /// By topic, each source with its last sequence number; the most recent source is last.
     marks: BTreeMap<Bytes, Vec<(u64, u128)>>,
-    /// Oldest first.
+    /// Oldest first. A standby does not copy them: they only spare clients a search.
     recent: VecDeque<Arc<Placed>>,
     /// The number of transactions in `recent`.
     transactions: usize,
@@ -77,20 +78,28 @@ impl LogMachine {
     }
 
     pub(super) fn lineage(&self, topic: &Bytes, group: &str) -> Option<Lineage> {
-        let id = self.topics.get(topic)?.groups.id(group)?;
-        let ends = self.relayed.ends.get(&id).cloned().unwrap_or_default();
-        Some(Lineage {
-            id,
-            first_epoch: self.relayed.epoch.saturating_sub(ends.len() as u64),
-            ends,
+        let topic = self.topics.get(topic)?;
+        Some(self.lineage_of(topic, topic.groups.id(group)?))
+    }
+
+    pub(super) fn lineage_of(&self, topic: &TopicState, id: u64) -> Lineage {
+        topic.lineages.get(&id).cloned().unwrap_or_else(|| {
+            let ends = self.relayed.ends.get(&id).cloned().unwrap_or_default();
+            Lineage { id, first_epoch: self.relayed.epoch.saturating_sub(ends.len() as u64), ends }
         })
     }
 
     /// Notes where the records of each consumer group end, and returns the new epoch.
     pub(super) fn begin_epoch(&mut self) -> u64 {
         let mut earlier = std::mem::take(&mut self.relayed.ends);
+        for topic in
+            self.topics.values_mut().filter(|it| !it.lineages.is_empty()).map(Arc::make_mut)
+        {
+            let end = topic.end();
+            topic.lineages.values_mut().for_each(|lineage| lineage.ends.push(end));
+        }
         for topic in self.topics.values() {
-            for id in topic.groups.ids() {
+            for id in topic.groups.ids().filter(|id| !topic.lineages.contains_key(id)) {
                 let mut ends = earlier.remove(&id).unwrap_or_default();
                 ends.push(topic.end());
                 self.relayed.ends.insert(id, ends);
@@ -154,9 +163,7 @@ impl LogMachine {
             self.relayed.mark(&topic, source, last);
             let topic = topic.clone();
             self.relayed.place(Placed { topic, topic_id, source, before, first, offsets });
-            if self.relayed.marks.len() > MARKS_MAX {
-                self.relayed.marks.retain(|name, _| self.topics.contains_key(name));
-            }
+            self.relayed.limit_marks(&self.topics);
         }
         Ok(self.intake(&topic, source))
     }
@@ -190,6 +197,33 @@ impl LogMachine {
 }
 
 impl RelayState {
+    pub(super) fn epoch(&self) -> u64 {
+        self.epoch
+    }
+
+    pub(super) fn marks_of(&self, topic: &Bytes) -> Vec<(u64, u128)> {
+        self.marks.get(topic).cloned().unwrap_or_default()
+    }
+
+    /// Replaces the marks of a topic with those of another cluster.
+    pub(super) fn set_marks<T>(
+        &mut self,
+        topic: &Bytes,
+        marks: Vec<(u64, u128)>,
+        topics: &BTreeMap<Bytes, T>,
+    ) {
+        self.marks.remove(topic);
+        let topic = Bytes::copy_from_slice(topic);
+        marks.into_iter().for_each(|(source, through)| self.mark(&topic, source, through));
+        self.limit_marks(topics);
+    }
+
+    fn limit_marks<T>(&mut self, topics: &BTreeMap<Bytes, T>) {
+        if self.marks.len() > MARKS_MAX {
+            self.marks.retain(|name, _| topics.contains_key(name));
+        }
+    }
+
     fn through(&self, topic: &Bytes, source: u64) -> u128 {
         let mark = self.marks.get(topic).into_iter().flatten().find(|mark| mark.0 == source);
         mark.map_or(0, |mark| mark.1)

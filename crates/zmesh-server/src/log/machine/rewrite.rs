@@ -35,6 +35,8 @@ pub(crate) struct Relocation<'a> {
     parts: usize,
     /// The log index at which [`add_below`](Self::add_below) leaves a topic.
     pub(crate) stripe_end: u64,
+    /// Whether the last point of a copied topic stays, because a standby has staged changes.
+    pub(crate) spares_last_points: bool,
     scan: LogScan<'a>,
     payloads: ScheduledPayloads<'a>,
     /// The command has reached its size or read limit.
@@ -48,6 +50,7 @@ impl<'a> Relocation<'a> {
             out: BytesMut::new(),
             parts: 0,
             stripe_end: u64::MAX,
+            spares_last_points: false,
             scan,
             payloads,
             is_full: false,
@@ -106,7 +109,8 @@ impl<'a> Relocation<'a> {
     ) -> Result<(), Refusal> {
         self.scan.follow();
         let first = topic.points.swept();
-        for position in first..topic.points.len() {
+        let spared = usize::from(self.spares_last_points && topic.origin.is_some());
+        for position in first..topic.points.len().saturating_sub(spared) {
             let point =
                 topic.points.at(position).filter(|it| position == first || it.index < index_end);
             let Some(point) = point else { break };

@@ -48,6 +48,7 @@ impl LogMachine {
     ) -> Result<Bytes, Refusal> {
         let topic = self.topics.get(name).filter(|topic| topic.id == id);
         let (topic, mut carry) = (topic.ok_or(Refusal::TopicUnknown)?, Relocation::new(past));
+        carry.spares_last_points = self.has_staged();
         match until {
             0 if topic.points.swept() == 0 => {}
             0 => carry.add(name, topic)?,

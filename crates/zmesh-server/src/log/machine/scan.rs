@@ -195,6 +195,11 @@ fn visit_moved(
             .filter(|part| part.id == topic.id)
             .map(|part| release::batches(part.batches, point.offset))
             .find(|batches| match_point(batches, point, end)),
+        // An entry has the records of several topics, which only the checksums tell apart.
+        Moved::Staged(changes) => changes.iter_mut().find_map(|batches| {
+            let mut rest = batches.clone();
+            compacted(point, end, &mut rest).inspect(|_| *batches = rest)
+        }),
         Moved::Compacted(_) | Moved::Copied(_) => None,
     };
     let Some(batches) = batches else { return point.offset };

@@ -83,6 +83,7 @@ impl LogMachine {
     pub(super) fn update_schedule_timer(&mut self, name: &Bytes) {
         // Use the stored name: `name` may be a slice that would keep a whole frame alive.
         let (name, due, is_due) = match self.topics.get_key_value(name) {
+            Some((name, topic)) if topic.origin.is_some() => (name, None, false),
             Some((_, topic)) if topic.schedule.next_id == 0 => return,
             Some((name, topic)) => (name, topic.schedule.first_due(), topic.schedule.is_due),
             None => (name, None, false),

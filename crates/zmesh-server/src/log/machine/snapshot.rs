@@ -294,6 +294,12 @@ impl SnapshotInput<'_> {
         Ok(bytes)
     }
 
+    fn rest(&mut self) -> Result<Bytes, InvalidSnapshot> {
+        let mut bytes = Vec::new();
+        self.0.read_to_end(&mut bytes)?;
+        Ok(bytes.into())
+    }
+
     fn name(&mut self) -> Result<Bytes, InvalidSnapshot> {
         let mut name = [0; NAME_BYTES_MAX];
         let name = &mut name[..usize::from(self.u8()?)];

@@ -13,12 +13,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use crate::log::batch::Batch;
+use crate::log::changes::TopicSource;
 use crate::log::command::answer::{Dirty, TopicView};
 use crate::log::compaction::{Compact, CompactionRound, SOURCES_MAX, SourcePoint};
 use crate::log::consumers::{Bounds, Groups};
 use crate::log::control::MARK;
 use crate::log::index::points::{IndexPoint, POINT_BYTES, Points, checksum};
 use crate::log::options::{Compaction, TopicOptions, seconds};
+use crate::log::relayed::Lineage;
 use crate::log::schedule::pending::TopicSchedule;
 use queue::QueueState;
 
@@ -60,6 +62,10 @@ pub(crate) struct TopicState {
     pub(crate) copied: Copied,
     pub(crate) schedule: TopicSchedule,
     pub(crate) queue: QueueState,
+    /// Set while it is a topic of a standby.
+    pub(crate) origin: Option<TopicSource>,
+    /// The lineages of the consumer groups that came from another cluster, by id.
+    pub(crate) lineages: BTreeMap<u64, Lineage>,
 }
 
 /// The cursors and consumer groups of a mirror that follow those of its source.
@@ -100,6 +106,8 @@ impl TopicState {
             copied: Copied::default(),
             schedule: TopicSchedule::default(),
             queue: QueueState::default(),
+            origin: None,
+            lineages: BTreeMap::new(),
         }
     }
 
@@ -206,7 +214,7 @@ impl TopicState {
     pub(crate) fn clear_cursor(&mut self, cursor: &[u8]) {
         self.cursors.remove(cursor);
         self.copied.cursors.remove(cursor);
-        if cursor == MARK {
+        if cursor == MARK && self.origin.is_none() {
             self.copied = Copied::default();
         }
     }
@@ -249,7 +257,7 @@ impl TopicState {
     pub(crate) fn dirty(&self, name: &Bytes, clock: u32) -> Option<Dirty> {
         let Compaction { after, tombstones_for, dirty_percent } = self.options.compaction?;
         let from = self.cleaned.max(self.first);
-        let until = self.older_than(after, clock);
+        let until = self.older_than(after, clock).min(self.compactable_end());
         let is_dirty = |point: &&IndexPoint| (from..until).contains(&point.offset);
         let points = self.points.iter().filter(is_dirty);
         let bytes: u64 = points.map(|point| u64::from(point.bytes)).sum();
@@ -265,8 +273,13 @@ impl TopicState {
         })
     }
 
+    /// The offset below which single records may be removed. A copy goes no further than its source.
+    fn compactable_end(&self) -> u64 {
+        self.origin.map_or(u64::MAX, |origin| self.round_down(origin.cleaned).unwrap_or(0))
+    }
+
     /// The offset below which all points are at least `age` old. The last point is always excluded.
-    fn older_than(&self, age: std::time::Duration, clock: u32) -> u64 {
+    pub(crate) fn older_than(&self, age: std::time::Duration, clock: u32) -> u64 {
         let last = self.points.len().saturating_sub(1);
         let old = match seconds(age) {
             0 => last,
@@ -363,7 +376,9 @@ impl TopicState {
         let next = self.points.at(self.points.swept()).map(|point| point.offset);
         if next.is_none_or(|next| next >= until) {
             (self.round, self.cleaned) = (None, until);
-            self.groups.compacted(until);
+            if self.origin.is_none() {
+                self.groups.compacted(until);
+            }
         }
     }
 

@@ -85,6 +85,17 @@ impl TopicSchedule {
         self.sweep.from = id + 1;
     }
 
+    /// Moves all due times by some milliseconds.
+    pub(crate) fn shift(&mut self, shift: i64) {
+        for (id, pending) in Vec::from_iter(self.after(0).copied().take_while(|_| shift != 0)) {
+            self.remove(id);
+            self.push(
+                id,
+                ScheduleEntry { due: pending.due.saturating_add_signed(shift), ..pending },
+            );
+        }
+    }
+
     pub(crate) fn get(&self, id: u64) -> Option<&ScheduleEntry> {
         self.by_id.get(&id)
     }

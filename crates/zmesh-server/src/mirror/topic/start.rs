@@ -65,7 +65,7 @@ pub(super) async fn start(
             copy
         }
         Some(old) => {
-            let contents = aside::describe(mirror, topic, &old).await?;
+            let contents = aside::describe(&mirror.source, topic, &old).await?;
             tracing::warn!(what = %mirror.what, "replacing the topic would set aside {contents}");
             return Err(former.map_or_else(
                 || MirrorError::InUse(what()),
@@ -257,7 +257,7 @@ async fn replace(
     }
     let name = topic.name();
     check_can_begin(mirror, name, true).await?;
-    let contents = aside::describe(mirror, topic, old).await?;
+    let contents = aside::describe(&mirror.source, topic, old).await?;
     let log = Log::new(&mirror.target).with_timeout(OPERATION_TIMEOUT);
     let siblings = aside::Siblings::of(&log, name).await?;
     let aside = siblings.next_replaced();

@@ -39,6 +39,7 @@ export function mirrors(app) {
           ["Data", (it) => (it.kind === "topic" ? topicLink(it.name) : ["keys ", code(`${it.name}*`)])],
           ["State", (it) => badge(...(STATES[it.state] ?? [it.state]))],
           ["Lag", (it) => (it.state === "no_contact" ? "unknown" : count(it.lag)), "number"],
+          ["Behind", (it) => (it.lag_seconds == null ? "" : duration(it.lag_seconds)), "number"],
           ["Last contact", (it) => `${duration(it.silent_seconds)} ago`, "number"],
         ], "This cluster mirrors nothing.")),
     ];

@@ -1,4 +1,4 @@
-//! The tagged sections of a log snapshot, which hold the state that feature levels 4 and 5 add.
+//! The tagged sections of a log snapshot, which hold the state that feature levels 4 to 6 add.
 //!
 //! ```text
 //! sections  (tag u8 | bytes u64 | body)... | 0        by tag; an empty body is left out
@@ -8,6 +8,8 @@
 //! 5 outbox  see `relayed.rs`                                                         of the machine
 //! 7 index   pages u64 | (position among the points u64 | log index u64)...           of a topic
 //! 8 queue   options | holds u32 | (name | offset u64 | until ms u64)...              of a topic
+//! 9 copy    origin, optional | lineages u32 | lineage...                             of a topic
+//! 10 standby  first staged entry, optional                                           of the machine
 //! ```
 //!
 //! Pure. A section is a row in [`OF_TOPIC`] or [`OF_MACHINE`].
@@ -25,8 +27,10 @@ use crate::log::machine::timers::LogTimer;
 use crate::log::machine::topic::queue::QueueState;
 use crate::log::machine::topic::{Copied, TopicState};
 use crate::log::name::put_name;
+use crate::log::relayed::Lineage;
 use crate::replica::{InvalidSnapshot, Logged};
 
+type CopyEncoding = (Plain, Plain);
 type QueueEncoding = (Plain, List<(Name, Plain)>);
 
 /// A part of the state of a `T`.
@@ -48,6 +52,8 @@ pub(super) const OF_TOPIC: &[Section<TopicState>] = &[
     Section { tag: 7, put: put_pages, read: read_pages },
     // Queues.
     Section { tag: 8, put: put_queue, read: read_queue },
+    // What came from the source of a standby.
+    Section { tag: 9, put: put_copy, read: read_copy },
 ];
 
 /// The sections that follow the last topic, sorted by tag.
@@ -58,6 +64,8 @@ pub(super) const OF_MACHINE: &[Section<LogMachine>] = &[
     Section { tag: 3, put: schedule::put_ids, read: schedule::read_ids },
     // What was relayed from the outbox.
     Section { tag: 5, put: |out, machine| machine.relayed.write(out), read: read_relayed },
+    // Whether the log is a standby.
+    Section { tag: 10, put: put_standby, read: read_standby },
 ];
 
 /// Whether `state` has nothing to store in any section.
@@ -140,6 +148,32 @@ fn read_queue(
     }
     put_queue(&mut canonical, topic);
     require(canonical == section, "invalid queue section")
+}
+
+fn put_copy(out: &mut BytesMut, topic: &TopicState) {
+    if topic.origin.is_some() || !topic.lineages.is_empty() {
+        CopyEncoding::write(&(topic.origin, Vec::from_iter(topic.lineages.values().cloned())), out);
+    }
+}
+
+fn read_copy(input: &mut SnapshotInput<'_>, topic: &mut TopicState) -> Result<(), InvalidSnapshot> {
+    let section = CopyEncoding::decode(input.rest()?);
+    let (origin, lineages): (_, Vec<Lineage>) =
+        section.map_err(|_| InvalidSnapshot::new("invalid copy section"))?;
+    (topic.origin, topic.lineages) = (origin, lineages.into_iter().map(|it| (it.id, it)).collect());
+    Ok(())
+}
+
+fn put_standby(out: &mut BytesMut, machine: &LogMachine) {
+    machine.standby.iter().for_each(|standby| Plain::write(standby, out));
+}
+
+fn read_standby(
+    input: &mut SnapshotInput<'_>,
+    machine: &mut LogMachine,
+) -> Result<(), InvalidSnapshot> {
+    machine.standby = Plain::decode(input.rest()?).ok();
+    require(machine.standby.is_some(), "invalid standby section")
 }
 
 fn put_mirror(out: &mut BytesMut, topic: &TopicState) {

@@ -90,7 +90,8 @@ impl TopicState {
 
     /// The offset below which the records are to be discarded, if there are such records.
     pub(crate) fn consumed(&self, now: u64) -> Option<u64> {
-        let (offset, ..) = self.queue.options.until_consumed.then(|| self.oldest_need(now))??;
+        let discards = self.queue.options.until_consumed && self.origin.is_none();
+        let (offset, ..) = discards.then(|| self.oldest_need(now))??;
         Some(offset.min(self.next)).filter(|offset| *offset > self.first)
     }
 
@@ -109,6 +110,7 @@ impl TopicState {
         }
         let (read, finished) = self.groups.progress()?;
         let until = self.readers(now).map(|(offset, ..)| offset).fold(read, u64::min);
+        let until = until.min(self.compactable_end());
         let until = self.round_down(until.min(self.points.last()?.offset))?;
         let unfinished = self.groups.unfinished_max(self.bounds())?;
         let behind = unfinished.saturating_sub(self.next.saturating_sub(read));

@@ -8,7 +8,7 @@ use super::TopicState;
 impl TopicState {
     /// Drops records beyond the size and count limits, unless those reject appends instead.
     pub(crate) fn trim_to_size(&mut self) {
-        if self.queue.options.rejects_when_full {
+        if self.queue.options.rejects_when_full || self.origin.is_some() {
             return;
         }
         if let Some(bytes) = self.options.bytes {
@@ -33,7 +33,9 @@ impl TopicState {
 
     /// Whether the oldest point exceeds the age limit.
     pub(crate) fn is_due(&self, clock: u32) -> bool {
-        let Some(age) = self.options.age_seconds() else { return false };
+        let Some(age) = self.options.age_seconds().filter(|_| self.origin.is_none()) else {
+            return false;
+        };
         // A point has expired once the next point's first record has.
         let newest = self.points.at(1).map_or(self.stamp, |next| next.stamp);
         self.points.len() > 0 && clock >= newest.saturating_add(age)

@@ -1,0 +1,91 @@
+//! Shell: Clients whose reads are answered as of one cut of the whole cluster.
+//!
+//! A cut stands in for the local replicas, so that a dump reads it with the ordinary queries.
+
+use std::fmt::Debug;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use uuid::Uuid;
+use zmesh_base::feature::Feature;
+use zmesh_protocol::replica::operation::{OperationKind, OperationResponse};
+
+use crate::error::ErrorCode;
+use crate::kv::Kv;
+use crate::log::Log;
+use crate::node::{HandlerError, Node};
+
+use crate::replica::{AckLevel, Applied, LocalFuture, LocalReplica};
+
+/// A cut that some members hold.
+pub trait CutSource: Debug + Send + Sync {
+    /// The id and the index of each Raft group, the store first.
+    fn groups(&self) -> Vec<(Uuid, u64)>;
+
+    /// Answers a query of a Raft group.
+    fn query(&self, group: u16, query: Bytes, timeout: Duration) -> LocalFuture<'_, Bytes>;
+}
+
+#[derive(Debug)]
+struct GroupAtCut {
+    source: Arc<dyn CutSource>,
+    group: u16,
+    cluster: Uuid,
+    index: u64,
+}
+
+/// Returns clients of the store and the log that read a cut, and refuse to write.
+pub fn cut_clients(node: &Node, source: &Arc<dyn CutSource>) -> (Kv, Log) {
+    let mut groups = (0..).zip(source.groups()).map(|(group, (cluster, index))| {
+        Arc::new(GroupAtCut { source: Arc::clone(source), group, cluster, index }) as _
+    });
+    (Kv::unmerged(node, groups.next()), Log::with_local_replicas(node, groups.collect()))
+}
+
+impl LocalReplica for GroupAtCut {
+    fn cluster(&self) -> Option<Uuid> {
+        Some(self.cluster)
+    }
+
+    fn agreed_level(&self) -> u32 {
+        Feature::ClusterCopies.level()
+    }
+
+    fn has_leader(&self) -> bool {
+        true
+    }
+
+    fn announced_applied(&self) -> u64 {
+        self.index
+    }
+
+    fn operate<'a>(
+        &'a self,
+        _: &'a Node,
+        operation: OperationKind,
+        bytes: Bytes,
+        timeout: Duration,
+    ) -> LocalFuture<'a, OperationResponse> {
+        if operation != OperationKind::Query {
+            return read_only();
+        }
+        Box::pin(async move {
+            let response = self.source.query(self.group, bytes, timeout).await?;
+            let (index, level) = (self.index, AckLevel::Quorum);
+            Ok(OperationResponse::Applied(Applied { index, term: 0, level, response }))
+        })
+    }
+
+    fn send<'a>(&'a self, _: &'a Node, _: Bytes) -> LocalFuture<'a, ()> {
+        read_only()
+    }
+
+    fn wait<'a>(&'a self, _: &'a Node, _: Bytes, _: Duration) -> LocalFuture<'a, Applied> {
+        read_only()
+    }
+}
+
+fn read_only<'a, T>() -> LocalFuture<'a, T> {
+    Box::pin(async { Err(HandlerError::new(ErrorCode::Refused, "a cut does not change")) })
+}

@@ -1,0 +1,60 @@
+//! Holds back commands and ticks while a cut of the whole cluster is taken.
+//!
+//! The pause begins when its command is proposed, so no other entry follows that in the log. This
+//! only lets a cut succeed: whether the state has stood still is checked where it is pinned.
+//!
+//! Pure. Invariant: a pause ends at its deadline, whatever happens to the node that asked for it.
+
+use std::time::Duration;
+
+use zmesh_protocol::replica::copy::CopyCommand;
+
+use super::Proposals;
+use crate::consensus::Log;
+use crate::core::Core;
+use crate::core::operation::OpenOperation;
+use crate::machine::Machine;
+
+/// The longest pause.
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+
+impl<T> Proposals<T> {
+    pub(super) fn is_cutting(&self) -> bool {
+        !self.pauses.is_empty()
+    }
+}
+
+impl<M: Machine, T, L: Log> Core<M, T, L> {
+    /// Proposes a command at once if it begins or ends a pause, and otherwise returns it.
+    pub(super) fn propose_pause(
+        &mut self,
+        operation: OpenOperation<T>,
+    ) -> Option<OpenOperation<T>> {
+        let command = CopyCommand::of(&operation.bytes).filter(|_| self.machine.takes_cuts());
+        if let Some(CopyCommand::Pause { cut, within }) = command {
+            let end = self.now + within.min(PAUSE_MAX);
+            self.proposals.pauses.entry(cut).or_insert(end);
+            self.answers.expire_at(end);
+        } else if let Some(CopyCommand::Resume { cut }) = command {
+            self.proposals.pauses.remove(&cut);
+        } else {
+            return Some(operation);
+        }
+        let entry = operation.bytes.clone();
+        self.propose_operations(vec![operation], vec![entry], false);
+        self.release_held();
+        None
+    }
+
+    pub(super) fn expire_pauses(&mut self) {
+        if !self.proposals.is_cutting() {
+            return;
+        }
+        let now = self.now;
+        self.proposals.pauses.retain(|_, end| *end > now);
+        match self.proposals.pauses.values().min() {
+            Some(end) => self.answers.expire_at(*end),
+            None => self.release_held(),
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! Shell: The cuts that a replica has pinned.
+//!
+//! Pins are not replicated: a replica pins only the cuts that its own node is waiting for, and keeps
+//! them for as long as that refers to them.
+
+use std::any::Any;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+use zmesh_protocol::replica::copy::{CopiedKey, StandbyState};
+
+use super::names::NameCache;
+use super::responses::ResponseCache;
+use crate::machine::Copying;
+
+/// The largest response that is copied with its idempotency key. A standby cannot evict those.
+const RESPONSE_BYTES_MAX: usize = 1_024;
+
+/// The state of one Raft group at a cut.
+pub struct PinnedState {
+    /// The index of the last applied entry, and the number that it assigns.
+    pub index: u64,
+    pub number: u64,
+    pub standby: StandbyState,
+    pub(super) machine: Box<dyn Copying>,
+    pub(super) keys: NameCache,
+    pub(super) responses: ResponseCache,
+    pub(super) log_floor: Option<u64>,
+}
+
+/// The cuts of one replica. Clones refer to the same.
+#[derive(Clone, Default)]
+pub struct PinnedCuts(Arc<Mutex<CutTable>>);
+
+#[derive(Default)]
+struct CutTable {
+    /// Each with whether its pause has begun.
+    expected: BTreeMap<u64, (oneshot::Sender<Arc<PinnedState>>, bool)>,
+    pinned: BTreeMap<u64, Weak<PinnedState>>,
+}
+
+impl PinnedState {
+    /// The state machine, if it has this type.
+    pub fn machine<M: Copying>(&self) -> Option<&M> {
+        (&*self.machine as &dyn Any).downcast_ref()
+    }
+
+    /// The number of idempotency keys.
+    pub fn key_count(&self) -> u64 {
+        self.keys.len() as u64
+    }
+
+    /// The idempotency keys of the commands after an index, oldest first.
+    pub fn keys_after(&self, index: u64) -> impl Iterator<Item = CopiedKey> {
+        self.keys.after(index).map(|key| CopiedKey {
+            name: [key.id.session, key.id.serial],
+            owner: key.owner,
+            content: key.began,
+            response: (self.responses.get(key.index, &key.response))
+                .filter(|response| response.len() <= RESPONSE_BYTES_MAX),
+        })
+    }
+}
+
+impl PinnedCuts {
+    /// Has the replica pin a cut that is about to be taken. The channel closes if its state changes
+    /// during the pause.
+    pub fn expect(&self, cut: u64) -> oneshot::Receiver<Arc<PinnedState>> {
+        let (sender, receiver) = oneshot::channel();
+        let CutTable { expected, pinned } = &mut *self.0.lock();
+        expected.retain(|_, (sender, _)| !sender.is_closed());
+        pinned.retain(|_, pin| pin.strong_count() > 0);
+        expected.insert(cut, (sender, false));
+        receiver
+    }
+
+    /// The state at a cut, while it is pinned.
+    pub fn get(&self, cut: u64) -> Option<Arc<PinnedState>> {
+        self.0.lock().pinned.get(&cut)?.upgrade()
+    }
+
+    /// Whether this begins the pause of an expected cut. A repeated command comes too late.
+    pub(super) fn begin(&self, cut: u64) -> bool {
+        let mut table = self.0.lock();
+        table
+            .expected
+            .get_mut(&cut)
+            .is_some_and(|(_, has_begun)| !std::mem::replace(has_begun, true))
+    }
+
+    /// Ends the wait for a cut.
+    pub(super) fn finish(&self, cut: u64, state: Option<PinnedState>) {
+        let (state, mut table) = (state.map(Arc::new), self.0.lock());
+        if let Some(((sender, _), state)) = table.expected.remove(&cut).zip(state) {
+            table.pinned.insert(cut, Arc::downgrade(&state));
+            drop(sender.send(state));
+        }
+    }
+
+    /// The lowest index that a pinned state refers to.
+    pub(super) fn log_floor(&self) -> Option<u64> {
+        self.0.lock().pinned.values().filter_map(|pin| pin.upgrade()?.log_floor).min()
+    }
+}
+
+// Released programs may hold sessions across `catch_unwind`, and pins are only a cache.
+impl std::panic::RefUnwindSafe for PinnedCuts {}
+impl std::panic::UnwindSafe for PinnedCuts {}
+
+impl fmt::Debug for PinnedCuts {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("PinnedCuts").finish_non_exhaustive()
+    }
+}
+
+impl fmt::Debug for PinnedState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("PinnedState").field("index", &self.index).finish_non_exhaustive()
+    }
+}

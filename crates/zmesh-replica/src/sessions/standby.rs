@@ -1,0 +1,240 @@
+//! A Raft group as part of a standby: the runs that write to it, and the changes that they stage.
+//!
+//! Pure and deterministic. Invariants: only the last run changes anything; the changes of a cut are
+//! applied in one command, or not at all.
+
+use bytes::Bytes;
+use zmesh_protocol::codec::{Value, Wire};
+use zmesh_protocol::replica::copy::{
+    CopiedKey, CopyCommand, CopyVerdict, KeyChanges, StandbyPhase, StandbyState,
+};
+
+use super::names::{NameCache, NamedResult};
+use super::responses::KeptResponse;
+use super::{LEAP, Sessions};
+use crate::cow::Queue;
+use crate::machine::{Copying, Effects, Machine};
+use crate::submission::{self, CommandId, NUMBER_MAX};
+
+/// The size of the changes from which their commit is slow.
+const SLOW_BYTES: u64 = 1 << 20;
+
+/// What the runs have left.
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub(super) struct StandbyProgress {
+    pub(super) state: StandbyState,
+    /// The number of the run's next part.
+    pub(super) next_part: u64,
+    pub(super) parts: Queue<StagedPart>,
+    /// The size of those.
+    pub(super) bytes: u64,
+}
+
+/// What the commit needs of one [`CopyCommand::Stage`].
+#[derive(Clone, Debug, Eq, PartialEq, Wire)]
+pub(super) struct StagedPart {
+    index: u64,
+    keys: Option<KeyChanges>,
+    #[wire(with = Value)]
+    residue: Bytes,
+}
+
+impl StandbyProgress {
+    pub(super) fn push(&mut self, part: StagedPart) {
+        self.bytes += part.size() as u64;
+        self.parts.push_back(part);
+    }
+
+    /// Whether a command may apply many changes.
+    pub(super) fn is_slow(&self, command: &CopyCommand) -> bool {
+        match command {
+            CopyCommand::Begin { .. } | CopyCommand::Promote { .. } => true,
+            CopyCommand::Commit { .. } => self.bytes > SLOW_BYTES,
+            CopyCommand::Close { .. }
+            | CopyCommand::Pause { .. }
+            | CopyCommand::Resume { .. }
+            | CopyCommand::Seal {}
+            | CopyCommand::Stage { .. } => false,
+        }
+    }
+}
+
+impl<M: Machine> Sessions<M> {
+    pub(super) fn apply_copy(
+        &mut self,
+        index: u64,
+        command: CopyCommand,
+        effects: &mut Effects,
+    ) -> CopyVerdict {
+        use StandbyPhase::{Following, Independent, Promoted, Sealed};
+        let StandbyState { phase, run: last, process: owner, .. } = self.standby.state;
+        // The snapshot of a standby has the retention.
+        let is_ready = self.retained_bytes.is_some();
+        match command {
+            CopyCommand::Pause { cut, .. } => self.begin_pause(index, cut),
+            CopyCommand::Resume { cut } => self.end_pause(index, cut),
+            CopyCommand::Begin { run, process, .. }
+                if (run, process, phase) == (last, owner, Following) => {}
+            CopyCommand::Begin { run, process, decided, note }
+                if run > last
+                    && run < NUMBER_MAX
+                    && is_ready
+                    && matches!(phase, Following | Independent) =>
+            {
+                let verdict = self.settle(index, decided, effects);
+                if phase == Independent {
+                    self.change_copy(effects, |machine, _| machine.stand_by());
+                    self.standby.state.cut = decided;
+                }
+                let state = &mut self.standby.state;
+                (state.phase, state.run, state.process) = (Following, run, process);
+                self.standby.next_part = 0;
+                // The caller has read the stored note before a commit that may have followed.
+                self.store_notes(Some(&note).filter(|_| phase == Independent), None);
+                return verdict;
+            }
+            CopyCommand::Stage { run, part, cut, keys, changes }
+                if (run, phase) == (last, Following) =>
+            {
+                return self.stage_part(index, [part, cut], keys, &changes, effects);
+            }
+            CopyCommand::Commit { run, cut, note, memo } if (run, phase) == (last, Following) => {
+                let StandbyState { cut: committed, staged, .. } = self.standby.state;
+                if cut >= committed {
+                    self.standby.state.cut = cut;
+                    self.store_notes(Some(&note), Some(&memo));
+                }
+                if staged == cut {
+                    return self.settle(index, cut, effects);
+                }
+            }
+            CopyCommand::Seal {} if phase == Following => {
+                self.settle(index, 0, effects);
+                (self.standby.state.phase, self.standby.state.run) = (Sealed, last + 1);
+            }
+            CopyCommand::Seal {} => {}
+            CopyCommand::Promote { run, decided, above }
+                if run >= last && run < NUMBER_MAX && is_ready =>
+            {
+                let verdict = self.settle(index, decided, effects);
+                self.standby.state.run = run;
+                if phase.is_standby() {
+                    let number = above.max(index + self.lift).saturating_add(LEAP).min(NUMBER_MAX);
+                    self.lift = self.lift.max(number.saturating_sub(index));
+                    self.change_copy(effects, |machine, effects| machine.promote(index, effects));
+                    // Only the store is sealed, and has to remember that steps remain.
+                    self.standby.state.phase = if phase == Sealed { Promoted } else { Independent };
+                }
+                return verdict;
+            }
+            CopyCommand::Close { run } if run == last && !phase.is_standby() => {
+                self.standby.state = StandbyState { run, ..StandbyState::default() };
+            }
+            CopyCommand::Begin { .. }
+            | CopyCommand::Close { .. }
+            | CopyCommand::Commit { .. }
+            | CopyCommand::Promote { .. }
+            | CopyCommand::Stage { .. } => return CopyVerdict::Overtaken,
+        }
+        CopyVerdict::Done
+    }
+
+    fn stage_part(
+        &mut self,
+        index: u64,
+        [part, cut]: [u64; 2],
+        keys: Option<KeyChanges>,
+        changes: &Bytes,
+        effects: &mut Effects,
+    ) -> CopyVerdict {
+        let StandbyProgress { ref state, next_part, bytes, .. } = self.standby;
+        if part < next_part {
+            return CopyVerdict::Done;
+        }
+        if part > next_part || cut <= state.cut || ![0, cut].contains(&state.staged) {
+            return CopyVerdict::Mismatch;
+        }
+        let staged = self.change_copy(effects, |machine, _| {
+            if changes.is_empty() {
+                Ok(Bytes::new())
+            } else {
+                machine.stage_changes(index, changes, bytes)
+            }
+        });
+        let residue = match staged.unwrap_or(Err(CopyVerdict::Mismatch)) {
+            Ok(residue) => residue,
+            Err(verdict) => return verdict,
+        };
+        // The copy does not keep the frame of the command in memory.
+        let part = StagedPart::from_bytes(StagedPart { index, keys, residue }.to_bytes());
+        self.standby.push(part.expect("it was just encoded"));
+        (self.standby.next_part, self.standby.state.staged) = (next_part + 1, cut);
+        CopyVerdict::Done
+    }
+
+    /// Applies what is staged if its cut is at most `decided`, and otherwise discards it.
+    fn settle(&mut self, index: u64, decided: u64, effects: &mut Effects) -> CopyVerdict {
+        let cut @ 1.. = std::mem::take(&mut self.standby.state.staged) else {
+            return CopyVerdict::Done;
+        };
+        let mut parts = std::mem::take(&mut self.standby.parts);
+        if cut > decided {
+            parts = Queue::default();
+        } else {
+            self.standby.state.cut = cut;
+            effects.count_work(self.standby.bytes);
+        }
+        self.standby.bytes = 0;
+        parts.iter().filter_map(|it| it.keys.as_ref()).for_each(|it| self.change_keys(index, it));
+        // Each part is freed as it is applied.
+        let mut residues =
+            std::iter::from_fn(|| parts.pop_front()).map(|it| (it.index, it.residue));
+        match self.change_copy(effects, |it, effects| it.commit_changes(&mut residues, effects)) {
+            Some(true) => CopyVerdict::Done,
+            Some(false) | None => CopyVerdict::Full,
+        }
+    }
+
+    fn change_keys(&mut self, index: u64, changes: &KeyChanges) {
+        if changes.replaces {
+            self.drop_keys(0);
+            self.keys = NameCache::default();
+        }
+        for CopiedKey { name, owner, content, response } in &changes.added {
+            let id = CommandId { session: name[0], serial: name[1] };
+            if submission::is_name(id) && self.keys.find(id, *owner).is_none() {
+                let copy = |it: &Bytes| KeptResponse::Inline(Bytes::copy_from_slice(it));
+                let response = response.as_ref().map_or(KeptResponse::Cached(0), copy);
+                self.keys.push(NamedResult { id, owner: *owner, index, began: *content, response });
+            }
+        }
+        changes.kept.into_iter().for_each(|kept| self.drop_keys(kept));
+    }
+
+    fn drop_keys(&mut self, kept: u64) {
+        while self.keys.len() as u64 > kept
+            && let Some(key) = self.keys.pop()
+        {
+            self.responses.release(key.index, &key.response);
+        }
+    }
+
+    /// Records contact with the run's process, and stores the texts that are not empty.
+    fn store_notes(&mut self, note: Option<&Bytes>, memo: Option<&Bytes>) {
+        let (state, time) = (&mut self.standby.state, self.inner.log_time().unwrap_or_default());
+        state.heard = time.time.saturating_sub(time.ahead);
+        for (stored, text) in [(&mut state.note, note), (&mut state.memo, memo)] {
+            if let Some(text) = text.filter(|text| !text.is_empty()) {
+                *stored = Bytes::copy_from_slice(text);
+            }
+        }
+    }
+
+    fn change_copy<T>(
+        &mut self,
+        effects: &mut Effects,
+        change: impl FnOnce(&mut dyn Copying, &mut Effects) -> T,
+    ) -> Option<T> {
+        self.with_inner(effects, |inner, effects| Some(change(inner.copying_mut()?, effects)))
+    }
+}

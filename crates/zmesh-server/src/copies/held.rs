@@ -1,0 +1,182 @@
+//! Shell: A cut that the members hold for a dump.
+//!
+//! Every connected member holds it, so the dump outlasts the failure of one.
+
+use std::collections::VecDeque;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+use uuid::Uuid;
+use zmesh_node::__private::{CutSource, copy_request, cut_clients};
+
+use super::wire::{CopyRequest, CutInfo, SessionInfo};
+use crate::codec::Wire;
+use crate::error::ErrorCode;
+use crate::id::NodeId;
+use crate::kv::Kv;
+use crate::log::Log;
+use crate::node::{HandlerError, Node};
+
+/// How long a member may take to make a cut, and to answer what needs no other member.
+const TAKE_TIMEOUT: Duration = Duration::from_secs(20);
+const BRIEF_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often a member that lags is asked whether it has reached the cut.
+const ASKS_MAX: u32 = 10;
+const ASK_INTERVAL: Duration = Duration::from_millis(50);
+/// The interval of the requests that keep a session from being idle.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Dropping it releases the cut in the background.
+#[derive(Debug)]
+pub(crate) struct HeldCut {
+    holders: Arc<CutHolders>,
+    stop: oneshot::Sender<()>,
+    renewal: JoinHandle<()>,
+}
+
+#[derive(Debug)]
+struct CutHolders {
+    node: Node,
+    cut: CutInfo,
+    /// Each member with its session. The first is asked, and goes to the back if it fails.
+    sessions: Mutex<VecDeque<(NodeId, u64)>>,
+}
+
+impl HeldCut {
+    /// Has one of the connected members take a cut.
+    pub(crate) async fn take(node: &Node) -> Result<Self, HandlerError> {
+        let members = copy_request::members(node, BRIEF_TIMEOUT).await;
+        let mut error = HandlerError::new(ErrorCode::NoHandler, "no member runs the log");
+        for _ in &members {
+            error = match CutHolders::take(node, &members).await {
+                Ok(holders) => return Ok(Self::renewing(Arc::new(holders))),
+                Err(error) => error,
+            };
+        }
+        Err(error)
+    }
+
+    fn renewing(holders: Arc<CutHolders>) -> Self {
+        let ((stop, mut stopped), own) = (oneshot::channel(), Arc::clone(&holders));
+        let renewal = holders.node.spawn(async move {
+            while tokio::time::timeout(RENEWAL_INTERVAL, &mut stopped).await.is_err() {
+                own.tell_all(|session| CopyRequest::Renew { session }).await;
+            }
+            own.tell_all(|session| CopyRequest::Close { session }).await;
+        });
+        Self { holders, stop, renewal }
+    }
+
+    /// Clients that read the cut.
+    pub(crate) fn clients(&self) -> (Kv, Log) {
+        cut_clients(&self.holders.node, &(Arc::clone(&self.holders) as _))
+    }
+
+    pub(crate) async fn release(self) {
+        drop(self.stop);
+        drop(self.renewal.await);
+    }
+}
+
+impl CutHolders {
+    async fn take(node: &Node, members: &[NodeId]) -> Result<Self, HandlerError> {
+        let name = node.unique_id();
+        let expect = |member| send(node, member, CopyRequest::Expect { name }, BRIEF_TIMEOUT);
+        let answers = join_all(members.iter().map(expect)).await;
+        let mut ready = members.iter().zip(&answers).filter(|it| it.1.is_ok()).map(|it| it.0);
+        let taker = ready.next().unwrap_or(&members[0]);
+        let first = open(node, taker, CopyRequest::Take { name }, TAKE_TIMEOUT).await?;
+        let others = join_all(ready.map(|member| join(node, member, first.cut.id))).await;
+        let sessions =
+            [(taker.clone(), first.session)].into_iter().chain(others.into_iter().flatten());
+        Ok(Self { node: node.clone(), sessions: Mutex::new(sessions.collect()), cut: first.cut })
+    }
+
+    async fn tell_all(&self, request: impl Fn(u64) -> CopyRequest) {
+        let sessions = self.sessions.lock().clone();
+        let tell = |(member, session)| {
+            let request = request(session);
+            async move { send(&self.node, &member, request, BRIEF_TIMEOUT).await }
+        };
+        join_all(sessions.into_iter().map(tell)).await;
+    }
+
+    async fn ask(
+        &self,
+        group: u16,
+        query: Bytes,
+        timeout: Duration,
+    ) -> Result<Bytes, HandlerError> {
+        let (sessions, mut failure) = (self.sessions.lock().clone(), None);
+        let timeout = timeout / u32::try_from(sessions.len()).unwrap_or(u32::MAX);
+        for (member, session) in sessions {
+            let request = CopyRequest::Query { session, group, query: query.clone() };
+            let error = match send(&self.node, &member, request, timeout).await {
+                Ok(response) => return Ok(response),
+                Err(error) => error,
+            };
+            let mut sessions = self.sessions.lock();
+            if sessions[0].1 == session {
+                sessions.rotate_left(1);
+            }
+            // A member that still has the cut may answer the next attempt.
+            failure = failure.filter(|_| error.code == ErrorCode::NotFound).or(Some(error));
+        }
+        Err(failure.expect("the member that took the cut has a session"))
+    }
+}
+
+impl CutSource for CutHolders {
+    fn groups(&self) -> Vec<(Uuid, u64)> {
+        self.cut.groups.iter().map(|group| (Uuid::from_u128(group.cluster), group.index)).collect()
+    }
+
+    fn query(
+        &self,
+        group: u16,
+        query: Bytes,
+        timeout: Duration,
+    ) -> Pin<Box<dyn Future<Output = Result<Bytes, HandlerError>> + Send + '_>> {
+        Box::pin(self.ask(group, query, timeout))
+    }
+}
+
+/// Opens a session with a member that has expected a cut, once it has applied that.
+async fn join(node: &Node, member: &NodeId, cut: u64) -> Option<(NodeId, u64)> {
+    for _ in 0..ASKS_MAX {
+        let request = CopyRequest::Hold { cut: Some(cut), wants_digests: false };
+        match open(node, member, request, BRIEF_TIMEOUT).await {
+            Ok(info) => return Some((member.clone(), info.session)),
+            Err(error) if error.code == ErrorCode::NotFound => {
+                tokio::time::sleep(ASK_INTERVAL).await
+            }
+            Err(_) => break,
+        }
+    }
+    None
+}
+
+async fn open(
+    node: &Node,
+    member: &NodeId,
+    request: CopyRequest,
+    timeout: Duration,
+) -> Result<SessionInfo, HandlerError> {
+    SessionInfo::from_bytes(send(node, member, request, timeout).await?)
+        .map_err(|_| super::reader::malformed())
+}
+
+async fn send(
+    node: &Node,
+    member: &NodeId,
+    request: CopyRequest,
+    timeout: Duration,
+) -> Result<Bytes, HandlerError> {
+    copy_request::send(node, member, request.to_bytes(), timeout).await
+}

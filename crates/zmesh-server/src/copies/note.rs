@@ -1,0 +1,82 @@
+//! What a standby stores about its source with each cut.
+//!
+//! Pure.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use uuid::Uuid;
+
+use super::wire::CutInfo;
+use crate::kv::Revision;
+use crate::log::changes::TopicPosition;
+use crate::log::group_of;
+
+/// The JSON in the note of a standby's store.
+#[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(default)]
+pub(crate) struct StandbyNote {
+    /// The id of each Raft group of the source, the store first, and its index at the last cut.
+    pub(crate) clusters: Vec<Uuid>,
+    pub(crate) indexes: Vec<u64>,
+    /// The stores that the data has passed through before the source.
+    pub(crate) upstream: Vec<Uuid>,
+    /// The member that has taken the last cut, and that cut's id.
+    pub(crate) member: String,
+    pub(crate) cut: u64,
+    /// The source's revision, once the store has had a whole cut.
+    pub(crate) revision: Option<u64>,
+    /// The source has assigned no higher number.
+    pub(crate) number: u64,
+    /// Whether the standby has a state that its source had.
+    pub(crate) is_whole: bool,
+    /// Whether it still has the copy that the mirrors of an earlier release have made.
+    pub(crate) is_legacy: bool,
+    /// Whether the run has yet to commit its first whole cut.
+    pub(crate) is_catching_up: bool,
+    /// Whether the source was seen behind the copy. It may have reused those indexes since.
+    pub(crate) is_rewound: bool,
+    /// Whether the standby's own data and clients were replaced, and whether some keys are kept.
+    pub(crate) replaces: bool,
+    pub(crate) has_aside: bool,
+    /// How long before the commit the source last had this state, in milliseconds.
+    pub(crate) lag_ms: u64,
+    /// The revisions that the last commit has added, and the records of some topics.
+    pub(crate) revisions: u64,
+    pub(crate) records: BTreeMap<String, u64>,
+}
+
+impl StandbyNote {
+    /// Parses a note. An invalid one has nothing.
+    pub(crate) fn of(bytes: &[u8]) -> Self {
+        serde_json::from_slice(bytes).unwrap_or_default()
+    }
+
+    pub(crate) fn to_bytes(&self) -> Bytes {
+        serde_json::to_vec(self).unwrap_or_default().into()
+    }
+
+    /// The source's revision that the keys have.
+    pub(crate) fn position(&self) -> Option<Revision> {
+        Some(Revision { cluster: self.clusters.first().copied(), number: self.revision? })
+    }
+
+    /// The source's bookmark up to which a topic was copied.
+    pub(crate) fn bookmark(&self, topic: &TopicPosition) -> Option<String> {
+        let logs = self.clusters.get(1..).filter(|logs| !logs.is_empty())?;
+        let group =
+            group_of(&String::from_utf8_lossy(&topic.topic), u16::try_from(logs.len()).ok()?);
+        Some(format!("{}@{}.{}", topic.next, topic.origin, logs[usize::from(group)]))
+    }
+
+    /// The stores that the data has passed through.
+    pub(crate) fn sources(&self) -> impl Iterator<Item = Uuid> {
+        self.clusters.first().into_iter().chain(&self.upstream).copied()
+    }
+
+    /// Whether the source has lost some of what was copied.
+    pub(crate) fn is_ahead_of(&self, cut: &CutInfo) -> bool {
+        self.is_rewound || self.indexes.iter().zip(&cut.groups).any(|(had, has)| *had > has.index)
+    }
+}

@@ -1,0 +1,147 @@
+//! Shell: The reading end of a session with a member.
+//!
+//! Many requests for pages are in flight, so the distance to the member does not limit the rate.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::{Buf, Bytes, BytesMut};
+use tokio::task::JoinSet;
+use zmesh_base::time::Time;
+use zmesh_node::__private::copy_request;
+
+use super::wire::{CopyRequest, CutInfo, SessionInfo, SessionPage, StreamPiece};
+use crate::codec::Wire;
+use crate::error::ErrorCode;
+use crate::id::NodeId;
+use crate::node::{HandlerError, Node};
+
+pub(crate) use super::digests::LOG_KEYS;
+
+/// The number of pages in flight: at 200 ms, enough for 40 MB a second.
+const WINDOW: usize = 32;
+/// The timeout of a request, within which a slow link must carry the whole window.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a reader waits for a member to connect, and for one to close a session.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The member of a cluster from which it is read.
+#[derive(Clone, Debug)]
+pub(crate) struct CopyMember {
+    node: Node,
+    pub(crate) id: NodeId,
+}
+
+/// A session with a member.
+#[derive(Debug)]
+pub(crate) struct SessionReader {
+    pub(crate) member: CopyMember,
+    pub(crate) info: SessionInfo,
+    requests: JoinSet<Result<(SessionPage, Time), HandlerError>>,
+    /// The pages that have overtaken an earlier one, and the number of that.
+    early: BTreeMap<u64, Bytes>,
+    next: u64,
+    stream: BytesMut,
+    /// The least that the local monotonic clock was ahead of a page's, in milliseconds.
+    offset: Option<i128>,
+}
+
+impl CopyMember {
+    /// Chooses a member. Successive turns choose different ones.
+    pub(crate) async fn choose(node: &Node, turn: usize) -> Result<Self, HandlerError> {
+        let members = copy_request::members(node, CONNECT_TIMEOUT).await;
+        let id = members.get(turn % members.len().max(1)).cloned();
+        let id =
+            id.ok_or_else(|| HandlerError::new(ErrorCode::NoReplica, "no member is connected"))?;
+        Ok(Self::named(node, id))
+    }
+
+    pub(crate) fn named(node: &Node, id: NodeId) -> Self {
+        Self { node: node.clone(), id }
+    }
+
+    pub(crate) async fn ask<T: Wire>(&self, request: &CopyRequest) -> Result<T, HandlerError> {
+        T::from_bytes(self.send(request).await?).map_err(|_| malformed())
+    }
+
+    pub(crate) async fn send(&self, request: &CopyRequest) -> Result<Bytes, HandlerError> {
+        copy_request::send(&self.node, &self.id, request.to_bytes(), TIMEOUT).await
+    }
+
+    /// Sends a request that opens a session.
+    pub(crate) async fn open(&self, request: &CopyRequest) -> Result<SessionReader, HandlerError> {
+        let (requests, early, next, stream, offset) = Default::default();
+        let (member, info) = (self.clone(), self.ask(request).await?);
+        Ok(SessionReader { member, info, requests, early, next, stream, offset })
+    }
+}
+
+impl SessionReader {
+    /// Waits for the next piece. Dropping the future loses nothing.
+    pub(crate) async fn next(&mut self) -> Result<StreamPiece, HandlerError> {
+        loop {
+            if let Some(piece) = self.try_next()? {
+                return Ok(piece);
+            }
+            while self.requests.len() < WINDOW {
+                let (member, session) = (self.member.clone(), self.info.session);
+                self.requests.spawn(async move {
+                    let page = member.ask(&CopyRequest::NextPage { session }).await?;
+                    Ok((page, member.node.clock().now()))
+                });
+            }
+            let reply = self.requests.join_next().await;
+            self.take(reply.and_then(Result::ok).ok_or_else(malformed)??);
+        }
+    }
+
+    /// The next piece, if it has arrived.
+    pub(crate) fn try_next(&mut self) -> Result<Option<StreamPiece>, HandlerError> {
+        loop {
+            let size = self.stream.first_chunk().map(|size| u32::from_le_bytes(*size) as usize);
+            if let Some(size) = size.filter(|size| self.stream.len() - size_of::<u32>() >= *size) {
+                self.stream.advance(size_of::<u32>());
+                return StreamPiece::from_bytes(self.stream.split_to(size).freeze())
+                    .map(Some)
+                    .map_err(|_| malformed());
+            }
+            let Some(reply) = self.requests.try_join_next() else { return Ok(None) };
+            self.take(reply.map_err(|_| malformed())??);
+        }
+    }
+
+    /// How long ago the cluster last had the state of a cut, without the shortest time in transit.
+    pub(crate) fn age_ms(&self, cut: &CutInfo) -> u64 {
+        let taken = i128::from(cut.taken) + self.offset.unwrap_or(0);
+        u64::try_from(millis(self.member.node.clock().now()) - taken).unwrap_or(0)
+    }
+
+    /// Lets the member drop the session before it is idle.
+    pub(crate) async fn close(self) {
+        let Self { member, info, requests, .. } = self;
+        drop(requests);
+        let request = CopyRequest::Close { session: info.session };
+        let _late = tokio::time::timeout(CLOSE_TIMEOUT, member.send(&request)).await;
+    }
+
+    fn take(&mut self, reply: (SessionPage, Time)) {
+        let (SessionPage { number, now, bytes }, received) = reply;
+        let offset = millis(received) - i128::from(now);
+        // The least may rise, because the clocks drift.
+        self.offset = Some(self.offset.map_or(offset, |least| offset.min(least + 1)));
+        self.early.extend(number.map(|number| (number, bytes)));
+        while let Some(page) = self.early.remove(&self.next) {
+            self.stream.extend_from_slice(&page);
+            self.next += 1;
+        }
+    }
+}
+
+fn millis(time: Time) -> i128 {
+    time.since_start().as_millis().cast_signed()
+}
+
+pub(super) fn malformed() -> HandlerError {
+    HandlerError::new(ErrorCode::InvalidPayload, "the member's reply is malformed")
+}

@@ -1,0 +1,249 @@
+//! Shell: The sessions in which a member serves the readers of its whole cluster.
+//!
+//! Invariant: a cut is dropped once its session has ended, failed or been idle, so a reader that
+//! has gone holds neither memory nor disk space.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
+use tokio::task::{AbortHandle, JoinSet};
+use zmesh_node::__private::copy_request;
+
+use super::changes::ChangeStream;
+use super::cut::{ClusterCut, Cutter, failed};
+use super::digests;
+use super::pages::PageWriter;
+use super::wire::{CopyRequest, SessionInfo, SessionPage};
+use crate::codec::Wire;
+use crate::error::ErrorCode;
+use crate::node::{HandlerError, Node, RegisterError};
+use crate::replica::Replica;
+use crate::service::Service;
+
+/// The most sessions of a member. Each cut can grow to the size of the store.
+const SESSIONS_MAX: usize = 2 * zmesh_base::limit::PINS;
+/// How long a session lasts without a request, in milliseconds, and how often that is checked.
+const IDLE_MS: u64 = 60_000;
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a request waits for a page. A member that stops waits for it.
+const PAGE_WAIT: Duration = Duration::from_secs(1);
+/// How long [`CopyRequest::KeepCuts`] lasts, in milliseconds.
+const KEEP_MS: u64 = 10_000;
+
+/// The service of one member. Dropping it ends its sessions.
+#[derive(Debug)]
+pub(crate) struct CopyService {
+    cutter: Arc<Cutter>,
+    sessions: Mutex<BTreeMap<u64, (Arc<CopySession>, AbortHandle)>>,
+    tasks: Mutex<JoinSet<()>>,
+    expecting: Mutex<JoinSet<()>>,
+    kept: Arc<Mutex<KeptCuts>>,
+}
+
+#[derive(Debug)]
+struct CopySession {
+    cut: u64,
+    /// The pages, and the number of the next.
+    pages: tokio::sync::Mutex<(mpsc::Receiver<Bytes>, u64)>,
+    /// The time of the last request.
+    used: AtomicU64,
+    failure: OnceLock<HandlerError>,
+}
+
+/// The cuts that a comparison may ask for, and until when.
+#[derive(Debug, Default)]
+struct KeptCuts {
+    until: u64,
+    cuts: Vec<ClusterCut>,
+}
+
+impl CopyService {
+    pub(crate) fn start(
+        node: &Node,
+        replicas: &[(Service, Replica)],
+    ) -> Result<Arc<Self>, RegisterError> {
+        let (sessions, tasks, expecting, kept) = Default::default();
+        let service = Arc::new(Self {
+            cutter: Arc::new(Cutter::new(node, replicas)),
+            sessions,
+            tasks,
+            expecting,
+            kept,
+        });
+        let weak = Arc::downgrade(&service);
+        copy_request::serve(node, move |payload| {
+            let service = weak.upgrade();
+            let stopped = || HandlerError::new(ErrorCode::NoReplica, "the replicas have stopped");
+            async move { service.ok_or_else(stopped)?.answer(payload).await }
+        })?;
+        Ok(service)
+    }
+
+    async fn answer(&self, payload: Bytes) -> Result<Bytes, HandlerError> {
+        let request = CopyRequest::from_bytes(payload)
+            .map_err(|_| HandlerError::new(ErrorCode::InvalidPayload, "unknown request"))?;
+        let cutter = Arc::clone(&self.cutter);
+        match request {
+            CopyRequest::Describe {} => Ok(cutter.take(Duration::ZERO).await?.info.to_bytes()),
+            CopyRequest::Follow { revision, above, topics } => {
+                cutter.store().number_above(above).await.map_err(failed)?;
+                let (cut, kept) = (cutter.take(Duration::ZERO).await?, Arc::clone(&self.kept));
+                self.open(cut, |cut, out| async move {
+                    let keep = |cut: &ClusterCut| kept.lock().add(cut);
+                    let Err(error) =
+                        ChangeStream::new(&cutter, out).run(cut, revision, topics, keep).await;
+                    error
+                })
+            }
+            CopyRequest::Hold { cut, wants_digests } => {
+                let cut = match cut {
+                    Some(id) => cutter.find(id).ok_or_else(|| gone("cut"))?,
+                    None => cutter.take(Duration::ZERO).await?,
+                };
+                *self.kept.lock() = KeptCuts::default();
+                self.open(cut, |cut, mut out| async move {
+                    if wants_digests
+                        && let Err(error) = digests::send(&cutter, &cut, &mut out).await
+                    {
+                        return error;
+                    }
+                    hold(cut, out).await
+                })
+            }
+            CopyRequest::Expect { name } => {
+                let mut expecting = self.expecting.lock();
+                while expecting.try_join_next().is_some() {}
+                expecting.spawn(cutter.expect(name));
+                Ok(Bytes::new())
+            }
+            CopyRequest::Take { name } => {
+                self.open(cutter.take_named(name, Duration::ZERO).await?, hold)
+            }
+            CopyRequest::KeepCuts {} => {
+                self.kept.lock().until = cutter.now() + KEEP_MS;
+                Ok(Bytes::new())
+            }
+            CopyRequest::NextPage { session } => self.next_page(&*self.session(session)?).await,
+            CopyRequest::Query { session, group, query } => {
+                cutter.query(self.session(session)?.cut, group.into(), query).await
+            }
+            CopyRequest::Renew { session } => self.session(session).map(|_| Bytes::new()),
+            CopyRequest::Close { session } => {
+                self.sessions
+                    .lock()
+                    .remove(&session)
+                    .into_iter()
+                    .for_each(|(_, task)| task.abort());
+                Ok(Bytes::new())
+            }
+        }
+    }
+
+    /// Begins a session, whose pages `write` produces until it fails.
+    fn open<F>(
+        &self,
+        cut: ClusterCut,
+        write: impl FnOnce(ClusterCut, PageWriter) -> F,
+    ) -> Result<Bytes, HandlerError>
+    where
+        F: Future<Output = HandlerError> + Send + 'static,
+    {
+        let (mut sessions, mut tasks, now) =
+            (self.sessions.lock(), self.tasks.lock(), self.cutter.now());
+        while tasks.try_join_next().is_some() {}
+        sessions.retain(|_, (it, task)| !(task.is_finished() && it.is_idle(now)));
+        if tasks.len() >= SESSIONS_MAX {
+            let message = format!("{SESSIONS_MAX} mirrors and dumps are reading from this member");
+            return Err(HandlerError::new(ErrorCode::Busy, message));
+        }
+        let info = SessionInfo { session: self.cutter.node.unique_id(), cut: cut.info.clone() };
+        let (out, pages) = PageWriter::channel();
+        let (pages, used, failure) = ((pages, 0).into(), now.into(), OnceLock::new());
+        let session = Arc::new(CopySession { cut: cut.info.id, pages, used, failure });
+        let (writing, cutter, own) =
+            (write(cut, out), Arc::clone(&self.cutter), Arc::clone(&session));
+        let task = tasks.spawn(async move {
+            let mut writing = std::pin::pin!(writing);
+            let error = tokio::select! {
+                biased;
+                error = own.watch(&cutter) => error,
+                error = &mut writing => error,
+            };
+            drop(own.failure.set(error));
+        });
+        sessions.insert(info.session, (session, task));
+        Ok(info.to_bytes())
+    }
+
+    fn session(&self, id: u64) -> Result<Arc<CopySession>, HandlerError> {
+        let session = self
+            .sessions
+            .lock()
+            .get(&id)
+            .map(|it| Arc::clone(&it.0))
+            .ok_or_else(|| gone("session"))?;
+        session.used.store(self.cutter.now(), Ordering::Relaxed);
+        session.failure.get().cloned().map_or_else(|| Ok(Arc::clone(&session)), Err)
+    }
+
+    async fn next_page(&self, session: &CopySession) -> Result<Bytes, HandlerError> {
+        let next = async {
+            let (pages, number) = &mut *session.pages.lock().await;
+            let bytes = pages.recv().await?;
+            Some((Some(std::mem::replace(number, *number + 1)), bytes))
+        };
+        let page = tokio::time::timeout(PAGE_WAIT, next)
+            .await
+            .unwrap_or_else(|_| Some(Default::default()));
+        let (number, bytes) =
+            page.ok_or_else(|| session.failure.get().cloned().unwrap_or_else(|| gone("session")))?;
+        Ok(SessionPage { number, now: self.cutter.now(), bytes }.to_bytes())
+    }
+}
+
+impl CopySession {
+    fn is_idle(&self, now: u64) -> bool {
+        now > self.used.load(Ordering::Relaxed) + IDLE_MS
+    }
+
+    /// Returns why the session must end.
+    async fn watch(&self, cutter: &Cutter) -> HandlerError {
+        let mut has_had_space = false;
+        loop {
+            if self.is_idle(cutter.now()) {
+                return gone("session");
+            }
+            // A cluster that was full before the session must still be able to be copied.
+            let has_space = !cutter.lacks_space().await;
+            if has_had_space && !has_space {
+                return HandlerError::new(ErrorCode::NoSpace, "the member's disk has become full");
+            }
+            has_had_space = has_space;
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+    }
+}
+
+impl KeptCuts {
+    fn add(&mut self, cut: &ClusterCut) {
+        if cut.info.taken < self.until {
+            self.cuts.push(cut.clone());
+        } else {
+            self.cuts.clear();
+        }
+    }
+}
+
+/// Keeps a cut until its session ends.
+async fn hold(_cut: ClusterCut, _out: PageWriter) -> HandlerError {
+    std::future::pending().await
+}
+
+fn gone(what: &str) -> HandlerError {
+    HandlerError::new(ErrorCode::NotFound, format!("the member no longer has this {what}"))
+}

@@ -1,0 +1,118 @@
+//! Shell: Promotes a standby.
+//!
+//! The store is sealed first, which decides the cut, and is writable last, so its outbox finds the
+//! topics writable. Every step can be repeated, and the store is closed only after the last.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use zmesh_protocol::replica::copy::{CopyCommand, CopyVerdict, StandbyPhase, StandbyState};
+
+use super::all_keys;
+use super::standby_groups::{StandbyGroups, state_of};
+use crate::copies::note::StandbyNote;
+use crate::kv::{Kv, OPERATIONS_MAX, Operation, Txn};
+use crate::mirror::checkpoint::{self, Promoted};
+use crate::mirror::notes::ClusterNotes;
+use crate::mirror::replaced::Replacement;
+use crate::mirror::{MirrorError, OPERATION_TIMEOUT, What};
+use crate::node::Node;
+
+/// What a call has promoted.
+#[derive(Debug, Default)]
+pub(super) struct PromotedStandby {
+    pub(super) parts: BTreeSet<What>,
+    /// Whether it had the source's access policy.
+    pub(super) has_policy: bool,
+}
+
+/// Promotes the cluster if it is a standby, and records that for each of its parts.
+pub(super) async fn promote(target: &Node, is_undo: bool) -> Result<PromotedStandby, MirrorError> {
+    let store = Kv::new(target).with_timeout(OPERATION_TIMEOUT);
+    if state_of(&store).await?.phase == StandbyPhase::Independent {
+        return Ok(PromotedStandby::default());
+    }
+    let groups = StandbyGroups::of(target).await?;
+    let (state, verdicts) = seal(&groups).await?;
+    let (note, topics) = (StandbyNote::of(&state.note), groups.positions().await?);
+    release(&groups, &state).await?;
+    let is_partial = !note.is_whole || verdicts.contains(&CopyVerdict::Full);
+    let record = |position, end| Promoted {
+        position,
+        end,
+        told: state.heard,
+        is_partial,
+        is_undo,
+        is_of_standby: true,
+        ..Promoted::default()
+    };
+    let keys = record(note.position().map(|it| it.to_string()), note.revision.unwrap_or(0));
+    let topics = topics.iter().map(|it| {
+        (
+            What::Topic(String::from_utf8_lossy(&it.topic).into_owned()),
+            record(note.bookmark(it), it.next),
+        )
+    });
+    // The mirrors of an earlier release are promoted in their own way.
+    let records =
+        Vec::from_iter([(all_keys(), keys)].into_iter().chain(topics).filter(|_| !note.is_legacy));
+    for records in records.chunks(OPERATIONS_MAX) {
+        let writes = records
+            .iter()
+            .map(|(what, it)| Operation::set(checkpoint::promoted_key(what), it.to_bytes()));
+        writes.fold(store.txn(), Txn::then).await?;
+    }
+    if !note.is_legacy {
+        finish_keys(&store).await?;
+    }
+    groups.submit(0, &CopyCommand::Close { run: state.run }).await?;
+    let parts = records.into_iter().map(|(what, _)| what).collect();
+    Ok(PromotedStandby { parts, has_policy: !state.memo.is_empty() })
+}
+
+/// Makes a cluster what it was before it became a standby, which has committed nothing yet.
+pub(super) async fn abandon(groups: &StandbyGroups) -> Result<(), MirrorError> {
+    let (state, _) = seal(groups).await?;
+    release(groups, &state).await?;
+    Ok(groups.submit(0, &CopyCommand::Close { run: state.run }).await.map(drop)?)
+}
+
+/// Ends the last run, and takes the log to the store's cut. Returns the state of the store.
+async fn seal(groups: &StandbyGroups) -> Result<(StandbyState, Vec<CopyVerdict>), MirrorError> {
+    groups.submit(0, &CopyCommand::Seal {}).await?;
+    let (states, mut verdicts) = (groups.states().await?, Vec::new());
+    for (group, state) in
+        states.iter().enumerate().filter(|(_, it)| (1..=states[0].cut).contains(&it.staged))
+    {
+        let (run, cut, note, memo) = (state.run, state.staged, Bytes::new(), Bytes::new());
+        verdicts.push(groups.submit(group, &CopyCommand::Commit { run, cut, note, memo }).await?);
+    }
+    Ok((states[0].clone(), verdicts))
+}
+
+/// Makes all Raft groups writable.
+async fn release(groups: &StandbyGroups, store: &StandbyState) -> Result<(), MirrorError> {
+    let above = StandbyNote::of(&store.note).number;
+    let command = CopyCommand::Promote { run: store.run, decided: store.cut, above };
+    if groups.submit_to_logs(&command).await?.contains(&CopyVerdict::Overtaken)
+        || groups.submit(0, &command).await? == CopyVerdict::Overtaken
+    {
+        return Err(MirrorError::Overtaken);
+    }
+    Ok(())
+}
+
+/// Starts the time for which the replaced keys are kept, and drops the verdict of a promotion that
+/// the source has had.
+async fn finish_keys(store: &Kv) -> Result<(), MirrorError> {
+    if let Some(replacement) = Replacement::load(store, "").await?
+        && let Some(closed) = replacement.close(store).await?
+    {
+        closed.retire(store).await?;
+    }
+    let notes = store.get(checkpoint::CLUSTER).await?;
+    if notes.is_some_and(|it| ClusterNotes::of(&it.value).policy.is_none()) {
+        store.clear(checkpoint::CLUSTER).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,28 @@
+//! A standby of a whole cluster, which follows the cuts of its source.
+//!
+//! A run [starts](start) by checking both clusters, and then [follows](follower) the changes and the
+//! [policy](policy). [`compare`] checks it, and a
+//! [promotion](super::standby_promotion) ends it. `docs/internals/copies.md` has the design.
+
+// Shell: this module does I/O.
+
+pub(super) mod compare;
+mod follower;
+mod policy;
+pub(super) mod start;
+
+use super::MirrorError;
+use crate::error::ErrorCode;
+use crate::kv;
+use crate::node::HandlerError;
+use crate::replica::ClientError;
+
+/// The error for a failed request to a member. The mirror retries all but a denial.
+fn of_member(HandlerError { code, message }: HandlerError) -> MirrorError {
+    let error = if code == ErrorCode::Refused {
+        ClientError::Refused { code, message }
+    } else {
+        ClientError::Unknown { code, message, command: None }
+    };
+    kv::Error::from(error).into()
+}

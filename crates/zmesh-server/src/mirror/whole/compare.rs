@@ -1,0 +1,116 @@
+//! Shell: Compares a standby with its running source.
+//!
+//! The standby is compared with the very cut that it has, so neither cluster has to be idle.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::of_member;
+use crate::copies::note::StandbyNote;
+use crate::copies::reader::{CopyMember, LOG_KEYS, SessionReader};
+use crate::copies::wire::{CopyRequest, StreamPiece};
+use crate::error::ErrorCode;
+use crate::kv::Kv;
+use crate::mirror::standby_groups::state_of;
+use crate::mirror::status::{SILENT_MAX, time_of};
+use crate::mirror::{MirrorError, OPERATION_TIMEOUT};
+use crate::node::{HandlerError, Node};
+
+/// How often the standby's cut is looked for in the source, and the time between two attempts.
+const ATTEMPTS: usize = 20;
+const ATTEMPT_DELAY: Duration = Duration::from_millis(400);
+
+/// The outcome of [`compare`].
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct ClusterComparison {
+    /// The number of parts that were compared.
+    pub parts: usize,
+    /// The parts that differ or that only one cluster has, such as `keys` or `topic orders: cursors`.
+    pub differing: Vec<String>,
+    /// Whether the source was read as of the standby's state. That needs a running mirror. Otherwise
+    /// its present state was read, so its later writes count as differences.
+    pub is_same_moment: bool,
+}
+
+/// Compares all data of two clusters, usually a standby and its source. Both keep running. Each reads
+/// all its records for that.
+///
+/// # Errors
+///
+/// Returns a [`MirrorError`] if a cluster cannot be read. The call has no effect.
+///
+/// # Cancel safety
+///
+/// Dropping the future has no effect.
+pub async fn compare(source: &Node, target: &Node) -> Result<ClusterComparison, MirrorError> {
+    let store = Kv::new(target).with_timeout(OPERATION_TIMEOUT);
+    let source_id =
+        Kv::new(source).with_timeout(OPERATION_TIMEOUT).pinned().await?.client().cluster();
+    if source_id == store.pinned().await?.client().cluster() {
+        return Err(MirrorError::SameCluster(crate::mirror::all_keys()));
+    }
+    let (standby, mut aligned) = (CopyMember::choose(target, 0).await.map_err(of_member)?, None);
+    for _ in 0..ATTEMPTS {
+        let state = state_of(&store).await?;
+        let note = StandbyNote::of(&state.note);
+        let is_running = state.phase.is_standby()
+            && note.clusters.first().copied() == source_id
+            && Duration::from_millis(time_of(&store).await?.abs_diff(state.heard)) < SILENT_MAX;
+        let Some(member) = note.member.parse().ok().filter(|_| is_running) else { break };
+        aligned = align(&CopyMember::named(source, member), &standby).await.map_err(of_member)?;
+        if aligned.is_some() {
+            break;
+        }
+        tokio::time::sleep(ATTEMPT_DELAY).await;
+    }
+    let is_same_moment = aligned.is_some();
+    let present = async {
+        let source = CopyMember::choose(source, 0).await?;
+        Ok([source.open(&hold(None)).await?, standby.open(&hold(None)).await?])
+    };
+    let [one, other] = match aligned {
+        Some(readers) => readers,
+        None => present.await.map_err(of_member)?,
+    };
+    let has_same_groups = one.info.cut.groups.len() == other.info.cut.groups.len();
+    let (one, other) = tokio::join!(read(one), read(other));
+    let (one, other) = (one.map_err(of_member)?, other.map_err(of_member)?);
+    let parts = one.keys().chain(other.keys()).filter(|part| has_same_groups || *part != LOG_KEYS);
+    let parts = BTreeSet::from_iter(parts);
+    let differing = parts.iter().filter(|part| one.get(**part) != other.get(**part));
+    Ok(ClusterComparison {
+        parts: parts.len(),
+        differing: differing.map(|it| (*it).clone()).collect(),
+        is_same_moment,
+    })
+}
+
+/// Holds the standby's present state, and its cut in the source, unless that has already dropped it.
+async fn align(
+    source: &CopyMember,
+    standby: &CopyMember,
+) -> Result<Option<[SessionReader; 2]>, HandlerError> {
+    source.send(&CopyRequest::KeepCuts {}).await?;
+    let copy = standby.open(&hold(None)).await?;
+    match source.open(&hold(Some(StandbyNote::of(&copy.info.cut.note).cut))).await {
+        Ok(original) => Ok(Some([original, copy])),
+        Err(error) => {
+            copy.close().await;
+            if error.code == ErrorCode::NotFound { Ok(None) } else { Err(error) }
+        }
+    }
+}
+
+const fn hold(cut: Option<u64>) -> CopyRequest {
+    CopyRequest::Hold { cut, wants_digests: true }
+}
+
+async fn read(mut reader: SessionReader) -> Result<BTreeMap<String, u128>, HandlerError> {
+    let mut digests = BTreeMap::new();
+    while let StreamPiece::Digest { part, digest } = reader.next().await? {
+        digests.insert(part, digest);
+    }
+    reader.close().await;
+    Ok(digests)
+}

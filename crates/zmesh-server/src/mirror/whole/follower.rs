@@ -1,0 +1,374 @@
+//! Shell: Stages the changes of a source's cuts in a standby, and commits them.
+//!
+//! The store's commit decides: once it has a cut, every Raft group of the log gets that cut too, from
+//! this run, the next one or the promotion.
+//!
+//! Invariant: a standby that has had a whole cut commits only whole cuts.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use futures_util::future::try_join_all;
+use zmesh_base::time::{Clock, Time};
+use zmesh_protocol::replica::copy::{CopyCommand, CopyVerdict, KeyChanges, StandbyState};
+
+use super::start::{WholeMirror, other_source};
+use super::{of_member, policy};
+use crate::codec::Wire;
+use crate::copies::note::StandbyNote;
+use crate::copies::reader::SessionReader;
+use crate::copies::wire::{CutInfo, StreamPiece};
+use crate::log::changes::STAGED;
+use crate::mirror::all_keys;
+use crate::mirror::standby_groups::StandbyGroups;
+use crate::mirror::{MirrorError, REPORT_INTERVAL};
+use crate::node::Node;
+
+/// The size at which an entry takes no further change. A read of the log loads whole entries.
+const ENTRY_BYTES: usize = 256 << 10;
+/// The size from which the changes are staged without waiting for the end of their cut.
+const UNSTAGED_BYTES_MAX: usize = 2 << 20;
+/// How long a run that is behind adds further cuts to its commit.
+const COMMIT_DELAY_MAX: Duration = Duration::from_millis(500);
+/// The most topics whose lag a note has.
+const NOTED_TOPICS_MAX: usize = 256;
+
+/// One run.
+pub(super) struct StandbyRun {
+    pub(super) groups: StandbyGroups,
+    pub(super) note: StandbyNote,
+    clock: Clock,
+    run: u64,
+    /// The last committed cut of the store, and the number of the next.
+    committed: u64,
+    cut: u64,
+    /// When the note was committed.
+    noted: Time,
+    memo: Bytes,
+    queues: Vec<GroupQueue>,
+    /// The records of each topic since the last commit.
+    records: BTreeMap<String, u64>,
+}
+
+/// The changes for one Raft group.
+#[derive(Default)]
+struct GroupQueue {
+    parts: Vec<QueuedPart>,
+    bytes: usize,
+    next_part: u64,
+    is_staged: bool,
+    /// The number of idempotency keys that it was last told to keep, unless it has got more since.
+    kept: Option<u64>,
+}
+
+#[derive(Default)]
+struct QueuedPart {
+    keys: Option<KeyChanges>,
+    changes: BytesMut,
+    has_new_topic: bool,
+}
+
+impl StandbyRun {
+    pub(super) fn new(
+        node: &Node,
+        groups: StandbyGroups,
+        states: &[StandbyState],
+        note: StandbyNote,
+    ) -> Self {
+        let mut queues = Vec::from_iter(states.iter().map(|_| GroupQueue::default()));
+        for queue in &mut queues {
+            // A session begins with all keys.
+            queue.push_keys(KeyChanges { replaces: true, ..KeyChanges::default() });
+        }
+        Self {
+            groups,
+            note: StandbyNote { is_catching_up: true, ..note },
+            clock: node.clock(),
+            run: states[0].run,
+            committed: states[0].cut,
+            cut: states.iter().map(|state| state.cut).max().unwrap_or(0) + 1,
+            noted: node.clock().now(),
+            memo: states[0].memo.clone(),
+            queues,
+            records: BTreeMap::new(),
+        }
+    }
+
+    /// Fails if the source has lost what was copied. The standby may then be all that is left of it.
+    pub(super) async fn check_source(&mut self, source: &CutInfo) -> Result<(), MirrorError> {
+        if source.clusters() != self.note.clusters {
+            return Err(other_source("it is another cluster, or has lost its log"));
+        }
+        if !self.note.is_ahead_of(source) {
+            return Ok(());
+        }
+        self.note.is_rewound = true;
+        self.report().await?;
+        Err(other_source(
+            "the source has lost changes, as if it was restored from an older disk image",
+        ))
+    }
+
+    /// Copies until an error occurs.
+    pub(super) async fn run(
+        &mut self,
+        mirror: &WholeMirror<'_>,
+        reader: &mut SessionReader,
+    ) -> Result<Infallible, MirrorError> {
+        self.check_source(&reader.info.cut).await?;
+        self.report().await?;
+        // A whole cut that waits for the later ones which have arrived too.
+        let mut ended = None;
+        loop {
+            let is_late = self.clock.now() > self.noted + COMMIT_DELAY_MAX;
+            let arrived = if is_late && ended.is_some() {
+                None
+            } else {
+                reader.try_next().map_err(of_member)?
+            };
+            let piece = match (arrived, ended.take()) {
+                (Some(piece), _) => piece,
+                (None, Some(cut)) => {
+                    self.commit_whole(&cut, reader).await?;
+                    continue;
+                }
+                (None, None) => {
+                    // Only a long cut has to show that this process is alive.
+                    let is_staging =
+                        self.note.is_catching_up || self.queues.iter().any(|it| it.is_staged);
+                    match tokio::time::timeout(REPORT_INTERVAL, reader.next()).await {
+                        Ok(piece) => piece.map_err(of_member)?,
+                        Err(_) if is_staging => StreamPiece::Break {},
+                        Err(_) => continue,
+                    }
+                }
+            };
+            if let StreamPiece::End { cut } = piece {
+                self.check_source(&cut).await?;
+                self.keep_keys(&cut);
+                ended = Some(cut);
+            } else {
+                self.take(piece, mirror).await?;
+            }
+        }
+    }
+
+    async fn take(
+        &mut self,
+        piece: StreamPiece,
+        mirror: &WholeMirror<'_>,
+    ) -> Result<(), MirrorError> {
+        match piece {
+            StreamPiece::Policy { json } => {
+                self.memo = policy::adopt(mirror, &json, &self.memo, self.note.replaces).await?;
+                self.commit_store(self.committed, self.memo.clone()).await?;
+            }
+            StreamPiece::Store { changes } => self.queues[0].push(None, &changes, false),
+            StreamPiece::Topic { name, is_new, records, change } => {
+                let group =
+                    self.groups.place_of(&name).ok_or_else(|| too_small("it has no log"))?;
+                self.queues[group].push(Some(STAGED), &change, is_new);
+                if self.records.len() < NOTED_TOPICS_MAX || self.records.contains_key(&name) {
+                    let noted = self.records.entry(name).or_default();
+                    *noted = (*noted + records).max(1);
+                }
+            }
+            StreamPiece::Keys { group, added } => {
+                let places = Vec::from_iter(
+                    (0..self.queues.len()).filter(|it| self.has_keys_of(*it, group.into())),
+                );
+                for place in places {
+                    self.queues[place]
+                        .push_keys(KeyChanges { added: added.clone(), ..KeyChanges::default() });
+                }
+            }
+            // The first copy may not fit the standby twice, and there is nothing to keep.
+            StreamPiece::Break {} if !(self.note.is_whole || self.note.is_legacy) => {
+                self.age_note();
+                self.note.revision = None;
+                self.commit().await?;
+            }
+            StreamPiece::Break {} | StreamPiece::Digest { .. } | StreamPiece::End { .. } => {}
+        }
+        if self.queues.iter().map(|it| it.bytes).sum::<usize>() > UNSTAGED_BYTES_MAX {
+            self.stage().await?;
+        }
+        if self.clock.now() >= self.noted + REPORT_INTERVAL {
+            self.report().await?;
+        }
+        Ok(())
+    }
+
+    /// Whether a Raft group takes the idempotency keys of one of the source. A key does not name its
+    /// topic, so with another number of Raft groups, each takes those of all.
+    fn has_keys_of(&self, own: usize, source: usize) -> bool {
+        own == source || (own > 0 && source > 0 && self.queues.len() != self.note.clusters.len())
+    }
+
+    /// Drops the idempotency keys that the source has dropped.
+    fn keep_keys(&mut self, cut: &CutInfo) {
+        for own in 0..self.queues.len() {
+            let groups =
+                cut.groups.iter().enumerate().filter(|(source, _)| self.has_keys_of(own, *source));
+            let kept = Some(groups.map(|(_, group)| group.keys).sum());
+            if self.queues[own].kept != kept {
+                self.queues[own].push_keys(KeyChanges { kept, ..KeyChanges::default() });
+            }
+        }
+    }
+
+    async fn commit_whole(
+        &mut self,
+        cut: &CutInfo,
+        reader: &SessionReader,
+    ) -> Result<(), MirrorError> {
+        self.stage().await?;
+        let upstream = Some(StandbyNote::of(&cut.note)).filter(|_| !cut.note.is_empty());
+        if upstream
+            .iter()
+            .flat_map(StandbyNote::sources)
+            .any(|it| Some(it) == self.groups.client(0).cluster())
+        {
+            return Err(MirrorError::Reversed(all_keys()));
+        }
+        if self.note.is_catching_up {
+            tracing::info!(revision = cut.revision, "the standby has caught up");
+        }
+        self.note = StandbyNote {
+            indexes: cut.groups.iter().map(|group| group.index).collect(),
+            member: reader.member.id.to_string(),
+            cut: cut.id,
+            revision: Some(cut.revision),
+            number: cut.number,
+            is_whole: upstream.as_ref().is_none_or(|it| it.is_whole || it.is_legacy),
+            is_legacy: false,
+            is_catching_up: false,
+            lag_ms: reader.age_ms(cut) + cut.note_age + upstream.map_or(0, |it| it.lag_ms),
+            revisions: cut.revision.saturating_sub(self.note.revision.unwrap_or(cut.revision)),
+            records: std::mem::take(&mut self.records),
+            ..std::mem::take(&mut self.note)
+        };
+        self.commit().await
+    }
+
+    /// Commits what has been received, with the note.
+    async fn commit(&mut self) -> Result<(), MirrorError> {
+        self.stage().await?;
+        let (run, cut) = (self.run, self.cut);
+        self.commit_store(cut, Bytes::new()).await?;
+        (self.committed, self.cut) = (cut, cut + 1);
+        let staged = self.queues.iter_mut().map(|queue| std::mem::take(&mut queue.is_staged));
+        let staged = Vec::from_iter(
+            staged.enumerate().filter(|(group, is_staged)| *is_staged && *group > 0),
+        );
+        let command = CopyCommand::Commit { run, cut, note: Bytes::new(), memo: Bytes::new() };
+        let verdicts =
+            try_join_all(staged.iter().map(|(group, _)| self.groups.submit(*group, &command)))
+                .await?;
+        if verdicts.contains(&CopyVerdict::Full) {
+            self.note.is_whole = false;
+            self.report().await?;
+        }
+        verdicts.into_iter().try_for_each(accepted)
+    }
+
+    /// Stores the note without a new cut, which shows that this process is alive.
+    async fn report(&mut self) -> Result<(), MirrorError> {
+        self.age_note();
+        self.commit_store(self.committed, Bytes::new()).await
+    }
+
+    fn age_note(&mut self) {
+        let elapsed = self.clock.now().saturating_since(self.noted).as_millis();
+        self.note.lag_ms += u64::try_from(elapsed).unwrap_or(0);
+        (self.noted, self.note.revisions) = (self.clock.now(), self.note.revisions.max(1));
+    }
+
+    async fn commit_store(&mut self, cut: u64, memo: Bytes) -> Result<(), MirrorError> {
+        if !memo.is_empty() {
+            self.age_note();
+        }
+        self.noted = self.clock.now();
+        let command = CopyCommand::Commit { run: self.run, cut, note: self.note.to_bytes(), memo };
+        accepted(self.groups.submit(0, &command).await?)
+    }
+
+    /// Stages the queued parts: those of one Raft group in order, and the groups side by side.
+    async fn stage(&mut self) -> Result<(), MirrorError> {
+        let (groups, run, cut) = (&self.groups, self.run, self.cut);
+        let staging = self.queues.iter_mut().enumerate().map(|(group, queue)| async move {
+            queue.bytes = 0;
+            for QueuedPart { keys, changes, .. } in std::mem::take(&mut queue.parts) {
+                let (part, changes) = (queue.next_part, changes.freeze());
+                let verdict = groups
+                    .submit(group, &CopyCommand::Stage { run, part, cut, keys, changes })
+                    .await?;
+                if verdict != CopyVerdict::Done {
+                    return Ok(verdict);
+                }
+                (queue.next_part, queue.is_staged) = (part + 1, true);
+            }
+            Ok::<_, MirrorError>(CopyVerdict::Done)
+        });
+        let verdicts = try_join_all(Vec::from_iter(staging)).await?;
+        if verdicts[0] == CopyVerdict::Mismatch && self.note.revision.take().is_some() {
+            // The next run compares all keys.
+            self.report().await?;
+        }
+        verdicts.into_iter().try_for_each(accepted)
+    }
+}
+
+impl GroupQueue {
+    /// Adds changes, which `prefix` precedes in each entry.
+    fn push(&mut self, prefix: Option<u8>, changes: &[u8], is_new_topic: bool) {
+        let fits = |it: &QueuedPart| {
+            it.keys.is_none()
+                && it.changes.len() + changes.len() <= ENTRY_BYTES
+                && !(it.has_new_topic && is_new_topic)
+        };
+        if !self.parts.last().is_some_and(fits) {
+            self.parts.push(QueuedPart::default());
+        }
+        let part = self.parts.last_mut().expect("there is one");
+        prefix
+            .filter(|_| part.changes.is_empty())
+            .into_iter()
+            .for_each(|it| part.changes.put_u8(it));
+        part.changes.extend_from_slice(changes);
+        part.has_new_topic |= is_new_topic;
+        self.bytes += changes.len();
+    }
+
+    /// Adds changes of the idempotency keys, to the last part if that keeps their order.
+    fn push_keys(&mut self, changes: KeyChanges) {
+        (self.bytes, self.kept) = (self.bytes + changes.size(), changes.kept);
+        let fits = |it: &QueuedPart| {
+            let keys = it.keys.as_ref();
+            it.changes.len() + keys.map_or(0, Wire::size) <= ENTRY_BYTES
+                && keys.is_none_or(|it| it.kept.is_none())
+        };
+        if !self.parts.last().is_some_and(fits) {
+            self.parts.push(QueuedPart::default());
+        }
+        let keys = self.parts.last_mut().expect("there is one").keys.get_or_insert_default();
+        keys.added.extend(changes.added);
+        (keys.replaces, keys.kept) = (keys.replaces || changes.replaces, changes.kept);
+    }
+}
+
+fn accepted(verdict: CopyVerdict) -> Result<(), MirrorError> {
+    match verdict {
+        CopyVerdict::Done => Ok(()),
+        CopyVerdict::Full => {
+            Err(too_small("its members have less memory, or it has fewer log groups"))
+        }
+        CopyVerdict::Mismatch | CopyVerdict::Overtaken => Err(MirrorError::Overtaken),
+    }
+}
+
+fn too_small(reason: &str) -> MirrorError {
+    MirrorError::Unfit(format!("it cannot hold what the source has, because {reason}"))
+}

@@ -1,0 +1,383 @@
+//! Shell: Begins a run: checks both clusters, sets the target's own data aside, and makes it a standby.
+//!
+//! Invariant: nothing in the target changes before all checks have passed.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use bytes::Bytes;
+use zmesh_base::feature::Feature;
+use zmesh_protocol::replica::copy::{CopyCommand, CopyVerdict, StandbyPhase, StandbyState};
+
+use super::follower::StandbyRun;
+use super::of_member;
+use crate::copies::note::StandbyNote;
+use crate::copies::reader::CopyMember;
+use crate::copies::wire::{CopyRequest, CutInfo};
+use crate::error::ErrorCode;
+use crate::kv::whole::PinnedView;
+use crate::kv::{self, Kv};
+use crate::log::changes::TopicPosition;
+use crate::log::group_of;
+use crate::mirror::checkpoint::{self, MirrorCheckpoint};
+use crate::mirror::checks::{first_own, has_data, list};
+use crate::mirror::replaced::Replacement;
+use crate::mirror::standby_groups::{StandbyGroups, state_of};
+use crate::mirror::{MirrorError, OPERATION_TIMEOUT, What, aside, status, target, upstream};
+use crate::mirror::{all_keys, standby_promotion};
+use crate::node::Node;
+use crate::policy_copy::RestoredCredentials;
+
+/// How long another process may be silent before this one takes over, in milliseconds.
+const TAKEOVER_MS: u64 = 8_000;
+/// How long the members of a new cluster may take to agree on their feature level.
+const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(3);
+const AGREEMENT_POLL: Duration = Duration::from_millis(50);
+
+/// One process that keeps a standby.
+pub(in crate::mirror) struct WholeMirror<'a> {
+    pub(super) source: &'a Node,
+    pub(super) target: &'a Node,
+    pub(super) credentials: &'a RestoredCredentials,
+    /// Whether the target's data may be replaced. That ends with the first run.
+    pub(in crate::mirror) replaces: bool,
+    store: Kv,
+    process: u64,
+    /// Whether this process has found the target to be a standby, or made it one.
+    has_seen_standby: bool,
+    /// The number of attempts so far, by which the members of the source take turns.
+    turn: usize,
+}
+
+/// Why an attempt has ended without an error.
+pub(in crate::mirror) enum NoRun {
+    /// Another process keeps the standby.
+    Occupied,
+    /// The clusters cannot do this, for this reason. Mirrors of the keys and of each topic may work.
+    Unsupported(&'static str),
+}
+
+impl<'a> WholeMirror<'a> {
+    pub(in crate::mirror) fn new(
+        source: &'a Node,
+        target: &'a Node,
+        credentials: &'a RestoredCredentials,
+        replaces: bool,
+    ) -> Self {
+        let store = Kv::new(target).with_timeout(OPERATION_TIMEOUT);
+        let process = target.unique_id();
+        Self {
+            source,
+            target,
+            credentials,
+            replaces,
+            store,
+            process,
+            has_seen_standby: false,
+            turn: usize::from(process.to_le_bytes()[0]),
+        }
+    }
+
+    /// Whether a run could begin, as far as the releases and the rights go.
+    pub(in crate::mirror) async fn is_supported(&mut self) -> bool {
+        let Ok(groups) = StandbyGroups::of(self.target).await else { return false };
+        matches!(self.reach(&groups).await, Ok(Ok(_)))
+    }
+
+    /// Copies until an error occurs, unless no run begins.
+    pub(in crate::mirror) async fn attempt(&mut self) -> Result<NoRun, MirrorError> {
+        let (groups, state) = (StandbyGroups::of(self.target).await?, state_of(&self.store).await?);
+        let now = status::time_of(&self.store).await?;
+        let is_following = state.phase == StandbyPhase::Following;
+        self.has_seen_standby |= is_following;
+        if is_following
+            && state.process != self.process
+            && now.abs_diff(state.heard) < TAKEOVER_MS
+            && !self.replaces
+        {
+            return Ok(NoRun::Occupied);
+        }
+        if !is_following && !self.replaces {
+            self.check_not_promoted(&state).await?;
+        }
+        let (member, source) = match self.reach(&groups).await? {
+            Ok(reached) => reached,
+            Err(reason) if !is_following => return Ok(NoRun::Unsupported(reason)),
+            Err(reason) => return Err(MirrorError::Unfit(reason.to_owned())),
+        };
+        let own = groups.client(0).cluster();
+        if source.clusters().first().copied() == own {
+            return Err(MirrorError::SameCluster(all_keys()));
+        }
+        let upstream = upstream::of_source(self.source, &all_keys()).await?;
+        if upstream.iter().any(|it| Some(*it) == own) {
+            return Err(MirrorError::Reversed(all_keys()));
+        }
+        let stored = Some(StandbyNote::of(&state.note)).filter(|_| is_following);
+        let continues = |it: &StandbyNote| {
+            it.clusters == source.clusters() && !(self.replaces && it.is_ahead_of(&source))
+        };
+        let (note, last_run) = match stored {
+            Some(note) if continues(&note) => (note, state.run),
+            Some(_) if !self.replaces => {
+                return Err(other_source("it is another cluster, or has lost its log"));
+            }
+            stored => {
+                let note = self.prepare(&groups, &source, stored.as_ref()).await?;
+                (note, state_of(&self.store).await?.run)
+            }
+        };
+        let note = StandbyNote { upstream, ..note };
+        let follower = self
+            .begin(groups, last_run + 1, &note, is_following.then(|| now.abs_diff(state.heard)))
+            .await?;
+        let Err(error) = self.follow(follower, &member, &source).await;
+        Err(error)
+    }
+
+    /// Contacts a member of the source. The inner error is why the clusters cannot do this.
+    async fn reach(
+        &mut self,
+        groups: &StandbyGroups,
+    ) -> Result<Result<(CopyMember, CutInfo), &'static str>, MirrorError> {
+        let deadline = self.target.clock().now() + AGREEMENT_TIMEOUT;
+        let is_late = || self.target.clock().now() > deadline;
+        while !(0..groups.len())
+            .all(|it| Feature::ClusterCopies.is_enabled_at(groups.client(it).agreed_level()))
+        {
+            if is_late() {
+                return Ok(Err("a member of the target runs an earlier release"));
+            }
+            tokio::time::sleep(AGREEMENT_POLL).await;
+        }
+        // No run has this number, so the command only shows whether it is allowed.
+        match groups.submit(0, &CopyCommand::Close { run: u64::MAX }).await {
+            Err(error) if error.code() == ErrorCode::Refused => {
+                return Ok(Err("the mirror is no administrator of the target"));
+            }
+            verdict => drop(verdict?),
+        }
+        self.turn += 1;
+        let member = CopyMember::choose(self.source, self.turn).await.map_err(of_member)?;
+        loop {
+            let error = match member.ask(&CopyRequest::Describe {}).await {
+                Ok(cut) => return Ok(Ok((member, cut))),
+                Err(error) => error,
+            };
+            if error.code == ErrorCode::Refused {
+                return Ok(Err("the mirror may not read all of the source"));
+            }
+            if !matches!(error.code, ErrorCode::NoHandler | ErrorCode::Outdated) {
+                return Err(of_member(error));
+            }
+            if is_late() {
+                return Ok(Err("a member of the source runs an earlier release"));
+            }
+            tokio::time::sleep(AGREEMENT_POLL).await;
+        }
+    }
+
+    async fn check_not_promoted(&self, state: &StandbyState) -> Result<(), MirrorError> {
+        let record = self.store.get(checkpoint::promoted_key(&all_keys())).await?;
+        if record.is_none() && state.phase == StandbyPhase::Independent {
+            return Ok(());
+        }
+        let is_in_use = !self.has_seen_standby && has_data(self.target, &all_keys()).await?;
+        Err(if is_in_use { MirrorError::InUse(all_keys()) } else { MirrorError::Ended(all_keys()) })
+    }
+
+    /// Readies a target that is no standby of this source, and returns its first note.
+    async fn prepare(
+        &self,
+        groups: &StandbyGroups,
+        source: &CutInfo,
+        former: Option<&StandbyNote>,
+    ) -> Result<StandbyNote, MirrorError> {
+        let note = StandbyNote {
+            clusters: source.clusters(),
+            number: source.number,
+            ..StandbyNote::default()
+        };
+        let mirrors = self.legacy_mirrors().await?;
+        if let Some(other) =
+            mirrors.keys().find(|it| matches!(it, What::Keys(prefix) if !prefix.is_empty()))
+        {
+            return Err(MirrorError::Overlaps(other.clone()));
+        }
+        let keys = mirrors.get(&all_keys()).filter(|_| former.is_none());
+        let position = keys.and_then(|it| it.position.as_deref()?.parse::<kv::Revision>().ok());
+        let is_continued = keys.is_some_and(|it| !it.is_rewound)
+            && position.is_none_or(|it| {
+                it.cluster == note.clusters.first().copied() && it.number <= source.revision
+            });
+        let has_aside = async || {
+            Ok::<_, kv::Error>(
+                Replacement::load(&self.store, "").await?.is_some_and(|it| it.is_unconfirmed()),
+            )
+        };
+        if is_continued {
+            self.retire_topics(&adoptable(&mirrors, source)).await?;
+            let has_aside = has_aside().await?;
+            return Ok(StandbyNote { is_legacy: position.is_some(), has_aside, ..note });
+        }
+        let has_keys = has_data(self.target, &all_keys()).await?;
+        if !self.replaces {
+            if keys.is_some() {
+                return Err(other_source("it is another cluster, or has lost changes"));
+            }
+            if let Some(own) =
+                first_own(self.target, false).await?.or_else(|| has_keys.then(all_keys))
+            {
+                return Err(MirrorError::InUse(own));
+            }
+            self.retire_topics(&adoptable(&mirrors, source)).await?;
+            return Ok(note);
+        }
+        // The target may hold the only copy, so an empty source never replaces it.
+        let source_has_keys = has_data(self.source, &all_keys()).await?;
+        if let Some(own) = first_own(self.target, true).await?.or_else(|| has_keys.then(all_keys))
+            && !source_has_keys
+            && (has_keys || first_own(self.source, true).await?.is_none())
+        {
+            return Err(MirrorError::SourceEmpty(if has_keys { all_keys() } else { own }));
+        }
+        if former.is_some_and(|it| it.has_aside) || (keys.is_some() && has_aside().await?) {
+            return Err(MirrorError::Unconfirmed(all_keys()));
+        }
+        standby_promotion::promote(self.target, false).await?;
+        if keys.is_some() {
+            crate::mirror::promote(self.target, &all_keys()).await?;
+        }
+        let has_aside = has_keys && self.set_keys_aside(groups, source).await?;
+        self.retire_topics(&BTreeMap::new()).await?;
+        Ok(StandbyNote { replaces: true, has_aside, ..note })
+    }
+
+    /// The checkpoints of the target's mirrors of keys and topics.
+    async fn legacy_mirrors(&self) -> Result<BTreeMap<What, MirrorCheckpoint>, kv::Error> {
+        let entries = status::checkpoints(&self.store).await?;
+        let mirror =
+            |it: &kv::Entry| Some((checkpoint::what_of(&it.key)?, MirrorCheckpoint::of(&it.value)));
+        Ok(entries.iter().filter_map(mirror).collect())
+    }
+
+    /// Keeps the keys that differ from the source's, for an undo. Returns whether there are any.
+    async fn set_keys_aside(
+        &self,
+        groups: &StandbyGroups,
+        source: &CutInfo,
+    ) -> Result<bool, MirrorError> {
+        let (theirs, their_pin) =
+            PinnedView::pinned(&Kv::new(self.source).with_timeout(OPERATION_TIMEOUT)).await?;
+        let (own, own_pin) = PinnedView::pinned(&self.store).await?;
+        let kept = Replacement::of_whole(&self.store, &theirs, &own, async {
+            // The ids of the kept collections must differ from all of the source's.
+            Ok(groups.client(0).number_above(source.number + (1 << 32)).await?)
+        });
+        let kept = kept.await;
+        tokio::join!(their_pin.release(), own_pin.release());
+        kept
+    }
+
+    /// Sets the topics aside that have had records, except these.
+    async fn retire_topics(&self, kept: &BTreeMap<String, u64>) -> Result<(), MirrorError> {
+        for name in list(self.target).await? {
+            let topic = target::topic(self.target, &name);
+            let is_kept = kept.contains_key(&name) && target::mark(&topic).load().await?.is_some();
+            let Some(view) = target::used(&topic).await?.filter(|_| !is_kept) else { continue };
+            let holds = aside::describe(self.source, &topic, &view).await?;
+            for feed in self.store.feeds().await?.into_iter().filter(|it| it.topic == name) {
+                self.store.delete_feed(&feed.name).await?;
+            }
+            let aside = aside::retire(&self.store, &topic, &view).await?;
+            tracing::warn!(topic = name, aside, holds, "set the target's topic aside");
+        }
+        Ok(())
+    }
+
+    /// Begins a run in all Raft groups. `silent_ms` is how long an existing standby has had no contact.
+    async fn begin(
+        &mut self,
+        groups: StandbyGroups,
+        run: u64,
+        note: &StandbyNote,
+        silent_ms: Option<u64>,
+    ) -> Result<StandbyRun, MirrorError> {
+        let begin =
+            |decided, note| CopyCommand::Begin { run, process: self.process, decided, note };
+        if groups.submit(0, &begin(0, note.to_bytes())).await? != CopyVerdict::Done {
+            return Err(MirrorError::Overtaken);
+        }
+        let state = state_of(&self.store).await?;
+        let verdicts = groups.submit_to_logs(&begin(state.cut, Bytes::new())).await?;
+        if state.run != run || verdicts.contains(&CopyVerdict::Overtaken) {
+            return Err(MirrorError::Overtaken);
+        }
+        let mut stored =
+            StandbyNote { upstream: note.upstream.clone(), ..StandbyNote::of(&state.note) };
+        stored.is_whole &= !verdicts.contains(&CopyVerdict::Full);
+        stored.lag_ms += silent_ms.unwrap_or(0);
+        // A client may have written between the checks and now.
+        if state.cut == 0 && !stored.is_legacy {
+            let has_keys = !stored.replaces
+                && has_data(self.target, &all_keys()).await?
+                && self.store.get(checkpoint::key(&all_keys())).await?.is_none();
+            if first_own(self.target, false).await?.is_some() || has_keys {
+                standby_promotion::abandon(&groups).await?;
+                return Err(MirrorError::Overtaken);
+            }
+        }
+        (self.replaces, self.has_seen_standby) = (false, true);
+        let states = groups.states().await?;
+        Ok(StandbyRun::new(self.target, groups, &states, stored))
+    }
+
+    async fn follow(
+        &self,
+        mut follower: StandbyRun,
+        member: &CopyMember,
+        source: &CutInfo,
+    ) -> Result<Infallible, MirrorError> {
+        follower.check_source(source).await?;
+        let mirrors = if follower.note.revision.is_none() {
+            self.legacy_mirrors().await?
+        } else {
+            BTreeMap::new()
+        };
+        let (origins, mut topics) =
+            (adoptable(&mirrors, source), follower.groups.positions().await?);
+        for TopicPosition { topic, origin, .. } in topics.iter_mut().filter(|it| it.is_legacy) {
+            *origin = origins.get(&*String::from_utf8_lossy(topic)).copied().unwrap_or(0);
+        }
+        // Watchers of the standby must see its revisions rise.
+        let above = self.store.state().await?.revision + 1;
+        let request = CopyRequest::Follow { revision: follower.note.revision, above, topics };
+        let mut reader = member.open(&request).await.map_err(of_member)?;
+        let ended = follower.run(self, &mut reader).await;
+        reader.close().await;
+        ended
+    }
+}
+
+/// The topics that mirrors have copied from this source, with the ids that they have there.
+fn adoptable(
+    mirrors: &BTreeMap<What, MirrorCheckpoint>,
+    source: &CutInfo,
+) -> BTreeMap<String, u64> {
+    let logs = source.clusters().split_off(1);
+    let origin = |(what, checkpoint): (&What, &MirrorCheckpoint)| {
+        let (What::Topic(name), count @ 1..) = (what, u16::try_from(logs.len()).ok()?) else {
+            return None;
+        };
+        let position = checkpoint.position.as_deref().filter(|_| !checkpoint.is_rewound)?;
+        let (id, cluster) = position.split_once('@')?.1.split_once('.')?;
+        let is_from_source = cluster == logs[usize::from(group_of(name, count))].to_string();
+        Some((name.clone(), id.parse().ok().filter(|_| is_from_source)?))
+    };
+    mirrors.iter().filter_map(origin).collect()
+}
+
+pub(super) fn other_source(reason: &str) -> MirrorError {
+    MirrorError::OtherSource { what: all_keys(), reason: reason.to_owned() }
+}

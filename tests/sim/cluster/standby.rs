@@ -1,0 +1,453 @@
+//! A standby equals its source, whatever commands that has applied, and through a failback.
+//!
+//! Two clusters of three members take turns as the source. It gets random rows of the command
+//! tables, while members and the mirror are killed, and the digests must agree. Then it is lost at a
+//! random moment of a sequence of writes, of which the promoted standby must have a prefix.
+//!
+//! ```text
+//! ZMESH_SEEDS=10000 cargo test --profile optimized --test sim cluster::standby::seeds
+//! ```
+
+use std::collections::BTreeSet;
+use std::error::Error;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, timeout};
+use zmesh::dump::{Export, Import, ImportError, Reader};
+use zmesh::host::Host;
+use zmesh::kv::{self, Eviction, KeyRange, Kv, KvMachine, Limits, Operation, Txn};
+use zmesh::log::{self, Log, LogMachine, Record};
+use zmesh::mirror::{self, ClusterMirror, MirrorError, State};
+use zmesh::replica::{Client, FEATURE_LEVEL, ReplicaSettings, understand_only};
+use zmesh::transport::Options;
+use zmesh::transport::memory::{Faults, Network};
+use zmesh::wal::MemoryDisk;
+use zmesh::{Address, Node, NodeId, Time, Wall};
+use zmesh_testkit::fuzz::Traffic;
+use zmesh_testkit::plan::ms;
+use zmesh_testkit::scale;
+use zmesh_testkit::trace::Trace;
+
+use super::seeds::Simulation;
+
+type Failure = Box<dyn Error + Send + Sync>;
+
+/// Seeds of the full tier.
+const SEEDS: u64 = 60;
+const MEMBERS: usize = 3;
+/// The limit of each wait, in virtual time.
+const TIMEOUT: Duration = Duration::from_secs(90);
+/// The keys of each transaction in the sequence, which then spans several entries of a standby.
+const SEQUENCE_KEYS: usize = 100;
+const SEQUENCE_TOPICS: [&str; 3] = ["first", "second", "third"];
+
+/// The rows and names with which a member or a mirror maintains one cluster. Forged ones give it a state that
+/// no cluster has.
+const UPKEEP: &[&str] = &[
+    "_mirror",
+    "CompactTopic",
+    "ControlMirror",
+    "CopyRecords",
+    "CopyScheduled",
+    "LearnKeys",
+    "MoveIndexPage",
+    "ReleaseScheduled",
+    "RelocateRecords",
+    "SetCeiling",
+];
+
+const SIMULATION: Simulation<Turns> = Simulation { module: "cluster::standby", run };
+
+/// What a run exercised.
+#[derive(Debug, Default)]
+struct Turns {
+    commands: usize,
+    comparisons: usize,
+    /// The steps of the sequence that promoted standbys had.
+    steps: u64,
+}
+
+/// A cluster on a network of its own.
+struct Site {
+    network: Network,
+    wall: Wall,
+    groups: u16,
+    disks: Vec<MemoryDisk>,
+    members: Vec<(Node, Host)>,
+}
+
+struct MirrorProcess {
+    nodes: [Node; 2],
+    task: JoinHandle<MirrorError>,
+}
+
+struct Story {
+    rng: fastrand::Rng,
+    trace: Trace,
+    /// The source, and the standby.
+    sites: [Site; 2],
+    turns: Turns,
+}
+
+fn address(member: usize) -> Address {
+    Address::tcp("memory", 7_000 + u16::try_from(member).unwrap())
+}
+
+impl Site {
+    fn start(wall: &Wall, rng: &mut fastrand::Rng) -> Self {
+        let (network, groups) = (Network::new(rng.u64(..)), rng.u16(1..4));
+        let disks = (0..MEMBERS).map(|_| MemoryDisk::new()).collect();
+        let mut site = Self { network, wall: wall.clone(), groups, disks, members: Vec::new() };
+        site.members = (0..MEMBERS).map(|member| site.member(member, rng)).collect();
+        site
+    }
+
+    fn node(&self, name: String, rng: &mut fastrand::Rng) -> zmesh::node::Builder {
+        let node = Node::builder(name).seed(rng.u64(..)).wall(self.wall.clone());
+        node.transport(self.network.transport(Options::default()))
+    }
+
+    fn member(&self, member: usize, rng: &mut fastrand::Rng) -> (Node, Host) {
+        let node = self.node(format!("n{member}"), rng).bind(address(member));
+        let others = (0..MEMBERS).filter(|other| *other != member);
+        let node = others.fold(node, |node, other| node.connect(address(other))).start().unwrap();
+        let all = (0..MEMBERS).map(|it| NodeId::new(&format!("n{it}")).unwrap()).collect();
+        let mut settings = ReplicaSettings::new("/data", all);
+        (settings.wal.segment_bytes, settings.wal.reserve_bytes) = (1 << 20, 0);
+        // Restarts and catch-ups then load snapshots of a standby.
+        settings.options.snapshot_entries = 200;
+        let disk = Arc::new(self.disks[member].clone());
+        (node.clone(), Host::start_on(disk, &node, &settings, self.groups).unwrap())
+    }
+
+    fn client(&self, rng: &mut fastrand::Rng) -> Node {
+        let node = self.node(format!("c{}", rng.u32(..)), rng);
+        (0..MEMBERS).fold(node, |node, member| node.connect(address(member))).start().unwrap()
+    }
+
+    /// The links end first, so the member hands nothing over.
+    async fn kill(&self, member: usize) {
+        let (node, host) = &self.members[member];
+        node.stop().await;
+        host.close().await;
+    }
+}
+
+impl MirrorProcess {
+    async fn kill(self) -> Result<(), Failure> {
+        self.task.abort();
+        let ended = self.task.await;
+        for node in &self.nodes {
+            node.stop().await;
+        }
+        match ended {
+            Ok(error) => Err(format!("the mirror stopped: {error}").into()),
+            Err(error) if error.is_panic() => Err(error.into()),
+            Err(_) => Ok(()),
+        }
+    }
+}
+
+impl Story {
+    fn new(seed: u64, trace: Trace) -> Self {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let wall = Wall::set_by_hand(Duration::from_secs(1_600_000_000));
+        let sites = [(); 2].map(|()| Site::start(&wall, &mut rng));
+        Self { rng, trace, sites, turns: Turns::default() }
+    }
+
+    fn mirror(&mut self, replaces: bool) -> MirrorProcess {
+        let nodes = self.sites.each_ref().map(|site| site.client(&mut self.rng));
+        let mirror = ClusterMirror::new(&nodes[0], &nodes[1]);
+        let mirror = if replaces { mirror.replace() } else { mirror };
+        MirrorProcess { nodes, task: tokio::spawn(async move { mirror.run().await }) }
+    }
+
+    /// Submits random commands to the source until the task is aborted.
+    fn traffic(&mut self, node: &Node) -> JoinHandle<()> {
+        let (mut rng, trace) = (self.rng.fork(), self.trace.clone());
+        let (node, groups) = (node.clone(), self.sites[0].groups);
+        tokio::spawn(async move {
+            let store = Client::new(&node, kv::SERVICE);
+            let logs = Vec::from_iter((0..groups).map(|it| Client::new(&node, log::service(it))));
+            let mut keys = Traffic::<KvMachine>::without(UPKEEP);
+            let mut topics = Traffic::<LogMachine>::without(UPKEEP);
+            for text in ["second_command"].into_iter().chain(std::iter::repeat("command")) {
+                let topic = ["t", "t", "u", "v"][rng.usize(..4)];
+                let log = &logs[usize::from(log::group_of(topic, groups))];
+                let (of_keys, of_topics) = tokio::join!(
+                    keys.submit(&store, text, topic, rng.u64(..)),
+                    topics.submit(log, "command", topic, rng.u64(..)),
+                );
+                trace.line(format_args!("{topic}: {of_keys:?} {of_topics:?}"));
+                sleep(ms(rng.u64(1..20))).await;
+            }
+        })
+    }
+
+    async fn disturb(&mut self, mirror: MirrorProcess) -> Result<MirrorProcess, Failure> {
+        let (site, member, kind) =
+            (self.rng.usize(..2), self.rng.usize(..MEMBERS), self.rng.u8(..4));
+        self.trace.line(format_args!("disturbance {kind} of member {member} of site {site}"));
+        let (site, pause) = (&mut self.sites[site], ms(self.rng.u64(..2_000)));
+        match kind {
+            0 | 1 => {
+                site.kill(member).await;
+                sleep(pause).await;
+                site.members[member] = site.member(member, &mut self.rng);
+            }
+            2 => site.network.set_faults(Faults { delay_max: pause / 100, ..Faults::default() }),
+            _ => {
+                mirror.kill().await?;
+                sleep(pause).await;
+                return Ok(self.mirror(false));
+            }
+        }
+        Ok(mirror)
+    }
+
+    /// Waits until the standby follows, and compares it with the cut that it has.
+    async fn compare(&mut self, mirror: &mut MirrorProcess) -> Result<(), Failure> {
+        let [source, standby] = mirror.nodes.clone();
+        let comparison = async {
+            loop {
+                sleep(ms(250)).await;
+                let reports = mirror::reports(&standby).await.unwrap_or_default();
+                let is_current = |it: &mirror::Report| {
+                    it.state == State::Following && it.behind.is_some_and(|it| it < ms(2_000))
+                };
+                if reports.first().is_some_and(is_current)
+                    && let Ok(comparison) = mirror::compare(&source, &standby).await
+                    && comparison.is_same_moment
+                {
+                    return comparison;
+                }
+            }
+        };
+        let comparison = tokio::select! {
+            biased;
+            ended = &mut mirror.task => return Err(format!("the mirror stopped: {}", ended?).into()),
+            comparison = timeout(TIMEOUT, comparison) => comparison,
+        };
+        let differing = comparison.map_err(|_| "the standby does not catch up")?.differing;
+        self.turns.comparisons += 1;
+        differing
+            .is_empty()
+            .then_some(())
+            .ok_or_else(|| format!("these differ: {differing:?}").into())
+    }
+
+    /// Follows the source, loses that, and promotes the standby, which is then the source.
+    async fn take_turn(&mut self, turn: u64) -> Result<(), Failure> {
+        let node = self.sites[0].client(&mut self.rng);
+        let (kv, log) =
+            (Kv::new(&node).with_timeout(TIMEOUT), Log::new(&node).with_timeout(TIMEOUT));
+        kv.require_level().await?;
+        // A failback refuses a source without keys.
+        let mut mirror = if turn > 0 { Some(self.mirror(true)) } else { None };
+        if let Some(mirror) = &mut mirror {
+            self.compare(mirror).await?;
+        }
+        let traffic = self.traffic(&node);
+        sleep(ms(self.rng.u64(..2_000))).await;
+        let mut mirror = mirror.unwrap_or_else(|| self.mirror(false));
+        for _ in 0..self.rng.u8(1..4) {
+            sleep(ms(self.rng.u64(..1_500))).await;
+            mirror = self.disturb(mirror).await?;
+            if self.rng.bool() {
+                self.compare(&mut mirror).await?;
+            }
+        }
+        traffic.abort();
+        kv.limits(Limits::default()).await?;
+        kv.set_eviction(Eviction::default()).await?;
+        self.compare(&mut mirror).await?;
+
+        self.trace.line("the sequence begins");
+        let mut writer = tokio::spawn(write_sequence(kv, log, turn));
+        if let Ok(ended) = timeout(ms(self.rng.u64(500..3_000)), &mut writer).await {
+            return Err(format!("the sequence has ended: {:?}", ended?).into());
+        }
+        for member in 0..MEMBERS {
+            self.sites[0].kill(member).await;
+        }
+        writer.abort();
+        node.stop().await;
+        sleep(ms(self.rng.u64(..50))).await;
+        mirror.kill().await?;
+        self.promote(turn).await?;
+        self.sites.swap(0, 1);
+        self.sites[1].members =
+            (0..MEMBERS).map(|it| self.sites[1].member(it, &mut self.rng)).collect();
+        Ok(())
+    }
+
+    async fn promote(&mut self, turn: u64) -> Result<(), Failure> {
+        // An operator's command may be interrupted, and is then repeated.
+        let node = self.sites[1].client(&mut self.rng);
+        drop(timeout(ms(self.rng.u64(..200)), mirror::promote_all(&node)).await);
+        let promotion = mirror::promote_all(&node).await?;
+        if !promotion.is_consistent() {
+            return Err(format!("the promotion is not consistent: {}", promotion.to_json()).into());
+        }
+        let (kv, log) = (Kv::new(&node), Log::new(&node));
+        let keys = kv.list(KeyRange::prefix(format!("sequence-{turn}/"))).await?.entries;
+        let values = BTreeSet::from_iter(keys.iter().map(|it| it.value.clone()));
+        if !(keys.is_empty() || (keys.len(), values.len()) == (SEQUENCE_KEYS, 1)) {
+            return Err(format!("a transaction is torn: {} keys of {values:?}", keys.len()).into());
+        }
+        let mut steps =
+            vec![values.first().map_or(Ok(0), |it| String::from_utf8_lossy(it).parse())?];
+        for topic in SEQUENCE_TOPICS {
+            steps.push(log.topic(format!("{topic}-{turn}")).view().await.map_or(0, |it| it.next));
+        }
+        if !steps.is_sorted_by(|earlier, later| earlier >= later) || steps[0] > steps[3] + 1 {
+            return Err(format!("the source never had the steps {steps:?}").into());
+        }
+        self.turns.steps += steps[3];
+        kv.set(format!("promoted-{turn}"), "yes").await?;
+        node.stop().await;
+        Ok(())
+    }
+}
+
+/// Writes each step to the store, and then to one topic after another.
+async fn write_sequence(kv: Kv, log: Log, turn: u64) -> Result<(), Failure> {
+    for step in 1_u64.. {
+        let set = |key| Operation::set(format!("sequence-{turn}/{key:03000}"), step.to_string());
+        (0..SEQUENCE_KEYS).map(set).fold(kv.txn(), Txn::then).await?;
+        for topic in SEQUENCE_TOPICS {
+            sleep(ms(7)).await;
+            log.topic(format!("{topic}-{turn}")).append(Record::new(step.to_string())).await?;
+        }
+        sleep(ms(50)).await;
+    }
+    Ok(())
+}
+
+fn run(seed: u64, trace: Trace) -> Result<Turns, String> {
+    fastrand::seed(seed);
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+    runtime.unwrap().block_on(async {
+        let start = Instant::now();
+        let mut story = Story::new(seed, trace.clone());
+        let clock = async {
+            loop {
+                trace.set_now(Time::from_start(start.elapsed()));
+                sleep(ms(10)).await;
+            }
+        };
+        let turns = async {
+            for turn in 0..scale(2, 3) {
+                story.take_turn(turn).await?;
+            }
+            Ok::<_, Failure>(())
+        };
+        tokio::select! {
+            biased;
+            never = clock => never,
+            ended = turns => ended.map_err(|it| it.to_string())?,
+        }
+        let commands = trace.text().matches("[\"").count();
+        Ok(Turns { commands, ..story.turns })
+    })
+}
+
+#[test]
+fn seeds_keep_a_standby_equal_to_its_source() {
+    for Turns { commands, comparisons, steps } in SIMULATION.run_seeds(scale(1, SEEDS)) {
+        assert!(commands > 20 && comparisons > 2, "{commands}, {comparisons}, {steps}");
+    }
+}
+
+/// Writes a key and a record, with a cursor.
+async fn write_some(node: &Node, name: &str) {
+    let topic = Log::new(node).with_timeout(TIMEOUT).topic("orders");
+    Kv::new(node).with_timeout(TIMEOUT).set(name.to_owned(), "value").await.unwrap();
+    topic.append(Record::new(name.to_owned())).await.unwrap();
+    topic.cursor(name).store(1).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn standby_of_a_release_stays_usable_through_an_upgrade() {
+    understand_only(5);
+    let mut story = Story::new(0, Trace::default());
+    let mut mirror = story.mirror(false);
+    let [source, standby] = mirror.nodes.clone();
+    write_some(&source, "before").await;
+    let copy = Kv::new(&standby).with_timeout(TIMEOUT);
+    while Log::new(&standby).topic("orders").cursor("before").load().await.ok().flatten().is_none()
+    {
+        sleep(ms(250)).await;
+    }
+    understand_only(FEATURE_LEVEL);
+    let upgrade = async {
+        for (site, member) in (0..2).flat_map(|site| (0..MEMBERS).map(move |it| (site, it))) {
+            story.sites[site].kill(member).await;
+            story.sites[site].members[member] = story.sites[site].member(member, &mut story.rng);
+            write_some(&source, &format!("during-{site}-{member}")).await;
+        }
+        story.compare(&mut mirror).await.unwrap();
+    };
+    let read = async {
+        loop {
+            assert!(copy.get("before").await.unwrap().is_some());
+            let topic = Log::new(&standby).with_timeout(TIMEOUT).topic("orders");
+            assert!(topic.view().await.unwrap().next > 0);
+            sleep(ms(50)).await;
+        }
+    };
+    tokio::select! {
+        () = upgrade => {}
+        never = read => never,
+    }
+    assert!(mirror::promote_all(&standby).await.unwrap().is_consistent());
+    write_some(&standby, "after").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn comparison_names_the_parts_that_differ() {
+    let mut story = Story::new(0, Trace::default());
+    let mut mirror = story.mirror(false);
+    let [source, standby] = story.sites.each_ref().map(|site| site.client(&mut story.rng));
+    write_some(&source, "first").await;
+    story.compare(&mut mirror).await.unwrap();
+    mirror.kill().await.unwrap();
+    let topic = Log::new(&source).topic("orders");
+    topic.cursor("first").store(0).await.unwrap();
+    Kv::new(&source).set("second", "value").await.unwrap();
+    sleep(Duration::from_secs(10)).await;
+    let comparison = mirror::compare(&source, &standby).await.unwrap();
+    assert_eq!(comparison.differing, ["keys", "topic orders: cursors"]);
+    assert!(!comparison.is_same_moment);
+
+    let mut dump = Vec::new();
+    Export::new(&standby, "zmesh").write(&mut dump, &mut |_, _, _| {}).await.unwrap();
+    let refused = Import::new(&standby).merge().check(|| Reader::new(&dump[..])).await;
+    assert!(matches!(refused, Err(ImportError::Mirrored { .. })), "{refused:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn dump_outlasts_any_member() {
+    let mut story = Story::new(0, Trace::default());
+    let node = story.sites[0].client(&mut story.rng);
+    write_some(&node, "first").await;
+    sleep(Duration::from_secs(2)).await;
+    for member in 0..MEMBERS {
+        let (export, mut dump) = (Export::new(&node, "zmesh"), Vec::new());
+        let (begun, mut has_begun) = tokio::sync::mpsc::unbounded_channel();
+        let mut progress = |_: &str, _, _| _ = begun.send(());
+        let mut writing = Box::pin(export.write(&mut dump, &mut progress));
+        tokio::select! {
+            biased;
+            _ = has_begun.recv() => story.sites[0].kill(member).await,
+            ended = &mut writing => panic!("{ended:?}"),
+        }
+        assert_eq!(writing.await.unwrap().records, 1);
+        story.sites[0].members[member] = story.sites[0].member(member, &mut story.rng);
+        sleep(Duration::from_secs(5)).await;
+    }
+}
