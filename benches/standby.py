@@ -18,8 +18,6 @@ from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 from typing import Any
 
-Reader, Writer = asyncio.StreamReader, asyncio.StreamWriter
-
 
 def free_address() -> tuple[str, int]:
     with socket.create_server(("127.0.0.1", 0)) as server:
@@ -30,7 +28,7 @@ def url(address: tuple[str, int]) -> str:
     return f"tcp://{address[0]}:{address[1]}"
 
 
-async def delay(reader: Reader, writer: Writer, seconds: float) -> None:
+async def delay(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, seconds: float) -> None:
     """Forwards one direction of a connection, with each chunk late by the same time."""
     loop = asyncio.get_running_loop()
     with suppress(ConnectionError):
@@ -73,7 +71,7 @@ class Bench:
     async def distant(self, address: tuple[str, int]) -> tuple[str, int]:
         """Returns an address that leads to this one, with the round trip."""
 
-        async def forward(reader: Reader, writer: Writer) -> None:
+        async def forward(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             far_reader, far_writer = await asyncio.open_connection(*address)
             half = self.args.round_trip / 2
             await asyncio.gather(delay(reader, far_writer, half), delay(far_reader, writer, half))

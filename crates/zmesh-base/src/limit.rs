@@ -248,13 +248,23 @@ limits! {
         "requests of `zmesh backup now` that wait on one member": "{}",
             BACKUP_REQUESTS: usize = Count(16)
             => "one backup at a time", "Further ones wait for a place.";
-        "time for which a queue keeps consumed records for a mirror that has stopped": "{}",
+        "standbys, dumps and comparisons that read from one member":
+            "{}, each for {} after its last request; a dump for {}, unless another begins",
+            COPY_SESSIONS: usize = Count(32),
+            COPY_IDLE: Duration = Time(MINUTE),
+            DUMP_IDLE: Duration = Time(MINUTE.saturating_mul(30))
+            => "memory: each keeps what the cluster has changed since its cut",
+            "Further ones are refused with `BUSY`. All end if the disk becomes full.";
+        "response that a standby keeps with an idempotency key": "{}",
+            COPIED_RESPONSE_BYTES: usize = Bytes(KIB)
+            => "memory of the standby", "After a promotion, a retry is not applied again, and gets no response.";
+        "time for which a queue keeps consumed records for a mirror of it that has stopped": "{}",
             MIRROR_HOLD: Duration = Time(DAY)
             => "disk of the source", "The records are discarded, and the mirror resumes after the gap.";
         "wait of a topic for a separate mirror of keys that has no contact": "{}",
             MIRROR_KEYS_WAIT: Duration = Time(Duration::from_secs(30))
             => "three times what a standby process needs to take over",
-            "The topic goes on, and a promotion reports it as `ahead`. `mirror --all` keeps waiting.";
+            "The topic goes on, and a promotion reports it as `ahead`.";
         "pages of a lagging topic that a mirror of keys searches for scheduled jobs, per commit": "{}",
             MIRROR_JOB_PAGES: usize = Count(8)
             => "time per turn",

@@ -216,7 +216,7 @@ async fn large_transaction_is_one_revision_of_the_target() {
     let (source, target) = (Store::start().await, Store::start().await);
     let running = run(mirror(&source, &target));
     catch_up(&source, &target).await;
-    let pairs = Vec::from_iter((0..3_000).map(|number| format!("app:k{number} {number:0300}")));
+    let pairs = Vec::from_iter((0..3_000).map(|number| format!("app:k{number} v")));
     source.redis(&format!("MSET {}", pairs.join(" "))).await;
     catch_up(&source, &target).await;
     let keys =

@@ -15,11 +15,13 @@ use std::time::Duration;
 
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
+use zmesh::access::Change;
 use zmesh::dump::{Export, Import, ImportError, Reader};
 use zmesh::host::Host;
 use zmesh::kv::{self, Eviction, KeyRange, Kv, KvMachine, Limits, Operation, Txn};
-use zmesh::log::{self, Log, LogMachine, Record};
-use zmesh::mirror::{self, ClusterMirror, MirrorError, State};
+use zmesh::log::{self, Compaction, Log, LogMachine, Record, TopicOptions};
+use zmesh::mirror::{self, ClusterMirror, MirrorError, State, What};
+use zmesh::replica::session::IdempotencyKey;
 use zmesh::replica::{Client, FEATURE_LEVEL, ReplicaSettings, understand_only};
 use zmesh::transport::Options;
 use zmesh::transport::memory::{Faults, Network};
@@ -450,4 +452,103 @@ async fn dump_outlasts_any_member() {
         story.sites[0].members[member] = story.sites[0].member(member, &mut story.rng);
         sleep(Duration::from_secs(5)).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn comparison_covers_every_earlier_write() {
+    let mut story = Story::new(0, Trace::default());
+    let mut mirror = story.mirror(false);
+    let [source, standby] = story.sites.each_ref().map(|site| site.client(&mut story.rng));
+    write_some(&source, "first").await;
+    story.compare(&mut mirror).await.unwrap();
+    mirror.kill().await.unwrap();
+    Kv::new(&source).set("last", "value").await.unwrap();
+    assert_eq!(mirror::compare(&source, &standby).await.unwrap().differing, ["keys"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn undo_brings_back_more_than_the_keys() {
+    let mut story = Story::new(0, Trace::default());
+    let [wrong, own] = story.sites.each_ref().map(|site| site.client(&mut story.rng));
+    let (kv, topic) = (Kv::new(&own).with_timeout(TIMEOUT), Log::new(&own).topic("orders"));
+    for (node, name) in [(&wrong, "theirs"), (&own, "ours")] {
+        write_some(node, name).await;
+        let rule = format!("{name} read {name}").parse().unwrap();
+        node.access().change([Change::Grant(rule)]).await.unwrap();
+    }
+    let limits = Limits { history_changes_max: 777, ..Limits::default() };
+    kv.limits(limits).await.unwrap();
+    kv.create_feed("feed", "none/", &topic).await.unwrap();
+    kv.txn().then_schedule(&topic, Record::new("later"), Duration::from_secs(3_600)).await.unwrap();
+    let pay = || kv.once(IdempotencyKey::new(1, 2));
+    pay().add("balance", 100).await.unwrap();
+    let (feeds, rules) = (kv.feeds().await.unwrap(), own.access().read().await.unwrap().rules);
+
+    let mut mirror = story.mirror(true);
+    story.compare(&mut mirror).await.unwrap();
+    mirror.kill().await.unwrap();
+    for what in [What::Keys(String::new()), What::Topic("orders".to_owned())] {
+        mirror::undo(&own, &what).await.unwrap();
+    }
+    pay().add("balance", 100).await.unwrap();
+    assert_eq!(kv.get("balance").await.unwrap().unwrap().value, "100");
+    assert_eq!(
+        (kv.feeds().await.unwrap(), own.access().read().await.unwrap().rules),
+        (feeds, rules)
+    );
+    assert_eq!(kv.scheduled_counts().await.unwrap()["orders"], 1);
+    assert_eq!(kv.state().await.unwrap().limits.history_changes_max, 777);
+    assert_eq!(topic.view().await.unwrap().next, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn standby_keeps_no_record_that_its_source_has_compacted() {
+    let mut story = Story::new(0, Trace::default());
+    let [source, standby] = story.sites.each_ref().map(|site| site.client(&mut story.rng));
+    let [topic, copy] =
+        [&source, &standby].map(|it| Log::new(it).with_timeout(TIMEOUT).topic("users"));
+    let compaction =
+        Compaction { tombstones_for: ms(1_000), dirty_percent: 1, ..Compaction::default() };
+    topic
+        .create(TopicOptions { compaction: Some(compaction), ..TopicOptions::default() })
+        .await
+        .unwrap();
+    topic
+        .append_batch(vec![Record::with_key("ada", "1"), Record::with_key("bob", "1")])
+        .await
+        .unwrap();
+    let mut mirror = story.mirror(false);
+    story.compare(&mut mirror).await.unwrap();
+    mirror.kill().await.unwrap();
+    topic.append(Record::with_key("ada", "")).await.unwrap();
+    let read = async |topic: &log::Topic| {
+        let first = topic.view().await.unwrap().first;
+        topic.read(first, Default::default()).await.unwrap().records
+    };
+    while read(&topic).await.iter().any(|it| it.record.key.as_deref() == Some(b"ada")) {
+        topic.append(Record::with_key("other", "1")).await.unwrap();
+        sleep(Duration::from_secs(3)).await;
+    }
+    topic.configure(TopicOptions::default()).await.unwrap();
+    let mut mirror = story.mirror(false);
+    story.compare(&mut mirror).await.unwrap();
+    assert_eq!(read(&copy).await, read(&topic).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn standby_over_its_limit_keeps_the_cursors_and_is_promoted() {
+    let mut story = Story::new(0, Trace::default());
+    let [source, standby] = story.sites.each_ref().map(|site| site.client(&mut story.rng));
+    write_some(&source, "reader").await;
+    Kv::new(&source).set("large", vec![0; 2 << 20]).await.unwrap();
+    Kv::new(&source).limits(Limits { bytes_max: 1 << 20, ..Limits::default() }).await.unwrap();
+    let mut mirror = story.mirror(false);
+    story.compare(&mut mirror).await.unwrap();
+    mirror.kill().await.unwrap();
+    let topic = Log::new(&standby).topic("orders");
+    topic.cursor("reader").store(0).await.unwrap_err();
+    topic.cursor("local").store(0).await.unwrap();
+    let promotion = mirror::promote_all(&standby).await.unwrap();
+    assert!(promotion.is_consistent() && promotion.mirrors.len() == 2, "{promotion:?}");
+    assert_eq!(topic.cursor("reader").load().await.unwrap(), Some(1));
 }

@@ -105,6 +105,12 @@ impl CredentialLedger {
         *self == Self::default()
     }
 
+    /// Forgets that a key was replaced or revoked.
+    pub fn spare(&mut self, key: &PublicKey) {
+        self.retiring.remove(&key.into());
+        self.revoked.remove(&key.into());
+    }
+
     /// When the next overlap ends.
     pub fn next_retirement(&self) -> Option<SystemTime> {
         self.retiring.values().min().map(|at| time_of(*at))

@@ -22,6 +22,9 @@ pub const QUERY_TAG: u8 = 254;
 /// corrects expiry and due times. Their wall clocks may differ as much.
 pub const CLOCK_SHIFT_MIN: u64 = 1_000;
 
+/// How long a standby keeps what an undo brings back.
+pub const UNDO_PERIOD: Duration = Duration::from_secs(24 * 3_600);
+
 /// A submission that copies a cluster. Each can be repeated.
 ///
 /// A *run* is the time in which one process writes to a standby. Its number fences earlier ones.
@@ -68,8 +71,9 @@ pub enum CopyCommand {
     #[wire(tag = [11, 5])]
     Seal {},
     /// Makes the state writable, with numbers far above `above`. Staged changes end as in `Begin`.
+    /// An undo brings back the idempotency keys, settings and outbox from before the first run.
     #[wire(tag = [11, 6])]
-    Promote { run: u64, decided: u64, above: u64 },
+    Promote { run: u64, decided: u64, above: u64, is_undo: bool },
     /// Completes a promotion.
     #[wire(tag = [11, 7])]
     Close { run: u64 },

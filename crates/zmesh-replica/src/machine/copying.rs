@@ -41,6 +41,6 @@ pub trait Copying: Any + Send + Sync {
         effects: &mut Effects,
     ) -> bool;
 
-    /// Stops being a standby, with the command at `index`.
-    fn promote(&mut self, index: u64, effects: &mut Effects);
+    /// Stops being a standby, with the command at `index`. An undo brings back what no client can.
+    fn promote(&mut self, index: u64, is_undo: bool, effects: &mut Effects);
 }

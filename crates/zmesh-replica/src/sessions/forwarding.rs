@@ -269,7 +269,7 @@ impl<M: Machine> Machine for Sessions<M> {
         let sessions = ClientSession::base_memory(self.sessions.len()) + self.session_bytes;
         footprint.add(StatePart::Sessions, sessions + self.names.memory() + self.responses.bytes());
         footprint.add(StatePart::IdempotencyKeys, self.keys.memory());
-        footprint.add(StatePart::Sessions, self.standby.bytes);
+        footprint.add(StatePart::Sessions, self.standby.bytes + self.standby.former.bytes);
         footprint
     }
 

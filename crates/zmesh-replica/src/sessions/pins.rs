@@ -17,7 +17,7 @@ use super::responses::ResponseCache;
 use crate::machine::Copying;
 
 /// The largest response that is copied with its idempotency key. A standby cannot evict those.
-const RESPONSE_BYTES_MAX: usize = 1_024;
+const RESPONSE_BYTES_MAX: usize = zmesh_base::limit::COPIED_RESPONSE_BYTES;
 
 /// The state of one Raft group at a cut.
 pub struct PinnedState {
@@ -55,14 +55,22 @@ impl PinnedState {
 
     /// The idempotency keys of the commands after an index, oldest first.
     pub fn keys_after(&self, index: u64) -> impl Iterator<Item = CopiedKey> {
-        self.keys.after(index).map(|key| CopiedKey {
-            name: [key.id.session, key.id.serial],
-            owner: key.owner,
-            content: key.began,
-            response: (self.responses.get(key.index, &key.response))
-                .filter(|response| response.len() <= RESPONSE_BYTES_MAX),
-        })
+        copied_keys(&self.keys, &self.responses, index)
     }
+}
+
+pub(super) fn copied_keys<'a>(
+    keys: &'a NameCache,
+    responses: &'a ResponseCache,
+    after: u64,
+) -> impl Iterator<Item = CopiedKey> + use<'a> {
+    keys.after(after).map(|key| CopiedKey {
+        name: [key.id.session, key.id.serial],
+        owner: key.owner,
+        content: key.began,
+        response: (responses.get(key.index, &key.response))
+            .filter(|response| response.len() <= RESPONSE_BYTES_MAX),
+    })
 }
 
 impl PinnedCuts {

@@ -21,7 +21,8 @@
 //! the sessions:
 //!
 //! ```text
-//! standby    bytes u64 | state | next part u64 | count u64 | (bytes u64 | staged part)...
+//! standby    bytes u64 | state | bytes u64 | former keys | next part u64 | count u64
+//!            | (bytes u64 | staged part)...
 //! ```
 //!
 //! The writer uses the lowest version that can represent the state, so that equal states produce
@@ -108,6 +109,7 @@ pub(super) fn write(state: &Sessions<()>, out: &mut dyn Write) -> io::Result<()>
     }
     if version == STANDBY {
         out.put_message(&state.standby.state)?;
+        out.put_message(&*state.standby.former)?;
         out.put_u64(state.standby.next_part)?;
         out.put_u64(state.standby.parts.len() as u64)?;
         state.standby.parts.iter().try_for_each(|part| out.put_message(part))?;
@@ -167,7 +169,8 @@ pub(super) fn read(
     }
     let mut standby = StandbyProgress::default();
     if version == STANDBY {
-        (standby.state, standby.next_part) = (input.take_message()?, input.take_u64()?);
+        (standby.state, standby.former) = (input.take_message()?, Arc::new(input.take_message()?));
+        standby.next_part = input.take_u64()?;
         for _ in 0..input.take_u64()? {
             standby.push(input.take_message()?);
         }

@@ -3,10 +3,12 @@
 //! Pure and deterministic. Invariants: only the last run changes anything; the changes of a cut are
 //! applied in one command, or not at all.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use zmesh_protocol::codec::{Value, Wire};
 use zmesh_protocol::replica::copy::{
-    CopiedKey, CopyCommand, CopyVerdict, KeyChanges, StandbyPhase, StandbyState,
+    CopiedKey, CopyCommand, CopyVerdict, KeyChanges, StandbyPhase, StandbyState, UNDO_PERIOD,
 };
 
 use super::names::{NameCache, NamedResult};
@@ -28,6 +30,16 @@ pub(super) struct StandbyProgress {
     pub(super) parts: Queue<StagedPart>,
     /// The size of those.
     pub(super) bytes: u64,
+    pub(super) former: Arc<FormerKeys>,
+}
+
+/// The idempotency keys from before the first run, and the log time until which they are kept.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Wire)]
+pub(super) struct FormerKeys {
+    until: u64,
+    /// The size of the keys.
+    pub(super) bytes: u64,
+    keys: KeyChanges,
 }
 
 /// What the commit needs of one [`CopyCommand::Stage`].
@@ -84,7 +96,8 @@ impl<M: Machine> Sessions<M> {
                 let verdict = self.settle(index, decided, effects);
                 if phase == Independent {
                     self.change_copy(effects, |machine, _| machine.stand_by());
-                    self.standby.state.cut = decided;
+                    (self.standby.state.cut, self.standby.former) =
+                        (decided, self.former_keys().into());
                 }
                 let state = &mut self.standby.state;
                 (state.phase, state.run, state.process) = (Following, run, process);
@@ -113,7 +126,7 @@ impl<M: Machine> Sessions<M> {
                 (self.standby.state.phase, self.standby.state.run) = (Sealed, last + 1);
             }
             CopyCommand::Seal {} => {}
-            CopyCommand::Promote { run, decided, above }
+            CopyCommand::Promote { run, decided, above, is_undo }
                 if run >= last && run < NUMBER_MAX && is_ready =>
             {
                 let verdict = self.settle(index, decided, effects);
@@ -121,7 +134,7 @@ impl<M: Machine> Sessions<M> {
                 if phase.is_standby() {
                     let number = above.max(index + self.lift).saturating_add(LEAP).min(NUMBER_MAX);
                     self.lift = self.lift.max(number.saturating_sub(index));
-                    self.change_copy(effects, |machine, effects| machine.promote(index, effects));
+                    self.promote(index, is_undo, effects);
                     // Only the store is sealed, and has to remember that steps remain.
                     self.standby.state.phase = if phase == Sealed { Promoted } else { Independent };
                 }
@@ -137,6 +150,21 @@ impl<M: Machine> Sessions<M> {
             | CopyCommand::Stage { .. } => return CopyVerdict::Overtaken,
         }
         CopyVerdict::Done
+    }
+
+    fn former_keys(&self) -> FormerKeys {
+        let added = super::pins::copied_keys(&self.keys, &self.responses, 0).collect();
+        let keys = KeyChanges { replaces: true, added, kept: None };
+        let until = self.inner.log_time().unwrap_or_default().time + UNDO_PERIOD.as_secs() * 1_000;
+        FormerKeys { until, bytes: keys.size() as u64, keys }
+    }
+
+    fn promote(&mut self, index: u64, is_undo: bool, effects: &mut Effects) {
+        let former = std::mem::take(&mut self.standby.former);
+        if is_undo {
+            self.change_keys(index, &former.keys);
+        }
+        self.change_copy(effects, |machine, effects| machine.promote(index, is_undo, effects));
     }
 
     fn stage_part(
@@ -185,6 +213,10 @@ impl<M: Machine> Sessions<M> {
             effects.count_work(self.standby.bytes);
         }
         self.standby.bytes = 0;
+        if (1..self.inner.log_time().unwrap_or_default().time).contains(&self.standby.former.until)
+        {
+            self.standby.former = Arc::default();
+        }
         parts.iter().filter_map(|it| it.keys.as_ref()).for_each(|it| self.change_keys(index, it));
         // Each part is freed as it is applied.
         let mut residues =

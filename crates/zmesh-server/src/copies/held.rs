@@ -128,7 +128,19 @@ impl CutHolders {
             // A member that still has the cut may answer the next attempt.
             failure = failure.filter(|_| error.code == ErrorCode::NotFound).or(Some(error));
         }
-        Err(failure.expect("the member that took the cut has a session"))
+        let HandlerError { code, message } =
+            failure.expect("the member that took the cut has a session");
+        Err(if code == ErrorCode::NotFound {
+            HandlerError::new(
+                code,
+                "the members have restarted, or the dump has paused for too long",
+            )
+        } else if matches!(code, ErrorCode::NoSpace | ErrorCode::Refused) {
+            HandlerError::new(code, message)
+        } else {
+            // The client retries this until its timeout, by when the links may be back.
+            HandlerError::new(ErrorCode::NoReplica, message)
+        })
     }
 }
 

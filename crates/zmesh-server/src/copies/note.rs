@@ -22,9 +22,11 @@ pub(crate) struct StandbyNote {
     pub(crate) indexes: Vec<u64>,
     /// The stores that the data has passed through before the source.
     pub(crate) upstream: Vec<Uuid>,
-    /// The member that has taken the last cut, and that cut's id.
+    /// The member that has taken the last cut, that cut's id, and its
+    /// [time](CutInfo::taken).
     pub(crate) member: String,
     pub(crate) cut: u64,
+    pub(crate) taken: u64,
     /// The source's revision, once the store has had a whole cut.
     pub(crate) revision: Option<u64>,
     /// The source has assigned no higher number.

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
+use zmesh_base::limit;
 use zmesh_node::__private::copy_request;
 
 use super::changes::ChangeStream;
@@ -26,9 +27,11 @@ use crate::replica::Replica;
 use crate::service::Service;
 
 /// The most sessions of a member. Each cut can grow to the size of the store.
-const SESSIONS_MAX: usize = 2 * zmesh_base::limit::PINS;
-/// How long a session lasts without a request, in milliseconds, and how often that is checked.
-const IDLE_MS: u64 = 60_000;
+const SESSIONS_MAX: usize = limit::COPY_SESSIONS;
+/// How long a session lasts without a request, in milliseconds. A dump sends none while its output
+/// is blocked, so it has longer, unless another begins.
+const IDLE_MS: u64 = limit::COPY_IDLE.as_secs() * 1_000;
+const DUMP_IDLE_MS: u64 = limit::DUMP_IDLE.as_secs() * 1_000;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a request waits for a page. A member that stops waits for it.
 const PAGE_WAIT: Duration = Duration::from_secs(1);
@@ -48,6 +51,7 @@ pub(crate) struct CopyService {
 #[derive(Debug)]
 struct CopySession {
     cut: u64,
+    is_dump: bool,
     /// The pages, and the number of the next.
     pages: tokio::sync::Mutex<(mpsc::Receiver<Bytes>, u64)>,
     /// The time of the last request.
@@ -93,7 +97,7 @@ impl CopyService {
             CopyRequest::Follow { revision, above, topics } => {
                 cutter.store().number_above(above).await.map_err(failed)?;
                 let (cut, kept) = (cutter.take(Duration::ZERO).await?, Arc::clone(&self.kept));
-                self.open(cut, |cut, out| async move {
+                self.open(cut, false, |cut, out| async move {
                     let keep = |cut: &ClusterCut| kept.lock().add(cut);
                     let Err(error) =
                         ChangeStream::new(&cutter, out).run(cut, revision, topics, keep).await;
@@ -106,7 +110,7 @@ impl CopyService {
                     None => cutter.take(Duration::ZERO).await?,
                 };
                 *self.kept.lock() = KeptCuts::default();
-                self.open(cut, |cut, mut out| async move {
+                self.open(cut, !wants_digests, |cut, mut out| async move {
                     if wants_digests
                         && let Err(error) = digests::send(&cutter, &cut, &mut out).await
                     {
@@ -122,11 +126,11 @@ impl CopyService {
                 Ok(Bytes::new())
             }
             CopyRequest::Take { name } => {
-                self.open(cutter.take_named(name, Duration::ZERO).await?, hold)
+                self.open(cutter.take_named(name, Duration::ZERO).await?, true, hold)
             }
             CopyRequest::KeepCuts {} => {
                 self.kept.lock().until = cutter.now() + KEEP_MS;
-                Ok(Bytes::new())
+                Ok(cutter.now().to_bytes())
             }
             CopyRequest::NextPage { session } => self.next_page(&*self.session(session)?).await,
             CopyRequest::Query { session, group, query } => {
@@ -148,6 +152,7 @@ impl CopyService {
     fn open<F>(
         &self,
         cut: ClusterCut,
+        is_dump: bool,
         write: impl FnOnce(ClusterCut, PageWriter) -> F,
     ) -> Result<Bytes, HandlerError>
     where
@@ -156,7 +161,10 @@ impl CopyService {
         let (mut sessions, mut tasks, now) =
             (self.sessions.lock(), self.tasks.lock(), self.cutter.now());
         while tasks.try_join_next().is_some() {}
-        sessions.retain(|_, (it, task)| !(task.is_finished() && it.is_idle(now)));
+        sessions.retain(|_, (it, task)| {
+            let is_dropped = it.is_idle(now, IDLE_MS) && (is_dump || task.is_finished());
+            is_dropped.then(|| task.abort()).is_none()
+        });
         if tasks.len() >= SESSIONS_MAX {
             let message = format!("{SESSIONS_MAX} mirrors and dumps are reading from this member");
             return Err(HandlerError::new(ErrorCode::Busy, message));
@@ -164,7 +172,7 @@ impl CopyService {
         let info = SessionInfo { session: self.cutter.node.unique_id(), cut: cut.info.clone() };
         let (out, pages) = PageWriter::channel();
         let (pages, used, failure) = ((pages, 0).into(), now.into(), OnceLock::new());
-        let session = Arc::new(CopySession { cut: cut.info.id, pages, used, failure });
+        let session = Arc::new(CopySession { cut: cut.info.id, is_dump, pages, used, failure });
         let (writing, cutter, own) =
             (write(cut, out), Arc::clone(&self.cutter), Arc::clone(&session));
         let task = tasks.spawn(async move {
@@ -207,15 +215,15 @@ impl CopyService {
 }
 
 impl CopySession {
-    fn is_idle(&self, now: u64) -> bool {
-        now > self.used.load(Ordering::Relaxed) + IDLE_MS
+    fn is_idle(&self, now: u64, millis: u64) -> bool {
+        now > self.used.load(Ordering::Relaxed) + millis
     }
 
     /// Returns why the session must end.
     async fn watch(&self, cutter: &Cutter) -> HandlerError {
         let mut has_had_space = false;
         loop {
-            if self.is_idle(cutter.now()) {
+            if self.is_idle(cutter.now(), if self.is_dump { DUMP_IDLE_MS } else { IDLE_MS }) {
                 return gone("session");
             }
             // A cluster that was full before the session must still be able to be copied.

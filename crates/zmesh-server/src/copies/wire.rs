@@ -21,7 +21,8 @@ pub(crate) enum CopyRequest {
     /// Opens a session that holds a cut: this one if the member still has it, or else a new one.
     #[wire(tag = 3)]
     Hold { cut: Option<u64>, wants_digests: bool },
-    /// Has the member keep its cuts for a few seconds, until one of them is held.
+    /// Has the member keep its cuts for a few seconds, until one of them is held. Answered with
+    /// its monotonic clock, in milliseconds.
     #[wire(tag = 4)]
     KeepCuts {},
     /// Answered with a [`SessionPage`].

@@ -20,7 +20,7 @@ pub(crate) const REVISIONS: &[u8] = b"_mirror-revision/";
 /// The prefixes of the keys that a replacement has set aside, and of their manifests.
 pub(crate) const SET_ASIDE: [&[u8]; 2] = [b"_mirror/was/", b"_mirror/undo/"];
 /// How long they are kept.
-pub(crate) const SET_ASIDE_FOR: Duration = Duration::from_secs(24 * 3600);
+pub(crate) const SET_ASIDE_FOR: Duration = zmesh_protocol::replica::copy::UNDO_PERIOD;
 
 /// How much of a long key its note's name contains. A checksum of the key follows.
 pub(crate) const STEM_BYTES: usize = KEY_BYTES_MAX - REVISIONS.len() - 8;

@@ -111,6 +111,15 @@ pub(crate) struct TopicPosition {
     pub(crate) first: u64,
     pub(crate) next: u64,
     pub(crate) next_scheduled: u64,
+    pub(crate) thinning: Thinning,
+}
+
+/// The options by which a topic removes single records. Each cluster does that at its own pace.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, Wire)]
+pub(crate) struct Thinning {
+    /// For how many seconds a compacted topic keeps tombstones.
+    pub(crate) tombstones_for: Option<u64>,
+    pub(crate) is_queue: bool,
 }
 
 /// Decodes the changes in an entry that has staged some.

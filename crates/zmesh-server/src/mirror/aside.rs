@@ -107,21 +107,22 @@ pub(super) async fn skip_used(present: &Topic, restored: &Topic) -> Result<(), E
 
 /// Moves the records that wait in the store for a replaced topic to the one that was set aside. They
 /// belong to its history, and after a promotion they would repeat what the other cluster has done.
+/// A standby keeps those that are scheduled for an undo, so it calls this without `moves_scheduled`.
 pub(super) async fn move_waiting(
     store: &Kv,
     topic: &Topic,
     aside: &str,
+    moves_scheduled: bool,
 ) -> Result<(), MirrorError> {
     let (name, aside) = (topic.name(), target::topic(store.client().node(), aside));
-    let has_scheduled = store.scheduled_counts().await?.contains_key(name);
+    let has_scheduled = moves_scheduled && store.scheduled_counts().await?.contains_key(name);
     if !has_scheduled && store.pending_records(name).await?.is_empty() {
         return Ok(());
     }
     let (view, pin) = PinnedView::pinned(store).await?;
-    let (mut rows, mut moved) = (
-        view.rows([entry_rows(&Lane::records(topic.name_bytes()), 0), KeyRange::prefix(DELAYED)]),
-        0,
-    );
+    let delayed = if has_scheduled { KeyRange::prefix(DELAYED) } else { KeyRange::key(DELAYED) };
+    let (mut rows, mut moved) =
+        (view.rows([entry_rows(&Lane::records(topic.name_bytes()), 0), delayed]), 0);
     // No consumer makes space there.
     if aside.queue_status().await?.is_full {
         let options = aside.view().await?.options;
@@ -159,12 +160,13 @@ pub(super) async fn retire(
     store: &Kv,
     topic: &Topic,
     view: &TopicView,
+    moves_scheduled: bool,
 ) -> Result<String, MirrorError> {
     let aside = Siblings::of(&Log::new(store.client().node()), topic.name()).await?.next_replaced();
     // Only the start of a mirror renames a topic.
     let action = MirrorAction::Begin { aside: Some(aside.clone().into()), options: view.options };
     let empty = target::change(topic, view.id, action).await?;
-    move_waiting(store, topic, &aside).await?;
+    move_waiting(store, topic, &aside, moves_scheduled).await?;
     let topic = target::topic(store.client().node(), topic.name());
     target::count(&topic, empty.id, MirrorAction::Promote { next: 0 }).await?;
     topic.delete().await?;
@@ -193,7 +195,7 @@ pub(super) async fn describe(
     let promoted = Kv::new(source)
         .get(checkpoint::promoted_key(&What::Topic(topic.name().to_owned())))
         .await?;
-    let Promoted { position, tail, .. } =
+    let Promoted { position, tail, is_of_standby, .. } =
         promoted.map(|entry| Promoted::of(&entry.value)).unwrap_or_default();
     let copied = checkpoint::number_of(position.as_deref());
     if position.is_some()
@@ -202,7 +204,9 @@ pub(super) async fn describe(
     {
         let (from, to) = (copied.max(view.first), view.next - 1);
         text = format!("{text}, of which offsets {from} to {to} never reached the other cluster");
-        if tail.is_some() {
+        if is_of_standby {
+            text += ", which appends itself those that were already scheduled or emitted";
+        } else if tail.is_some() {
             text += ", except those that its keys had emitted, which it has at later offsets";
         }
     }

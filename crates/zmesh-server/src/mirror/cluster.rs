@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use zmesh_transport::keys::KeyPair;
 
-use super::parts::PartMirrors;
+use super::legacy::PartMirrors;
 use super::whole::start::{NoRun, WholeMirror};
 use super::{MirrorError, RETRY_DELAY};
 use crate::node::Node;
@@ -64,7 +64,8 @@ impl ClusterMirror {
         let mut last_error = None;
         loop {
             match Box::pin(whole.attempt()).await {
-                Ok(NoRun::Occupied) => {}
+                // The next attempt finds out whether that was a promotion.
+                Ok(NoRun::Occupied) | Err(MirrorError::Overtaken) => {}
                 Ok(NoRun::Unsupported(reason)) => {
                     tracing::warn!(
                         reason,

@@ -46,6 +46,9 @@ pub async fn promote_all(target: &Node) -> Result<ClusterPromotion, MirrorError>
         (Kv::new(target).with_timeout(OPERATION_TIMEOUT), ClusterPromotion::default());
     let standby = standby_promotion::promote(target, false).await?;
     promotion.has_applied_policy = standby.has_policy;
+    for (what, record) in standby.parts {
+        promotion.mirrors.insert(what.clone(), Promotion::of_standby(&what, record));
+    }
     // The keys come first, because they decide what the topics get. A topic may begin meanwhile.
     loop {
         let mut all = BTreeSet::from_iter(
@@ -59,9 +62,6 @@ pub async fn promote_all(target: &Node) -> Result<ClusterPromotion, MirrorError>
         if promotion.mirrors.len() == before {
             break;
         }
-    }
-    for (what, part) in &mut promotion.mirrors {
-        part.is_new |= standby.parts.contains(what);
     }
     // What is unmatched or repeated is final only now, and the topics have said it.
     for (_, keys) in promotion.mirrors.iter_mut().filter(|(what, _)| matches!(what, What::Keys(_)))

@@ -77,6 +77,25 @@ impl Promotion {
             && self.unmatched.is_empty()
             && self.ahead.is_empty()
     }
+
+    /// The outcome for a part of a standby that has just been promoted.
+    pub(super) fn of_standby(what: &What, record: Promoted) -> Self {
+        let is_topic = matches!(what, What::Topic(_));
+        let end = record.end + u64::from(!is_topic);
+        Self {
+            is_new: true,
+            is_incomplete: record.is_incomplete(),
+            position: record.position,
+            not_copied: end..end,
+            next_offset: is_topic.then_some(end),
+            expiring_keys: 0,
+            redelivered: BTreeMap::new(),
+            waiting_records: 0,
+            unmatched: BTreeMap::new(),
+            ahead: BTreeMap::new(),
+            may_repeat_jobs: false,
+        }
+    }
 }
 
 /// The outcome of [`undo`].
@@ -109,14 +128,16 @@ pub struct Undone {
 /// Dropping the future is like an error.
 pub async fn promote(target: &Node, what: &What) -> Result<Option<Promotion>, MirrorError> {
     let store = Kv::new(target);
-    let is_new = is_of_standby(&store, what).await? && {
+    if is_of_standby(&store, what).await? {
         tracing::warn!(%what, "this is part of a standby, all of which is promoted");
-        standby_promotion::promote(target, false).await?.parts.contains(what)
-    };
+        if let Some(record) = standby_promotion::promote(target, false).await?.parts.remove(what) {
+            return Ok(Some(Promotion::of_standby(what, record)));
+        }
+    }
     // Consumers may join as soon as the topic is promoted.
     let redelivered = redelivered(topic_of(&store, what)).await?;
     let Some(promotion) = stop(&store, what, false).await? else { return Ok(None) };
-    let mut promotion = Promotion { redelivered, is_new: is_new || promotion.is_new, ..promotion };
+    let mut promotion = Promotion { redelivered, ..promotion };
     if let What::Keys(prefix) = what {
         promotion.expiring_keys = keys::promote(&store, prefix).await?;
     }

@@ -3,7 +3,7 @@
 //! The store is sealed first, which decides the cut, and is writable last, so its outbox finds the
 //! topics writable. Every step can be repeated, and the store is closed only after the last.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use zmesh_protocol::replica::copy::{CopyCommand, CopyVerdict, StandbyPhase, StandbyState};
@@ -11,7 +11,7 @@ use zmesh_protocol::replica::copy::{CopyCommand, CopyVerdict, StandbyPhase, Stan
 use super::all_keys;
 use super::standby_groups::{StandbyGroups, state_of};
 use crate::copies::note::StandbyNote;
-use crate::kv::{Kv, OPERATIONS_MAX, Operation, Txn};
+use crate::kv::{self, Failure, Kv, OPERATIONS_MAX, Operation, Txn};
 use crate::mirror::checkpoint::{self, Promoted};
 use crate::mirror::notes::ClusterNotes;
 use crate::mirror::replaced::Replacement;
@@ -21,7 +21,7 @@ use crate::node::Node;
 /// What a call has promoted.
 #[derive(Debug, Default)]
 pub(super) struct PromotedStandby {
-    pub(super) parts: BTreeSet<What>,
+    pub(super) parts: BTreeMap<What, Promoted>,
     /// Whether it had the source's access policy.
     pub(super) has_policy: bool,
 }
@@ -35,7 +35,10 @@ pub(super) async fn promote(target: &Node, is_undo: bool) -> Result<PromotedStan
     let groups = StandbyGroups::of(target).await?;
     let (state, verdicts) = seal(&groups).await?;
     let (note, topics) = (StandbyNote::of(&state.note), groups.positions().await?);
-    release(&groups, &state).await?;
+    if is_undo {
+        super::standby_policy::undo(target, &state.memo).await?;
+    }
+    release(&groups, &state, is_undo).await?;
     let is_partial = !note.is_whole || verdicts.contains(&CopyVerdict::Full);
     let record = |position, end| Promoted {
         position,
@@ -60,20 +63,27 @@ pub(super) async fn promote(target: &Node, is_undo: bool) -> Result<PromotedStan
         let writes = records
             .iter()
             .map(|(what, it)| Operation::set(checkpoint::promoted_key(what), it.to_bytes()));
-        writes.fold(store.txn(), Txn::then).await?;
+        unless_full(writes.fold(store.txn(), Txn::then).await.map(drop))?;
     }
     if !note.is_legacy {
-        finish_keys(&store).await?;
+        unless_full(finish_keys(&store).await)?;
     }
     groups.submit(0, &CopyCommand::Close { run: state.run }).await?;
-    let parts = records.into_iter().map(|(what, _)| what).collect();
+    let parts = records.into_iter().collect();
     Ok(PromotedStandby { parts, has_policy: !state.memo.is_empty() })
+}
+
+/// A store may be far over its limit, as its source was. It is then promoted without a record.
+fn unless_full(written: Result<(), kv::Error>) -> Result<(), kv::Error> {
+    let Err(error @ kv::Error::Failed(Failure::Quota { .. })) = written else { return written };
+    tracing::warn!(%error, "the promotion is complete, but `zmesh mirror status` will not show it");
+    Ok(())
 }
 
 /// Makes a cluster what it was before it became a standby, which has committed nothing yet.
 pub(super) async fn abandon(groups: &StandbyGroups) -> Result<(), MirrorError> {
     let (state, _) = seal(groups).await?;
-    release(groups, &state).await?;
+    release(groups, &state, true).await?;
     Ok(groups.submit(0, &CopyCommand::Close { run: state.run }).await.map(drop)?)
 }
 
@@ -91,9 +101,13 @@ async fn seal(groups: &StandbyGroups) -> Result<(StandbyState, Vec<CopyVerdict>)
 }
 
 /// Makes all Raft groups writable.
-async fn release(groups: &StandbyGroups, store: &StandbyState) -> Result<(), MirrorError> {
+async fn release(
+    groups: &StandbyGroups,
+    store: &StandbyState,
+    is_undo: bool,
+) -> Result<(), MirrorError> {
     let above = StandbyNote::of(&store.note).number;
-    let command = CopyCommand::Promote { run: store.run, decided: store.cut, above };
+    let command = CopyCommand::Promote { run: store.run, decided: store.cut, above, is_undo };
     if groups.submit_to_logs(&command).await?.contains(&CopyVerdict::Overtaken)
         || groups.submit(0, &command).await? == CopyVerdict::Overtaken
     {
@@ -104,7 +118,7 @@ async fn release(groups: &StandbyGroups, store: &StandbyState) -> Result<(), Mir
 
 /// Starts the time for which the replaced keys are kept, and drops the verdict of a promotion that
 /// the source has had.
-async fn finish_keys(store: &Kv) -> Result<(), MirrorError> {
+async fn finish_keys(store: &Kv) -> Result<(), kv::Error> {
     if let Some(replacement) = Replacement::load(store, "").await?
         && let Some(closed) = replacement.close(store).await?
     {

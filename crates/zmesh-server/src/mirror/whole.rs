@@ -1,14 +1,13 @@
 //! A standby of a whole cluster, which follows the cuts of its source.
 //!
 //! A run [starts](start) by checking both clusters, and then [follows](follower) the changes and the
-//! [policy](policy). [`compare`] checks it, and a
+//! [policy](super::standby_policy). [`compare`] checks it, and a
 //! [promotion](super::standby_promotion) ends it. `docs/internals/copies.md` has the design.
 
 // Shell: this module does I/O.
 
 pub(super) mod compare;
 mod follower;
-mod policy;
 pub(super) mod start;
 
 use super::MirrorError;
@@ -25,4 +24,8 @@ fn of_member(HandlerError { code, message }: HandlerError) -> MirrorError {
         ClientError::Unknown { code, message, command: None }
     };
     kv::Error::from(error).into()
+}
+
+fn other_source(reason: &str) -> MirrorError {
+    MirrorError::OtherSource { what: super::all_keys(), reason: reason.to_owned() }
 }

@@ -199,7 +199,7 @@ async fn compare(args: &CompareArgs, context: &Context) -> Result<(), Failure> {
         if is_same_moment {
             "do not rely on this standby: check the members of both clusters with `zmesh check`, and mirror into an empty cluster"
         } else {
-            "no mirror is following this source, so its later writes count as differences; see `zmesh mirror status`"
+            "no mirror is keeping up with this source, so its later writes count as differences; see `zmesh mirror status`"
         },
     ))
 }
@@ -221,6 +221,8 @@ async fn promote(args: &NamedArgs, may_repeat: bool, context: &Context) -> Resul
 
 async fn promote_all(args: &NamedArgs, may_repeat: bool, context: &Context) -> Result<(), Failure> {
     let client = Client::connect(&args.connect).await?;
+    let reports = mirror::reports(&client.node).await.unwrap_or_default();
+    let behind = reports.iter().find_map(|it| it.behind);
     let promoted = mirror::promote_all(&client.node).await;
     client.close().await;
     let promotion = promoted.map_err(unfinished)?;
@@ -231,7 +233,12 @@ async fn promote_all(args: &NamedArgs, may_repeat: bool, context: &Context) -> R
     if context.out.is_json() {
         context.out.json(&promotion.to_json())?;
     } else {
-        context.out.text(&describe_all(&promotion).join("\n"))?;
+        let age = behind.map(|it| {
+            format!("that state is {:.1} s old: later writes to the source are not here, and their offsets are used again", it.as_secs_f64())
+        });
+        context
+            .out
+            .text(&Vec::from_iter(describe_all(&promotion).into_iter().chain(age)).join("\n"))?;
     }
     if promotion.is_consistent() {
         return Ok(());

@@ -121,7 +121,12 @@ impl KvMachine {
         use StoreCommand as C;
         if matches!(
             command,
-            C::ExpireLease(_) | C::GrantLease(_) | C::KeepLease(_) | C::RevokeLease(_)
+            C::ExpireLease(_)
+                | C::GrantLease(_)
+                | C::KeepLease(_)
+                | C::RevokeLease(_)
+                | C::SetEviction(_)
+                | C::SetLimits(_)
         ) {
             return Err(failed(Failure::Mirrored));
         }

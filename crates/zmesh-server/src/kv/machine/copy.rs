@@ -25,7 +25,7 @@ use crate::kv::command::VALUE_BYTES_MAX;
 use crate::kv::layout::{LONG_ROW_BYTES_MAX, is_score_row};
 
 /// One change of a standby's store. Those of a cut come in the order of these variants.
-#[derive(Clone, Debug, Wire)]
+#[derive(Clone, Debug, Eq, PartialEq, Wire)]
 pub(crate) enum StoreChange {
     #[wire(tag = 1)]
     Settings { bytes_max: u64, history_max: [u64; 2], eviction: u8, ahead: u64 },
@@ -55,7 +55,7 @@ pub(crate) enum StoreChange {
 }
 
 /// A version of a row, which is a deletion if `version` is 0.
-#[derive(Clone, Debug, Wire)]
+#[derive(Clone, Debug, Eq, PartialEq, Wire)]
 #[wire(ensure = Self::is_valid)]
 pub(crate) struct CopiedRow {
     #[wire(with = Value)]
@@ -70,7 +70,7 @@ pub(crate) struct CopiedRow {
     is_unversioned: bool,
 }
 
-#[derive(Clone, Debug, Wire)]
+#[derive(Clone, Debug, Eq, PartialEq, Wire)]
 pub(crate) enum ListedRow {
     #[wire(tag = 0)]
     Whole { row: CopiedRow },

@@ -91,7 +91,7 @@ pub(super) async fn start(
         return Err(MirrorError::Ended(what()));
     }
     if let Some(aside) = aside {
-        aside::move_waiting(store, topic, &aside).await?;
+        aside::move_waiting(store, topic, &aside, true).await?;
     }
     Ok(StartedCopy { origin, source: view, copy })
 }

@@ -1,6 +1,7 @@
 //! Shell: Compares a standby with its running source.
 //!
-//! The standby is compared with the very cut that it has, so neither cluster has to be idle.
+//! The standby is compared with the very cut that it has, so neither cluster has to be idle. That cut
+//! is later than the start of the comparison, so a standby that equals it has every earlier write.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,7 +18,7 @@ use crate::mirror::{MirrorError, OPERATION_TIMEOUT};
 use crate::node::{HandlerError, Node};
 
 /// How often the standby's cut is looked for in the source, and the time between two attempts.
-const ATTEMPTS: usize = 20;
+const ATTEMPTS: usize = 50;
 const ATTEMPT_DELAY: Duration = Duration::from_millis(400);
 
 /// The outcome of [`compare`].
@@ -28,13 +29,13 @@ pub struct ClusterComparison {
     pub parts: usize,
     /// The parts that differ or that only one cluster has, such as `keys` or `topic orders: cursors`.
     pub differing: Vec<String>,
-    /// Whether the source was read as of the standby's state. That needs a running mirror. Otherwise
-    /// its present state was read, so its later writes count as differences.
+    /// Whether the source was read as of the standby's state. That needs a mirror that keeps up.
+    /// Otherwise its present state was read, so its later writes count as differences.
     pub is_same_moment: bool,
 }
 
 /// Compares all data of two clusters, usually a standby and its source. Both keep running. Each reads
-/// all its records for that.
+/// all its records for that. If nothing differs, the target has every write from before the call.
 ///
 /// # Errors
 ///
@@ -51,6 +52,8 @@ pub async fn compare(source: &Node, target: &Node) -> Result<ClusterComparison, 
         return Err(MirrorError::SameCluster(crate::mirror::all_keys()));
     }
     let (standby, mut aligned) = (CopyMember::choose(target, 0).await.map_err(of_member)?, None);
+    // When each member of the source was first asked, on its own clock.
+    let mut began = BTreeMap::new();
     for _ in 0..ATTEMPTS {
         let state = state_of(&store).await?;
         let note = StandbyNote::of(&state.note);
@@ -58,7 +61,11 @@ pub async fn compare(source: &Node, target: &Node) -> Result<ClusterComparison, 
             && note.clusters.first().copied() == source_id
             && Duration::from_millis(time_of(&store).await?.abs_diff(state.heard)) < SILENT_MAX;
         let Some(member) = note.member.parse().ok().filter(|_| is_running) else { break };
-        aligned = align(&CopyMember::named(source, member), &standby).await.map_err(of_member)?;
+        let member = CopyMember::named(source, member);
+        let now: u64 = member.ask(&CopyRequest::KeepCuts {}).await.map_err(of_member)?;
+        if note.taken > *began.entry(member.id.clone()).or_insert(now) {
+            aligned = align(&member, &standby).await.map_err(of_member)?;
+        }
         if aligned.is_some() {
             break;
         }
@@ -91,7 +98,6 @@ async fn align(
     source: &CopyMember,
     standby: &CopyMember,
 ) -> Result<Option<[SessionReader; 2]>, HandlerError> {
-    source.send(&CopyRequest::KeepCuts {}).await?;
     let copy = standby.open(&hold(None)).await?;
     match source.open(&hold(Some(StandbyNote::of(&copy.info.cut.note).cut))).await {
         Ok(original) => Ok(Some([original, copy])),

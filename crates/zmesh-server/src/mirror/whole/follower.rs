@@ -14,8 +14,7 @@ use futures_util::future::try_join_all;
 use zmesh_base::time::{Clock, Time};
 use zmesh_protocol::replica::copy::{CopyCommand, CopyVerdict, KeyChanges, StandbyState};
 
-use super::start::{WholeMirror, other_source};
-use super::{of_member, policy};
+use super::{of_member, other_source};
 use crate::codec::Wire;
 use crate::copies::note::StandbyNote;
 use crate::copies::reader::SessionReader;
@@ -23,6 +22,7 @@ use crate::copies::wire::{CutInfo, StreamPiece};
 use crate::log::changes::STAGED;
 use crate::mirror::all_keys;
 use crate::mirror::standby_groups::StandbyGroups;
+use crate::mirror::standby_policy::PolicyFollower;
 use crate::mirror::{MirrorError, REPORT_INTERVAL};
 use crate::node::Node;
 
@@ -114,7 +114,7 @@ impl StandbyRun {
     /// Copies until an error occurs.
     pub(super) async fn run(
         &mut self,
-        mirror: &WholeMirror<'_>,
+        policy: &PolicyFollower<'_>,
         reader: &mut SessionReader,
     ) -> Result<Infallible, MirrorError> {
         self.check_source(&reader.info.cut).await?;
@@ -150,7 +150,7 @@ impl StandbyRun {
                 self.keep_keys(&cut);
                 ended = Some(cut);
             } else {
-                self.take(piece, mirror).await?;
+                self.take(piece, policy).await?;
             }
         }
     }
@@ -158,11 +158,15 @@ impl StandbyRun {
     async fn take(
         &mut self,
         piece: StreamPiece,
-        mirror: &WholeMirror<'_>,
+        policy: &PolicyFollower<'_>,
     ) -> Result<(), MirrorError> {
         match piece {
             StreamPiece::Policy { json } => {
-                self.memo = policy::adopt(mirror, &json, &self.memo, self.note.replaces).await?;
+                if self.memo.is_empty() && self.note.replaces {
+                    self.memo = policy.remember().await?;
+                    self.commit_store(self.committed, self.memo.clone()).await?;
+                }
+                self.memo = policy.adopt(&json, &self.memo).await?;
                 self.commit_store(self.committed, self.memo.clone()).await?;
             }
             StreamPiece::Store { changes } => self.queues[0].push(None, &changes, false),
@@ -240,6 +244,7 @@ impl StandbyRun {
             indexes: cut.groups.iter().map(|group| group.index).collect(),
             member: reader.member.id.to_string(),
             cut: cut.id,
+            taken: cut.taken,
             revision: Some(cut.revision),
             number: cut.number,
             is_whole: upstream.as_ref().is_none_or(|it| it.is_whole || it.is_legacy),

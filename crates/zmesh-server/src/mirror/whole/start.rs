@@ -11,7 +11,7 @@ use zmesh_base::feature::Feature;
 use zmesh_protocol::replica::copy::{CopyCommand, CopyVerdict, StandbyPhase, StandbyState};
 
 use super::follower::StandbyRun;
-use super::of_member;
+use super::{of_member, other_source};
 use crate::copies::note::StandbyNote;
 use crate::copies::reader::CopyMember;
 use crate::copies::wire::{CopyRequest, CutInfo};
@@ -24,6 +24,7 @@ use crate::mirror::checkpoint::{self, MirrorCheckpoint};
 use crate::mirror::checks::{first_own, has_data, list};
 use crate::mirror::replaced::Replacement;
 use crate::mirror::standby_groups::{StandbyGroups, state_of};
+use crate::mirror::standby_policy::{self, PolicyFollower};
 use crate::mirror::{MirrorError, OPERATION_TIMEOUT, What, aside, status, target, upstream};
 use crate::mirror::{all_keys, standby_promotion};
 use crate::node::Node;
@@ -37,9 +38,9 @@ const AGREEMENT_POLL: Duration = Duration::from_millis(50);
 
 /// One process that keeps a standby.
 pub(in crate::mirror) struct WholeMirror<'a> {
-    pub(super) source: &'a Node,
-    pub(super) target: &'a Node,
-    pub(super) credentials: &'a RestoredCredentials,
+    source: &'a Node,
+    target: &'a Node,
+    credentials: &'a RestoredCredentials,
     /// Whether the target's data may be replaced. That ends with the first run.
     pub(in crate::mirror) replaces: bool,
     store: Kv,
@@ -242,6 +243,7 @@ impl<'a> WholeMirror<'a> {
         {
             return Err(MirrorError::SourceEmpty(if has_keys { all_keys() } else { own }));
         }
+        standby_policy::check_replacement(self.source, self.target).await?;
         if former.is_some_and(|it| it.has_aside) || (keys.is_some() && has_aside().await?) {
             return Err(MirrorError::Unconfirmed(all_keys()));
         }
@@ -287,10 +289,7 @@ impl<'a> WholeMirror<'a> {
             let is_kept = kept.contains_key(&name) && target::mark(&topic).load().await?.is_some();
             let Some(view) = target::used(&topic).await?.filter(|_| !is_kept) else { continue };
             let holds = aside::describe(self.source, &topic, &view).await?;
-            for feed in self.store.feeds().await?.into_iter().filter(|it| it.topic == name) {
-                self.store.delete_feed(&feed.name).await?;
-            }
-            let aside = aside::retire(&self.store, &topic, &view).await?;
+            let aside = aside::retire(&self.store, &topic, &view, false).await?;
             tracing::warn!(topic = name, aside, holds, "set the target's topic aside");
         }
         Ok(())
@@ -319,9 +318,8 @@ impl<'a> WholeMirror<'a> {
         stored.is_whole &= !verdicts.contains(&CopyVerdict::Full);
         stored.lag_ms += silent_ms.unwrap_or(0);
         // A client may have written between the checks and now.
-        if state.cut == 0 && !stored.is_legacy {
-            let has_keys = !stored.replaces
-                && has_data(self.target, &all_keys()).await?
+        if state.cut == 0 && !stored.is_legacy && !stored.replaces {
+            let has_keys = has_data(self.target, &all_keys()).await?
                 && self.store.get(checkpoint::key(&all_keys())).await?.is_none();
             if first_own(self.target, false).await?.is_some() || has_keys {
                 standby_promotion::abandon(&groups).await?;
@@ -353,8 +351,13 @@ impl<'a> WholeMirror<'a> {
         // Watchers of the standby must see its revisions rise.
         let above = self.store.state().await?.revision + 1;
         let request = CopyRequest::Follow { revision: follower.note.revision, above, topics };
+        let policy = PolicyFollower {
+            source: self.source,
+            target: self.target,
+            credentials: self.credentials,
+        };
         let mut reader = member.open(&request).await.map_err(of_member)?;
-        let ended = follower.run(self, &mut reader).await;
+        let ended = follower.run(&policy, &mut reader).await;
         reader.close().await;
         ended
     }
@@ -376,8 +379,4 @@ fn adoptable(
         Some((name.clone(), id.parse().ok().filter(|_| is_from_source)?))
     };
     mirrors.iter().filter_map(origin).collect()
-}
-
-pub(super) fn other_source(reason: &str) -> MirrorError {
-    MirrorError::OtherSource { what: all_keys(), reason: reason.to_owned() }
 }

@@ -61,7 +61,7 @@ impl KvMachine {
         Box::new(once(settings).chain(leases).chain(rows).chain(self.ended_leases(cut)))
     }
 
-    fn settings(&self) -> StoreChange {
+    pub(super) fn settings(&self) -> StoreChange {
         let [bytes_max, changes, bytes] = self.store.configured.numbers();
         let (eviction, ahead) = (self.index.eviction() as u8, self.shown_time().ahead);
         StoreChange::Settings { bytes_max, history_max: [changes, bytes], eviction, ahead }

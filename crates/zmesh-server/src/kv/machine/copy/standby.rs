@@ -15,7 +15,7 @@ use zmesh_protocol::replica::copy::{CLOCK_SHIFT_MIN, CopyVerdict};
 use super::{CopiedRow, ListedRow, StoreChange};
 use crate::codec::{Encoding, List, Plain, Repeated, Value, Wire};
 use crate::kv::command::{Eviction, KeyRange, Limits, LogTime};
-use crate::kv::layout::{ELEMENTS, HEADERS, Header, TRIMS, is_score_row};
+use crate::kv::layout::{ELEMENTS, HEADERS, Header, NOTIFIED, TRIMS, WORK_LIMIT, is_score_row};
 use crate::kv::machine::draft::RowChanges;
 use crate::kv::machine::key::Key;
 use crate::kv::machine::leases::{LEASE_TTL_MIN, Timing};
@@ -24,11 +24,14 @@ use crate::kv::machine::store::NewValue;
 use crate::kv::machine::version::Version;
 use crate::kv::machine::{KvMachine, mirrors};
 use crate::kv::mirror::{SET_ASIDE, SET_ASIDE_FOR};
-use crate::kv::outbox::{DELAYED, delayed_of, delayed_row};
+use crate::kv::outbox::{DELAYED, OUTBOX, delayed_of, delayed_row};
 use crate::replica::{AppliedLog, Effects};
 
 /// The number of differences after which their history is dropped.
 const DIFFERENCES_MAX: usize = 4_096;
+
+/// The rows that are no keys, and that an undo brings back.
+const OWN_PREFIXES: [&[u8]; 3] = [NOTIFIED, OUTBOX, WORK_LIMIT];
 
 /// What a store has only while it is a standby.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Wire)]
@@ -40,6 +43,10 @@ pub(in crate::kv::machine) struct StoreStandby {
     /// The rows of the keys that a replacement has set aside. They return at the promotion.
     #[wire(with = List<(Value, Value)>)]
     aside: Vec<(Bytes, Bytes)>,
+    /// The settings and the rows of [`OWN_PREFIXES`] from before, for as long as `aside` is kept.
+    former_settings: Option<StoreChange>,
+    #[wire(with = List<(Value, Value)>)]
+    former_rows: Vec<(Bytes, Bytes)>,
 }
 
 /// The progress of a commit.
@@ -77,7 +84,15 @@ impl Copying for KvMachine {
     fn stand_by(&mut self) {
         let aside = self.rows_set_aside();
         let aside_until = self.time.now + SET_ASIDE_FOR.as_secs() * 1_000;
-        self.set_standby(Some(StoreStandby { ahead: self.time.ahead, aside_until, aside }));
+        let (ahead, former_settings, former_rows) =
+            (self.time.ahead, Some(self.settings()), self.own_rows());
+        self.set_standby(Some(StoreStandby {
+            ahead,
+            aside_until,
+            aside,
+            former_settings,
+            former_rows,
+        }));
     }
 
     fn stage_changes(
@@ -128,13 +143,17 @@ impl Copying for KvMachine {
         }
         let now = self.time.now;
         if let Some(standby) = self.standby.as_mut().filter(|it| it.aside_until < now) {
-            Arc::make_mut(standby).aside.clear();
+            *standby = Arc::new(StoreStandby {
+                ahead: standby.ahead,
+                aside_until: u64::MAX,
+                ..StoreStandby::default()
+            });
         }
         self.update_gauge();
         true
     }
 
-    fn promote(&mut self, index: u64, effects: &mut Effects) {
+    fn promote(&mut self, index: u64, is_undo: bool, effects: &mut Effects) {
         let Some(standby) = self.standby.clone() else { return };
         self.set_standby(None);
         self.level = effects.level();
@@ -143,8 +162,17 @@ impl Copying for KvMachine {
         let mut changes = RowChanges::default();
         self.rows_set_aside().iter().for_each(|(row, _)| changes.insert(row, None));
         let shift = self.time.ahead.cast_signed() - standby.ahead.cast_signed();
-        if shift.unsigned_abs() >= CLOCK_SHIFT_MIN {
-            self.shift_times(shift, &mut changes);
+        let is_shifted = shift.unsigned_abs() >= CLOCK_SHIFT_MIN;
+        if is_shifted {
+            self.shift_expiry(shift, &mut changes);
+        }
+        if let Some(settings) = standby.former_settings.clone().filter(|_| is_undo) {
+            self.take_change(settings, &mut CommitProgress::default(), effects);
+            self.own_rows().iter().for_each(|(row, _)| changes.insert(row, None));
+            let former = standby.former_rows.iter();
+            former.for_each(|(row, value)| changes.insert(row, Some(NewValue::of(value))));
+        } else if is_shifted {
+            self.shift_delays(shift, &mut changes);
         }
         standby
             .aside
@@ -299,12 +327,18 @@ impl KvMachine {
         }
     }
 
+    fn rows_under(&self, prefix: Vec<u8>) -> Vec<(Bytes, Bytes)> {
+        let rows = self.store.rows(&KeyRange::prefix(prefix), false);
+        rows.map(|(row, value)| (row.to_vec().into(), value.to_vec().into())).collect()
+    }
+
+    fn own_rows(&self) -> Vec<(Bytes, Bytes)> {
+        OWN_PREFIXES.map(|prefix| self.rows_under(prefix.to_vec())).concat()
+    }
+
     /// All rows of the keys that a replacement has set aside.
     fn rows_set_aside(&self) -> Vec<(Bytes, Bytes)> {
-        let under = |prefix: Vec<u8>| {
-            let rows = self.store.rows(&KeyRange::prefix(prefix), false);
-            Vec::from_iter(rows.map(|(row, value)| (row.to_vec().into(), value.to_vec().into())))
-        };
+        let under = |prefix| self.rows_under(prefix);
         let mut rows: Vec<(Bytes, Bytes)> = Vec::new();
         for prefix in SET_ASIDE {
             rows.extend(under(prefix.to_vec()));
@@ -320,8 +354,8 @@ impl KvMachine {
         rows
     }
 
-    /// Moves the expiry of keys and the due times of delayed records.
-    fn shift_times(&self, shift: i64, changes: &mut RowChanges) {
+    /// Moves the expiry of keys.
+    fn shift_expiry(&self, shift: i64, changes: &mut RowChanges) {
         let shifted = |time: u64| time.saturating_add_signed(shift).max(1);
         for row in self.store.range(&KeyRange::prefix(HEADERS)) {
             if let Ok(header @ Header { expiry: Some(expiry), .. }) = Header::decode(row.value())
@@ -332,6 +366,11 @@ impl KvMachine {
                     .insert(row.key(), Some(NewValue { lease: row.lease, ..NewValue::of(&value) }));
             }
         }
+    }
+
+    /// Moves the due times of delayed records.
+    fn shift_delays(&self, shift: i64, changes: &mut RowChanges) {
+        let shifted = |time: u64| time.saturating_add_signed(shift).max(1);
         for row in self.store.range(&KeyRange::prefix(DELAYED)) {
             let Some((due, sequence)) = delayed_of(row.key()) else { continue };
             changes.insert(row.key(), None);

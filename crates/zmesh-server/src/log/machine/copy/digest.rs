@@ -127,8 +127,9 @@ impl RecordDigest<'_> {
     /// Takes the batches that the read has found. Returns `None` if there are none, or they are damaged.
     pub(crate) fn take(&mut self, batches: &[Batch], digests: &mut PartDigests) -> Option<()> {
         let from = std::mem::replace(&mut self.next, batches.last()?.end()?);
-        let (thinned, is_compacted) =
-            (self.topic.thinned_below(), self.topic.options.compaction.is_some());
+        let is_compacted = self.topic.options.compaction.is_some();
+        let is_thinned = self.topic.thinning() != Default::default();
+        let thinned = if is_thinned { self.topic.thinned_below() } else { 0 };
         for batch in batches {
             for (offset, found) in (batch.base..).zip(batch.decode_with_headers().ok()?) {
                 let key =

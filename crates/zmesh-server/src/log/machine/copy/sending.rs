@@ -10,7 +10,7 @@ use bytes::{Bytes, BytesMut};
 
 use crate::codec::{Encoding, Plain, Repeated, Wire};
 use crate::log::batch::Batch;
-use crate::log::changes::{TopicChange, TopicHead, TopicPosition};
+use crate::log::changes::{Thinning, TopicChange, TopicHead, TopicPosition};
 use crate::log::command::query::{PAGE_ROWS_MAX, Read};
 use crate::log::machine::LogMachine;
 use crate::log::machine::topic::TopicState;
@@ -96,7 +96,7 @@ impl LogMachine {
         position: Option<&TopicPosition>,
         before: Option<&TopicState>,
     ) -> TopicPlan {
-        let position = position.filter(|it| topic.continues(it, self.clock));
+        let position = position.filter(|it| topic.continues(it, before.map(|_| self.clock)));
         let (before, origin) = (position.and(before), topic.id);
         let (opening, from, known) = match position {
             None => (Some(TopicChange::Begin { origin }), 0, 0),
@@ -154,7 +154,13 @@ impl TopicState {
             first: self.first,
             next: self.next,
             next_scheduled: self.schedule.next_id,
+            thinning: self.thinning(),
         }
+    }
+
+    pub(super) fn thinning(&self) -> Thinning {
+        let tombstones_for = self.options.compaction.map(|it| it.tombstones_for.as_secs());
+        Thinning { tombstones_for, is_queue: self.queue.options.until_consumed }
     }
 
     /// The offset below which compaction may have removed records, here or in the source.
@@ -164,16 +170,20 @@ impl TopicState {
     }
 
     /// Whether a copy becomes equal by taking the later records. It would keep a deleted key for
-    /// ever if it missed the tombstone.
-    fn continues(&self, copy: &TopicPosition, clock: u32) -> bool {
-        let tombstones_for = self.options.compaction.map(|it| it.tombstones_for);
-        let may_miss_tombstones = self.thinned_below() > copy.next
-            && copy.next > self.first
-            && tombstones_for.is_some_and(|age| self.older_than(age, clock) > copy.next);
+    /// ever if it missed the tombstone, and a superseded record if the options changed first.
+    /// Without `clock`, the copy has been away, and the options may have changed meanwhile.
+    fn continues(&self, copy: &TopicPosition, clock: Option<u32>) -> bool {
+        let (thinned, compaction) = (self.thinned_below(), self.options.compaction);
+        let has_old = |clock| {
+            compaction.is_some_and(|it| self.older_than(it.tombstones_for, clock) > copy.next)
+        };
+        let may_miss_tombstones =
+            thinned > copy.next && copy.next > self.first && clock.is_none_or(has_old);
+        let keeps_too_much = thinned > self.first && copy.thinning != self.thinning();
         copy.origin == self.id
             && copy.first <= self.first
             && copy.next <= self.next
-            && !may_miss_tombstones
+            && !(may_miss_tombstones || keeps_too_much)
     }
 
     /// The gaps between the pending records below the id `known`, in which `before` has one or may have.

@@ -113,7 +113,7 @@ impl Copying for LogMachine {
         is_whole
     }
 
-    fn promote(&mut self, _: u64, effects: &mut Effects) {
+    fn promote(&mut self, _: u64, _: bool, effects: &mut Effects) {
         self.standby = None;
         let (now, ahead) = (self.time.time, self.time.ahead);
         for name in Vec::from_iter(self.topics.keys().cloned()) {
@@ -159,6 +159,12 @@ impl LogMachine {
             {
                 return Ok(());
             }
+            // Readers keep cursors of their own.
+            C::SetCursor(it)
+                if topic(&it.topic).is_none_or(|own| !own.copied.cursors.contains(&*it.cursor)) =>
+            {
+                return Ok(());
+            }
             C::AcknowledgeJobs(it) => it.jobs.as_ref().map_or(&[], |jobs| &jobs.topic),
             C::Append(it) => &it.topic,
             C::CancelScheduled(it) => &it.topic,
@@ -171,10 +177,11 @@ impl LogMachine {
             C::DeleteTopic(it) => &it.topic,
             C::RelayedAppend(it) => &it.append.topic,
             C::ScheduleRecords(it) => &it.topic,
+            C::SetCursor(it) => &it.topic,
             C::TrimTopic(it) => &it.topic,
             C::ControlMirror(_) => return Err(Refusal::Mirror),
-            // Readers keep their own cursors, and `idle_consumer` answers for consumer groups.
-            C::ChangeGroups(_) | C::HoldRecords(_) | C::SetCursor(_) => return Ok(()),
+            // `idle_consumer` answers for consumer groups.
+            C::ChangeGroups(_) | C::HoldRecords(_) => return Ok(()),
             // The leader proposes these only where they are due.
             C::AdvanceAge(_)
             | C::CompactTopic(_)
@@ -323,17 +330,15 @@ impl LogMachine {
         self.take_cursors(name, head.cursors)
     }
 
-    /// Sets the copied cursors. One that a reader has stored here is its own.
+    /// Sets the copied cursors. They replace those of the same names that readers have stored here.
     fn take_cursors(&mut self, name: &Bytes, cursors: Vec<(Bytes, u64)>) -> Result<(), Refusal> {
         for cursor in self.existing(name)?.copied.cursors.clone() {
             self.clear_cursor(name, &cursor)?;
         }
         for (cursor, offset) in cursors {
-            if !self.existing(name)?.cursors.contains_key(&cursor) {
-                self.set_cursor(name, &cursor, Expected::Any, offset)?;
-                let topic = self.topics.get_mut(name).map(Arc::make_mut);
-                topic.map(|it| it.copied.cursors.insert(Bytes::copy_from_slice(&cursor)));
-            }
+            self.set_cursor(name, &cursor, Expected::Any, offset)?;
+            let topic = self.topics.get_mut(name).map(Arc::make_mut);
+            topic.map(|it| it.copied.cursors.insert(Bytes::copy_from_slice(&cursor)));
         }
         Ok(())
     }

@@ -194,7 +194,7 @@ impl Supervisor<'_> {
                 }
             }
             self.target.clear(checkpoint::promoted_key(&What::Topic(name.clone()))).await?;
-            let aside = aside::retire(&self.target, &topic, &view).await?;
+            let aside = aside::retire(&self.target, &topic, &view, true).await?;
             tracing::warn!(topic = name, aside, "set aside a topic that the source lacks");
         }
         Ok(strays)

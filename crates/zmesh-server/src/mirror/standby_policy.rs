@@ -1,0 +1,301 @@
+//! Shell: Gives a standby the access policy of its source, ahead of the data that it protects.
+//!
+//! The rules are the source's. The credentials are those of both clusters, since each has its own
+//! members and administrators. A credential ends if either cluster revokes it, or if it came from the
+//! source and that has dropped it. That the source lacks one says nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use zmesh_node::access::{Definition, Error as AccessError, Rejected};
+use zmesh_protocol::access::ledger::{CredentialId, CredentialLedger, StoredPolicy};
+use zmesh_transport::keys::{PublicKey, Role};
+
+use crate::id::NodeId;
+use crate::kv;
+use crate::mirror::{MirrorError, OPERATION_TIMEOUT};
+use crate::node::Node;
+use crate::policy_copy::{self, RestoredCredentials};
+use crate::replica::Admin;
+
+/// The identities that the source had when its policy was last applied, each with its keys.
+#[derive(Debug, Default, Deserialize, Serialize)]
+struct AdoptedKeys(BTreeMap<NodeId, BTreeSet<CredentialId>>);
+
+/// The JSON in the memo of a standby's store.
+#[derive(Debug, Default, Deserialize, Serialize)]
+struct PolicyMemo {
+    adopted: AdoptedKeys,
+    /// The policy from before a replacement, for an undo.
+    replaced: Option<Definition>,
+}
+
+/// The two ends of a policy.
+pub(super) struct PolicyFollower<'a> {
+    pub(super) source: &'a Node,
+    pub(super) target: &'a Node,
+    pub(super) credentials: &'a RestoredCredentials,
+}
+
+impl PolicyFollower<'_> {
+    /// Returns the first memo of a standby that replaces its data. Its clients count as the source's,
+    /// but their keys do not, because dropping those could not be undone.
+    pub(super) async fn remember(&self) -> Result<Bytes, MirrorError> {
+        let own = self.target.access().with_timeout(OPERATION_TIMEOUT).read().await?;
+        let clients = own.identities.iter().filter(|(_, it)| it.role == Role::Client);
+        let adopted =
+            AdoptedKeys(clients.map(|(name, _)| (name.clone(), BTreeSet::new())).collect());
+        Ok(PolicyMemo { adopted, replaced: Some(own) }.to_bytes())
+    }
+
+    /// Applies a policy in JSON, and returns the next memo.
+    pub(super) async fn adopt(&self, json: &[u8], memo: &[u8]) -> Result<Bytes, MirrorError> {
+        let invalid =
+            |error: serde_json::Error| AccessError::from(Rejected::Invalid(error.to_string()));
+        let StoredPolicy { definition: mut source, mut ledger } =
+            serde_json::from_slice(json).map_err(invalid)?;
+        let own_key = self.target.keys().map(|keys| keys.public());
+        if source.enforced && self.source.keys().is_some() && own_key.is_none() {
+            let reason = "the source enforces access rules, which a cluster without keys cannot";
+            return Err(MirrorError::Unfit(reason.to_owned()));
+        }
+        // Both clusters know all join tokens, so that either can revoke them. A service recognizes
+        // the standby only by a key of the source.
+        let cluster_keys =
+            self.credentials.select(&mut source.clone(), &ledger).map_err(AccessError::from)?;
+        source.join_tokens.retain(|token| token.role != Role::Peer);
+        let roster = Admin::new(self.target, kv::SERVICE).members(OPERATION_TIMEOUT).await;
+        let members =
+            Vec::from_iter(roster.map_err(kv::Error::from)?.members.into_iter().map(|it| it.node));
+        let (PolicyMemo { adopted, replaced }, needed) =
+            (PolicyMemo::of(memo), Needed { members, own_key });
+        own_key.iter().for_each(|key| ledger.spare(key));
+        let next = |own: &Definition| {
+            let next = merged(own, &source, &adopted, &needed);
+            Ok(Some((next, policy_copy::sealed_for(own, &cluster_keys)?)))
+        };
+        policy_copy::rewrite(&self.target.access().with_timeout(OPERATION_TIMEOUT), &ledger, next)
+            .await?;
+        if own_key.is_some_and(|key| source.revoked_keys.contains(&key)) {
+            tracing::warn!(
+                "the source has revoked the key with which this mirror reaches the target: replace it there"
+            );
+        }
+        Ok(PolicyMemo { adopted: AdoptedKeys::of(&source), replaced }.to_bytes())
+    }
+}
+
+/// Fails if the source's policy would expose what the target sets aside.
+pub(super) async fn check_replacement(source: &Node, target: &Node) -> Result<(), MirrorError> {
+    let [source, target] = [source, target].map(|it| it.access().with_timeout(OPERATION_TIMEOUT));
+    let (source, target) = (source.read().await?, target.read().await?);
+    if target.enforced && source.revision > 0 && !source.enforced {
+        let reason = "it enforces access rules, and the source does not, which would expose the replaced data";
+        return Err(MirrorError::Unfit(reason.to_owned()));
+    }
+    Ok(())
+}
+
+/// Brings back the policy from before a replacement, if the memo has one. What was revoked stays so.
+pub(super) async fn undo(target: &Node, memo: &[u8]) -> Result<(), MirrorError> {
+    let PolicyMemo { adopted, replaced: Some(former) } = PolicyMemo::of(memo) else {
+        return Ok(());
+    };
+    let next = |own: &Definition| Ok(Some((undone(own, &former, &adopted), Vec::new())));
+    let access = target.access().with_timeout(OPERATION_TIMEOUT);
+    Ok(policy_copy::rewrite(&access, &CredentialLedger::default(), next).await.map(drop)?)
+}
+
+/// `former`, with the credentials of `own` that have not come from the source.
+fn undone(own: &Definition, former: &Definition, adopted: &AdoptedKeys) -> Definition {
+    let mut next = former.clone();
+    next.revoked_keys.clone_from(&own.revoked_keys);
+    next.join_tokens.retain(|token| own.join_tokens.iter().any(|it| it.key == token.key));
+    for (name, account) in &mut next.identities {
+        let present = own.identities.get(name);
+        let is_local =
+            |key: &&PublicKey| adopted.0.get(name).is_none_or(|it| !it.contains(&(*key).into()));
+        let keys = present.into_iter().flat_map(|it| &it.keys);
+        account.keys =
+            keys.filter(|key| account.keys.contains(key) || is_local(key)).copied().collect();
+        account.temporary_keys = present.map(|it| it.temporary_keys.clone()).unwrap_or_default();
+        account.tokens.retain(|hash, _| present.is_some_and(|it| it.tokens.contains_key(hash)));
+    }
+    let is_new =
+        |name: &NodeId| !former.identities.contains_key(name) && !adopted.0.contains_key(name);
+    next.identities.extend(own.identities.clone().into_iter().filter(|(name, _)| is_new(name)));
+    next
+}
+
+/// What a standby needs to keep working, and what its source therefore cannot end.
+struct Needed {
+    members: Vec<NodeId>,
+    /// The key with which the mirror reaches it.
+    own_key: Option<PublicKey>,
+}
+
+impl PolicyMemo {
+    fn of(bytes: &[u8]) -> Self {
+        serde_json::from_slice(bytes).unwrap_or_default()
+    }
+
+    fn to_bytes(&self) -> Bytes {
+        serde_json::to_vec(self).unwrap_or_default().into()
+    }
+}
+
+impl AdoptedKeys {
+    fn of(policy: &Definition) -> Self {
+        let accounts = policy.identities.iter();
+        Self(
+            accounts
+                .map(|(name, it)| (name.clone(), it.keys.iter().map(CredentialId::from).collect()))
+                .collect(),
+        )
+    }
+}
+
+/// The policy of a standby.
+fn merged(
+    own: &Definition,
+    source: &Definition,
+    last: &AdoptedKeys,
+    needed: &Needed,
+) -> Definition {
+    let Needed { members, own_key } = needed;
+    let mut next = source.clone();
+    next.revision = own.revision;
+    for (name, own) in &own.identities {
+        let (mut own, adopted) = (own.clone(), last.0.get(name));
+        if members.contains(name) || own_key.is_some_and(|key| own.keys.contains(&key)) {
+            next.revoked_keys.retain(|key| !own.keys.contains(key));
+            next.identities
+                .values_mut()
+                .for_each(|it| it.keys.retain(|key| !own.keys.contains(key)));
+            let theirs = next
+                .identities
+                .remove(name)
+                .filter(|it| it.role == own.role && !members.contains(name));
+            own.keys.retain(|key| {
+                Some(*key) == *own_key
+                    || !source.revoked_keys.contains(key)
+                    || adopted.is_none_or(|it| !it.contains(&key.into()))
+            });
+            theirs
+                .into_iter()
+                .for_each(|it| (own.keys.extend(it.keys), own.tokens.extend(it.tokens)).0);
+            next.identities.insert(name.clone(), own);
+            continue;
+        }
+        let is_taken = |key: &_| source.identities.values().any(|it| it.keys.contains(key));
+        let was_adopted = |key: &_| adopted.is_some_and(|it| it.contains(&CredentialId::from(key)));
+        own.keys.retain(|key| {
+            !(is_taken(key) || was_adopted(key) || source.revoked_keys.contains(key))
+        });
+        own.tokens
+            .retain(|hash, _| source.identities.values().all(|it| !it.tokens.contains_key(hash)));
+        own.temporary_keys.retain(|key| own.keys.contains(key));
+        match next.identities.get_mut(name) {
+            Some(theirs) if theirs.role == own.role => {
+                theirs.keys.extend(own.keys);
+                theirs.temporary_keys = own.temporary_keys;
+                theirs.tokens.extend(own.tokens);
+                theirs.joined |= own.joined;
+                theirs.discoverable |= own.discoverable;
+            }
+            // What this cluster has revoked stays so.
+            Some(theirs)
+                if own.role == Role::Revoked && adopted.is_none_or(|it| !it.is_empty()) =>
+            {
+                *theirs = own
+            }
+            None if adopted.is_none() || !(own.keys.is_empty() && own.tokens.is_empty()) => {
+                next.identities.insert(name.clone(), own);
+            }
+            Some(_) | None => {}
+        }
+    }
+    next.revoked_keys.extend(&own.revoked_keys);
+    let is_new = |token: &&zmesh_node::access::JoinToken| {
+        source.join_tokens.iter().all(|it| it.key != token.key)
+    };
+    next.join_tokens.splice(0..0, Vec::from_iter(own.join_tokens.iter().filter(is_new).cloned()));
+    next
+}
+
+#[cfg(test)]
+mod tests {
+    use zmesh_node::access::Account;
+    use zmesh_transport::keys::KeyPair;
+
+    use super::*;
+
+    fn policy(accounts: &[(&str, Role, PublicKey)]) -> Definition {
+        let mut policy = Definition::default();
+        for (name, role, key) in accounts {
+            let mut account = Account::new(*role);
+            account.keys.insert(*key);
+            policy.identities.insert(NodeId::new(name).unwrap(), account);
+        }
+        policy
+    }
+
+    fn names(policy: &Definition) -> Vec<&str> {
+        policy.identities.keys().map(NodeId::as_str).collect()
+    }
+
+    #[test]
+    fn source_ends_only_what_came_from_it() {
+        let [member, local, fired, hired] = [(); 4].map(|()| KeyPair::generate().unwrap().public());
+        let before = policy(&[("fired", Role::Client, fired)]);
+        let own = policy(&[
+            ("fired", Role::Client, fired),
+            ("local", Role::Client, local),
+            ("n1", Role::Peer, member),
+        ]);
+        let (source, members) =
+            (policy(&[("hired", Role::Client, hired)]), [NodeId::new("n1").unwrap()]);
+        let last = AdoptedKeys::of(&before);
+        let next = merged(&own, &source, &last, &Needed { members: members.into(), own_key: None });
+        assert_eq!(names(&next), ["hired", "local", "n1"]);
+    }
+
+    #[test]
+    fn member_keeps_its_key_beside_a_namesake_in_the_source() {
+        let [ours, theirs] = [(); 2].map(|()| KeyPair::generate().unwrap().public());
+        let (own, mut source) =
+            (policy(&[("n1", Role::Peer, ours)]), policy(&[("n1", Role::Peer, theirs)]));
+        source.revoked_keys.insert(ours);
+        let members = [NodeId::new("n1").unwrap()];
+        let next = merged(
+            &own,
+            &source,
+            &AdoptedKeys::default(),
+            &Needed { members: members.into(), own_key: None },
+        );
+        assert_eq!(next.identities, own.identities);
+        assert!(next.revoked_keys.is_empty());
+    }
+
+    #[test]
+    fn mirror_keeps_its_key_after_the_source_has_had_and_revoked_it() {
+        let key = KeyPair::generate().unwrap().public();
+        let (own, mut source) = (policy(&[("operator", Role::Admin, key)]), Definition::default());
+        source.revoked_keys.insert(key);
+        let needed = Needed { members: Vec::new(), own_key: Some(key) };
+        assert_eq!(merged(&own, &source, &AdoptedKeys::of(&own), &needed), own);
+    }
+
+    #[test]
+    fn undo_removes_what_the_source_has_added() {
+        let [ours, theirs, stranger] = [(); 3].map(|()| KeyPair::generate().unwrap().public());
+        let mut former = policy(&[("operator", Role::Admin, ours)]);
+        former.enforced = true;
+        let source =
+            policy(&[("operator", Role::Admin, theirs), ("stranger", Role::Client, stranger)]);
+        let needed = Needed { members: Vec::new(), own_key: Some(ours) };
+        let copy = merged(&former, &source, &AdoptedKeys::default(), &needed);
+        assert_eq!(undone(&copy, &former, &AdoptedKeys::of(&source)), former);
+    }
+}
