@@ -512,7 +512,8 @@ impl ClusterHistory {
     fn is_behind(&self, ended: FinalState) -> Option<String> {
         let last = (Bytes::from_static(LAST.as_bytes()), ended.last);
         let saw_last = |watch: &usize| {
-            self.seen.get(watch).is_some_and(|seen| seen.iter().rev().any(|it| *it == last))
+            let has_last = |seen: &Vec<_>| seen.iter().rev().any(|it| *it == last);
+            ended.last <= self.dropped || self.seen.get(watch).is_some_and(has_last)
         };
         if let Some(watch) = (0..WATCHES).find(|watch| !saw_last(watch)) {
             return Some(format!("watch {watch} has not seen the write at {}", ended.last));
