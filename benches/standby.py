@@ -31,9 +31,14 @@ def url(address: tuple[str, int]) -> str:
 async def delay(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, seconds: float) -> None:
     """Forwards one direction of a connection, with each chunk late by the same time."""
     loop = asyncio.get_running_loop()
+
+    def forward(chunk: bytes) -> None:
+        if not writer.is_closing():
+            writer.write(chunk)
+
     with suppress(ConnectionError):
         while chunk := await reader.read(1 << 20):
-            loop.call_later(seconds, writer.write, chunk)
+            loop.call_later(seconds, forward, chunk)
     loop.call_later(seconds, writer.close)
 
 

@@ -6,6 +6,9 @@ use std::collections::BTreeMap;
 
 use crate::codec::Wire;
 
+/// The part of the access rules.
+pub(crate) const RULES: &str = "access rules";
+
 /// The SHA-1 hashes of named parts. They detect faults, not forgery.
 #[derive(Clone, Default)]
 pub(crate) struct PartDigests(BTreeMap<String, sha1_smol::Sha1>);

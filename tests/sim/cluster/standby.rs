@@ -15,9 +15,10 @@ use std::time::Duration;
 
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
-use zmesh::access::Change;
+use zmesh::access::{Account, Change};
 use zmesh::dump::{Export, Import, ImportError, Reader};
 use zmesh::host::Host;
+use zmesh::keys::Role;
 use zmesh::kv::{self, Eviction, KeyRange, Kv, KvMachine, Limits, Operation, Txn};
 use zmesh::log::{self, Compaction, Log, LogMachine, Record, TopicOptions};
 use zmesh::mirror::{self, ClusterMirror, MirrorError, State, What};
@@ -463,7 +464,12 @@ async fn comparison_covers_every_earlier_write() {
     story.compare(&mut mirror).await.unwrap();
     mirror.kill().await.unwrap();
     Kv::new(&source).set("last", "value").await.unwrap();
-    assert_eq!(mirror::compare(&source, &standby).await.unwrap().differing, ["keys"]);
+    let account = Change::AddIdentity(NodeId::new("hired").unwrap(), Account::new(Role::Client));
+    source.access().change([account]).await.unwrap();
+    assert_eq!(
+        mirror::compare(&source, &standby).await.unwrap().differing,
+        ["keys", "credentials"]
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -480,6 +486,7 @@ async fn undo_brings_back_more_than_the_keys() {
     kv.limits(limits).await.unwrap();
     kv.create_feed("feed", "none/", &topic).await.unwrap();
     kv.txn().then_schedule(&topic, Record::new("later"), Duration::from_secs(3_600)).await.unwrap();
+    kv.txn().then_schedule(&topic, Record::new("due"), Duration::from_secs(20)).await.unwrap();
     let pay = || kv.once(IdempotencyKey::new(1, 2));
     pay().add("balance", 100).await.unwrap();
     let (feeds, rules) = (kv.feeds().await.unwrap(), own.access().read().await.unwrap().rules);
@@ -489,6 +496,7 @@ async fn undo_brings_back_more_than_the_keys() {
     mirror.kill().await.unwrap();
     for what in [What::Keys(String::new()), What::Topic("orders".to_owned())] {
         mirror::undo(&own, &what).await.unwrap();
+        sleep(Duration::from_secs(20)).await;
     }
     pay().add("balance", 100).await.unwrap();
     assert_eq!(kv.get("balance").await.unwrap().unwrap().value, "100");
@@ -498,7 +506,8 @@ async fn undo_brings_back_more_than_the_keys() {
     );
     assert_eq!(kv.scheduled_counts().await.unwrap()["orders"], 1);
     assert_eq!(kv.state().await.unwrap().limits.history_changes_max, 777);
-    assert_eq!(topic.view().await.unwrap().next, 1);
+    let records = topic.read(0, Default::default()).await.unwrap().records;
+    assert_eq!(Vec::from_iter(records.iter().map(|it| &it.record.value)), ["ours", "due"]);
 }
 
 #[tokio::test(start_paused = true)]

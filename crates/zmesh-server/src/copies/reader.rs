@@ -45,6 +45,8 @@ pub(crate) struct SessionReader {
     stream: BytesMut,
     /// The least that the local monotonic clock was ahead of a page's, in milliseconds.
     offset: Option<i128>,
+    /// Half of a round trip to the member, in milliseconds.
+    transit: i128,
 }
 
 impl CopyMember {
@@ -72,8 +74,11 @@ impl CopyMember {
     /// Sends a request that opens a session.
     pub(crate) async fn open(&self, request: &CopyRequest) -> Result<SessionReader, HandlerError> {
         let (requests, early, next, stream, offset) = Default::default();
-        let (member, info) = (self.clone(), self.ask(request).await?);
-        Ok(SessionReader { member, info, requests, early, next, stream, offset })
+        let (member, info): (_, SessionInfo) = (self.clone(), self.ask(request).await?);
+        let began = self.node.clock().now();
+        self.send(&CopyRequest::Renew { session: info.session }).await?;
+        let transit = (millis(self.node.clock().now()) - millis(began)) / 2;
+        Ok(SessionReader { member, info, requests, early, next, stream, offset, transit })
     }
 }
 
@@ -111,9 +116,9 @@ impl SessionReader {
         }
     }
 
-    /// How long ago the cluster last had the state of a cut, without the shortest time in transit.
+    /// How long ago the cluster last had the state of a cut.
     pub(crate) fn age_ms(&self, cut: &CutInfo) -> u64 {
-        let taken = i128::from(cut.taken) + self.offset.unwrap_or(0);
+        let taken = i128::from(cut.taken) + self.offset.unwrap_or(0) - self.transit;
         u64::try_from(millis(self.member.node.clock().now()) - taken).unwrap_or(0)
     }
 

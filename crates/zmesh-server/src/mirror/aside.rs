@@ -18,8 +18,8 @@ use crate::kv::{KeyRange, Kv};
 use crate::log::control::MirrorAction;
 use crate::log::scope::{REPLACED, UNDONE};
 use crate::log::{
-    Error, Log, NAME_BYTES_MAX, PAGE_ROWS_MAX, RECORD_BYTES_MAX, Topic, TopicOptions, TopicView,
-    group_of,
+    Error, Log, NAME_BYTES_MAX, PAGE_ROWS_MAX, RECORD_BYTES_MAX, ReadLimits, Topic, TopicOptions,
+    TopicView, group_of,
 };
 use crate::node::Node;
 
@@ -152,6 +152,20 @@ pub(super) async fn move_waiting(
         store.discard_scheduled(name).await?;
     }
     tracing::warn!(topic = aside.name(), moved, "set aside the records that waited in the store");
+    Ok(())
+}
+
+/// Appends the records of `copy` from an offset on to `restored`.
+pub(super) async fn append_later(copy: &Topic, from: u64, restored: &Topic) -> Result<(), Error> {
+    let view = copy.view().await?;
+    let mut offset = from.max(view.first);
+    while offset < view.next {
+        let (page, headers) = copy.read_with_headers(offset, ReadLimits::default()).await?;
+        offset = page.records.last().map_or(view.next, |last| last.offset + 1);
+        for (stored, headers) in page.records.into_iter().zip(headers) {
+            restored.append(stored.record.with_headers(headers)).await?;
+        }
+    }
     Ok(())
 }
 

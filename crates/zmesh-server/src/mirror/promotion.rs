@@ -231,6 +231,15 @@ async fn bring_back(target: &Node, what: &What, is_forced: bool) -> Result<Undon
                 aside::skip_used(&topic, &log.topic(&from)).await?;
             }
             let (view, copy) = siblings.restore(&topic, &from).await?;
+            // The outbox has resumed with the first undo, so it may have appended to the copy.
+            if let Some(copy) = &copy
+                && !is_promoted
+                && is_undone_standby(&store).await?
+            {
+                let record = store.get(checkpoint::promoted_key(what)).await?;
+                let end = record.map_or(0, |it| Promoted::of(&it.value).end);
+                aside::append_later(&log.topic(copy), end, &topic).await?;
+            }
             Ok(Undone { restored: view.next - view.first, from: Some(from), copy })
         }
     }

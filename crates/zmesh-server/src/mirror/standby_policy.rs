@@ -26,6 +26,8 @@ struct AdoptedKeys(BTreeMap<NodeId, BTreeSet<CredentialId>>);
 /// The JSON in the memo of a standby's store.
 #[derive(Debug, Default, Deserialize, Serialize)]
 struct PolicyMemo {
+    /// The source's revision that was applied last.
+    revision: u64,
     adopted: AdoptedKeys,
     /// The policy from before a replacement, for an undo.
     replaced: Option<Definition>,
@@ -46,7 +48,7 @@ impl PolicyFollower<'_> {
         let clients = own.identities.iter().filter(|(_, it)| it.role == Role::Client);
         let adopted =
             AdoptedKeys(clients.map(|(name, _)| (name.clone(), BTreeSet::new())).collect());
-        Ok(PolicyMemo { adopted, replaced: Some(own) }.to_bytes())
+        Ok(PolicyMemo { revision: 0, adopted, replaced: Some(own) }.to_bytes())
     }
 
     /// Applies a policy in JSON, and returns the next memo.
@@ -68,7 +70,7 @@ impl PolicyFollower<'_> {
         let roster = Admin::new(self.target, kv::SERVICE).members(OPERATION_TIMEOUT).await;
         let members =
             Vec::from_iter(roster.map_err(kv::Error::from)?.members.into_iter().map(|it| it.node));
-        let (PolicyMemo { adopted, replaced }, needed) =
+        let (PolicyMemo { adopted, replaced, .. }, needed) =
             (PolicyMemo::of(memo), Needed { members, own_key });
         own_key.iter().for_each(|key| ledger.spare(key));
         let next = |own: &Definition| {
@@ -82,8 +84,15 @@ impl PolicyFollower<'_> {
                 "the source has revoked the key with which this mirror reaches the target: replace it there"
             );
         }
-        Ok(PolicyMemo { adopted: AdoptedKeys::of(&source), replaced }.to_bytes())
+        Ok(PolicyMemo { revision: source.revision, adopted: AdoptedKeys::of(&source), replaced }
+            .to_bytes())
     }
+}
+
+/// Whether a standby with this memo has the present credentials and revocations of its source.
+pub(super) async fn is_current(source: &Node, memo: &[u8]) -> Result<bool, MirrorError> {
+    let policy = source.access().with_timeout(OPERATION_TIMEOUT).read().await?;
+    Ok(policy.revision == PolicyMemo::of(memo).revision)
 }
 
 /// Fails if the source's policy would expose what the target sets aside.
@@ -99,7 +108,7 @@ pub(super) async fn check_replacement(source: &Node, target: &Node) -> Result<()
 
 /// Brings back the policy from before a replacement, if the memo has one. What was revoked stays so.
 pub(super) async fn undo(target: &Node, memo: &[u8]) -> Result<(), MirrorError> {
-    let PolicyMemo { adopted, replaced: Some(former) } = PolicyMemo::of(memo) else {
+    let PolicyMemo { adopted, replaced: Some(former), .. } = PolicyMemo::of(memo) else {
         return Ok(());
     };
     let next = |own: &Definition| Ok(Some((undone(own, &former, &adopted), Vec::new())));

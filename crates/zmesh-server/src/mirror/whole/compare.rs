@@ -10,11 +10,12 @@ use super::of_member;
 use crate::copies::note::StandbyNote;
 use crate::copies::reader::{CopyMember, LOG_KEYS, SessionReader};
 use crate::copies::wire::{CopyRequest, StreamPiece};
+use crate::digest::RULES;
 use crate::error::ErrorCode;
 use crate::kv::Kv;
 use crate::mirror::standby_groups::state_of;
 use crate::mirror::status::{SILENT_MAX, time_of};
-use crate::mirror::{MirrorError, OPERATION_TIMEOUT};
+use crate::mirror::{MirrorError, OPERATION_TIMEOUT, standby_policy};
 use crate::node::{HandlerError, Node};
 
 /// How often the standby's cut is looked for in the source, and the time between two attempts.
@@ -72,6 +73,11 @@ pub async fn compare(source: &Node, target: &Node) -> Result<ClusterComparison, 
         tokio::time::sleep(ATTEMPT_DELAY).await;
     }
     let is_same_moment = aligned.is_some();
+    // Each cluster has credentials of its own, so they have no digest. They precede their cut.
+    let state = state_of(&store).await?;
+    let is_copy = StandbyNote::of(&state.note).clusters.first().copied() == source_id;
+    let lacks_credentials =
+        is_copy && !is_same_moment && !standby_policy::is_current(source, &state.memo).await?;
     let present = async {
         let source = CopyMember::choose(source, 0).await?;
         Ok([source.open(&hold(None)).await?, standby.open(&hold(None)).await?])
@@ -86,11 +92,31 @@ pub async fn compare(source: &Node, target: &Node) -> Result<ClusterComparison, 
     let parts = one.keys().chain(other.keys()).filter(|part| has_same_groups || *part != LOG_KEYS);
     let parts = BTreeSet::from_iter(parts);
     let differing = parts.iter().filter(|part| one.get(**part) != other.get(**part));
-    Ok(ClusterComparison {
-        parts: parts.len(),
-        differing: differing.map(|it| (*it).clone()).collect(),
-        is_same_moment,
-    })
+    let mut differing = Vec::from_iter(differing.map(|it| (*it).clone()));
+    // A standby takes the rules ahead of their cut.
+    if is_same_moment
+        && differing.iter().any(|it| it == RULES)
+        && rules_meet(source, target).await?
+    {
+        differing.retain(|it| it != RULES);
+    }
+    differing.extend(lacks_credentials.then(|| "credentials".to_owned()));
+    Ok(ClusterComparison { parts: parts.len() + usize::from(is_copy), differing, is_same_moment })
+}
+
+/// Whether the two clusters have the same rules at some time soon.
+async fn rules_meet(source: &Node, target: &Node) -> Result<bool, MirrorError> {
+    let rules = async |node: &Node| {
+        let policy = node.access().with_timeout(OPERATION_TIMEOUT).read().await?;
+        Ok::<_, MirrorError>((policy.enforced, policy.rules, policy.quotas))
+    };
+    for _ in 0..ATTEMPTS {
+        if rules(source).await? == rules(target).await? {
+            return Ok(true);
+        }
+        tokio::time::sleep(ATTEMPT_DELAY).await;
+    }
+    Ok(false)
 }
 
 /// Holds the standby's present state, and its cut in the source, unless that has already dropped it.

@@ -5,7 +5,7 @@
 //!
 //! Pure.
 
-use crate::digest::PartDigests;
+use crate::digest::{PartDigests, RULES};
 use crate::kv::command::RESERVED;
 use crate::kv::layout::{NOTIFIED, SCRIPTS, WORK_LIMIT};
 use crate::kv::machine::KvMachine;
@@ -79,7 +79,7 @@ impl KvMachine {
         // A standby has further credentials: those of its own members and administrators.
         let rules =
             (policy.definition.enforced, &policy.definition.rules, &policy.definition.quotas);
-        digests.part("access rules").bytes(&serde_json::to_vec(&rules).unwrap_or_default());
+        digests.part(RULES).bytes(&serde_json::to_vec(&rules).unwrap_or_default());
         // A promotion restarts every lease.
         for (id, LeaseTerms { owner, ttl, kept: _, deadline: _ }) in leases.open.iter() {
             digests.part("leases").numbers(&[*id, *owner]).value(ttl);
