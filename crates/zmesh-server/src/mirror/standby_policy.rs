@@ -34,13 +34,13 @@ struct PolicyMemo {
 }
 
 /// The two ends of a policy.
-pub(super) struct PolicyFollower<'a> {
+pub(super) struct StandbyPolicy<'a> {
     pub(super) source: &'a Node,
     pub(super) target: &'a Node,
     pub(super) credentials: &'a RestoredCredentials,
 }
 
-impl PolicyFollower<'_> {
+impl StandbyPolicy<'_> {
     /// Returns the first memo of a standby that replaces its data. Its clients count as the source's,
     /// but their keys do not, because dropping those could not be undone.
     pub(super) async fn remember(&self) -> Result<Bytes, MirrorError> {

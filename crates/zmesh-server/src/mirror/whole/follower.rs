@@ -22,7 +22,7 @@ use crate::copies::wire::{CutInfo, StreamPiece};
 use crate::log::changes::STAGED;
 use crate::mirror::all_keys;
 use crate::mirror::standby_groups::StandbyGroups;
-use crate::mirror::standby_policy::PolicyFollower;
+use crate::mirror::standby_policy::StandbyPolicy;
 use crate::mirror::{MirrorError, REPORT_INTERVAL};
 use crate::node::Node;
 
@@ -114,7 +114,7 @@ impl StandbyRun {
     /// Copies until an error occurs.
     pub(super) async fn run(
         &mut self,
-        policy: &PolicyFollower<'_>,
+        policy: &StandbyPolicy<'_>,
         reader: &mut SessionReader,
     ) -> Result<Infallible, MirrorError> {
         self.check_source(&reader.info.cut).await?;
@@ -158,7 +158,7 @@ impl StandbyRun {
     async fn take(
         &mut self,
         piece: StreamPiece,
-        policy: &PolicyFollower<'_>,
+        policy: &StandbyPolicy<'_>,
     ) -> Result<(), MirrorError> {
         match piece {
             StreamPiece::Policy { json } => {

@@ -24,7 +24,7 @@ use crate::mirror::checkpoint::{self, MirrorCheckpoint};
 use crate::mirror::checks::{first_own, has_data, list};
 use crate::mirror::replaced::Replacement;
 use crate::mirror::standby_groups::{StandbyGroups, state_of};
-use crate::mirror::standby_policy::{self, PolicyFollower};
+use crate::mirror::standby_policy::{self, StandbyPolicy};
 use crate::mirror::{MirrorError, OPERATION_TIMEOUT, What, aside, status, target, upstream};
 use crate::mirror::{all_keys, standby_promotion};
 use crate::node::Node;
@@ -351,7 +351,7 @@ impl<'a> WholeMirror<'a> {
         // Watchers of the standby must see its revisions rise.
         let above = self.store.state().await?.revision + 1;
         let request = CopyRequest::Follow { revision: follower.note.revision, above, topics };
-        let policy = PolicyFollower {
+        let policy = StandbyPolicy {
             source: self.source,
             target: self.target,
             credentials: self.credentials,
