@@ -36,10 +36,18 @@ fn bytes_and_responses_are_those_of_level_5() {
     assert_recorded(&found, include_str!("recorded/level-5.txt"));
 }
 
+#[test]
+fn bytes_and_responses_are_those_of_level_6() {
+    let found = report([5, 6], &samples::commands_of_level_6(), &[], &[]);
+    assert_recorded(&found, include_str!("recorded/level-6.txt"));
+}
+
 /// The rows of a new feature level need samples, and a file of their own.
 #[test]
 fn every_command_and_query_has_a_sample() {
-    let commands = [samples::commands(), samples::commands_of_level_5()].concat();
+    let commands =
+        [samples::commands(), samples::commands_of_level_5(), samples::commands_of_level_6()]
+            .concat();
     let queries = [samples::queries(), samples::queries_of_level_5()].concat();
     for (rows, samples) in [(StoreCommand::ROWS, commands), (StoreQuery::ROWS, queries)] {
         for (opcode, name, _) in rows {

@@ -9,7 +9,7 @@ use zmesh_protocol::access::amendment::Amendment;
 
 use crate::codec::{Encoding, Row, Wire};
 use crate::kv::command::ceiling::Ceiling;
-use crate::kv::command::edit::{CollectionShape, Expiry, KvEdit, Step};
+use crate::kv::command::edit::{CollectionShape, Expiry, KvEdit, LargeEdit, Step};
 use crate::kv::command::outbox::{
     Backlog, BacklogList, ClaimedJob, DelayedParcel, Feed, GroupId, Lane, LaneEntry, LaneItem,
     LanePage, OutboxResponse, Output, Transacted,
@@ -130,6 +130,14 @@ fn batches() -> Vec<Bytes> {
     let scripted = [21, 22].map(|opcode| [&[opcode], &batch("del x").encode()[..]].concat().into());
     let batches = [batch("set r v ex 9;rpush q a;get r"), transaction, selecting];
     batches.iter().map(RedisBatch::encode).chain(scripted).collect()
+}
+
+/// Valid commands that feature level 6 has added.
+pub(super) fn commands_of_level_6() -> Vec<Bytes> {
+    let steps = [Operation::set("p", V), Operation::clear("q")].map(Step::Operation).into();
+    vec![bytes(ApplyLargeEdit {
+        edit: LargeEdit { conditions: vec![Condition::absent("z")], steps },
+    })]
 }
 
 /// Valid commands that feature level 5 has added. They leave a batch in the spool, with the id 1.
