@@ -141,7 +141,7 @@ mod tcp {
     use crate::Address;
     use crate::tcp::kv::Replies;
     use crate::tcp::log::Options;
-    use crate::tcp::{NatsOptions, NatsTlsMode, Security, Server, ServerError};
+    use crate::tcp::{NatsOptions, NatsTlsMode, RedisOptions, Security, Server, ServerError};
 
     pub(super) fn kv(&PortSetup { node, host, config, .. }: &PortSetup<'_>) -> Started {
         let settings = &config.settings().tcp;
@@ -192,8 +192,14 @@ mod tcp {
         security.token_file.clone_from(&settings.redis_password_file);
         security.requires_token = ports.require_tokens();
         security.tls = ports.redis_cert.clone().zip(ports.redis_key.clone());
+        let mut options = RedisOptions::default();
+        let advertise = ports.redis_advertise.as_ref().map(|it| format!("tcp://{it}").parse());
+        options.advertise = advertise.and_then(Result::ok);
+        options.master_names = ports.redis_master_name.clone().unwrap_or_default();
+        options.has_one_primary = ports.redis_one_primary.unwrap_or(false);
+        options.has_explicit_errors = ports.redis_explicit_errors.unwrap_or(false);
         start("--redis", settings.redis.as_deref(), |at| {
-            Server::redis_with(node, host, at, &security)
+            Server::redis_with_options(node, host, at, &security, options)
         })
     }
 

@@ -118,7 +118,7 @@ async fn blocked_pop_fails_when_no_replica_is_left() {
     assert_eq!(other.ask(&["BLPOP", "other", "2"]).await, "*-1");
     served.cluster.kill(0);
     let refusal = worker.line().await;
-    assert!(refusal.starts_with("-TRYAGAIN NO_QUORUM"), "{refusal}");
+    assert!(refusal.starts_with("-LOADING NO_QUORUM"), "{refusal}");
 }
 
 /// The budget has space for three copies, and none of the clients reads beyond the header.
@@ -156,7 +156,7 @@ async fn a_reply_that_does_not_fit_is_an_error_and_small_commands_still_work() {
         held.extend(std::iter::from_fn(|| budget.try_reserve(4 << 10, *priority).ok()));
     }
     let refusal = client.ask(&["GET", "big"]).await;
-    assert!(refusal.starts_with("-TRYAGAIN") && refusal.contains("memory budget"), "{refusal}");
+    assert!(refusal.starts_with("-LOADING") && refusal.contains("memory budget"), "{refusal}");
     assert_eq!(client.ask(&["STRLEN", "big"]).await, ":100000");
     assert_eq!(served.client().await.ask(&["SET", "small", "1"]).await, "+OK");
 }

@@ -5,11 +5,12 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use zmesh::kv::Limits;
-use zmesh::tcp::Server;
+use zmesh::tcp::{RedisOptions, Security, Server};
 use zmesh::testing::TestCluster;
 use zmesh::wal::Disk;
 use zmesh_testkit::waiting::{DEADLINE, until};
 
+mod failover;
 mod operations;
 #[cfg(feature = "lua")]
 mod scripts;
@@ -24,10 +25,17 @@ struct Client(BufReader<TcpStream>);
 
 impl Mesh {
     async fn start() -> Self {
+        Self::with_options(&RedisOptions::default()).await
+    }
+
+    async fn with_options(options: &RedisOptions) -> Self {
         let cluster = TestCluster::builder(3).memory_disks().start().await.unwrap();
         cluster.kv().with_timeout(DEADLINE).require_level().await.unwrap();
         let address = "tcp://127.0.0.1:0".parse().unwrap();
-        let port = |at| Server::redis(cluster.node(at), Some(cluster.host(at)), &address, None);
+        let port = |at| {
+            let (node, host) = (cluster.node(at), Some(cluster.host(at)));
+            Server::redis_with_options(node, host, &address, &Security::default(), options.clone())
+        };
         let ports = (0..3).map(|at| port(at).unwrap()).collect();
         Self { cluster, ports }
     }

@@ -83,7 +83,7 @@ fn batch(line: &str) -> RedisBatch {
     RedisBatch { commands, ..RedisBatch::default() }
 }
 
-async fn put_back(store: &RedisStore, line: &str) -> Vec<u8> {
+async fn write_through_outage(store: &RedisStore, line: &str) -> Vec<u8> {
     store.run_through_outage(&mut batch(line)).await.unwrap().replies.concat()
 }
 
@@ -154,7 +154,7 @@ async fn reply_of_several_parts_outlasts_an_outage() {
 
 /// The larger write goes through the spool.
 #[tokio::test(start_paused = true)]
-async fn jobs_are_put_back_once_despite_an_outage() {
+async fn jobs_are_write_through_outage_once_despite_an_outage() {
     for (jobs, bytes) in [(1, 10), (5, 2_000_000)] {
         let (network, disk) = (Network::new(0), MemoryDisk::new());
         let (node, host) = member(&network, &disk);
@@ -169,13 +169,13 @@ async fn jobs_are_put_back_once_despite_an_outage() {
             sleep(Duration::from_secs(200)).await;
             member(&network, &disk)
         };
-        let reply = tokio::join!(put_back(&store, &push), restore).0;
+        let reply = tokio::join!(write_through_outage(&store, &push), restore).0;
         assert_eq!(reply, format!(":{jobs}\r\n").as_bytes());
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn jobs_are_put_back_although_their_first_parts_have_expired() {
+async fn jobs_are_write_through_outage_although_their_first_parts_have_expired() {
     let network = Network::new(0);
     let _member = member(&network, &MemoryDisk::new());
     let store = RedisStore::with_seed(client(&network).await, 0);
@@ -189,7 +189,7 @@ async fn jobs_are_put_back_although_their_first_parts_have_expired() {
     };
     let error = tokio::join!(write(&store, &push), cut_off()).0.unwrap_err();
     assert!(error.starts_with("TRYAGAIN the command took too long"), "{error}");
-    assert_eq!(tokio::join!(put_back(&store, &push), cut_off()).0, b":5\r\n");
+    assert_eq!(tokio::join!(write_through_outage(&store, &push), cut_off()).0, b":5\r\n");
 }
 
 /// Pops jobs concurrently from a small member. The first attempts time out, and the jobs together

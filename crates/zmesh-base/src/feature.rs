@@ -106,6 +106,12 @@ features! {
 
     /// Cuts across all Raft groups, and standbys that follow them.
     ClusterCopies = 6,
+    /// The messages of Redis scripts and transactions, in the store's history.
+    CommittedMessages = 6,
+    /// Lists from which an element is removed without renumbering the others.
+    ListGaps = 6,
+    /// Stream reads that end only at their count, larger scripts, and unsigned `BITFIELD` overflow.
+    ExactRedis = 6,
 }
 
 impl Feature {

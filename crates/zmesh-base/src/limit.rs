@@ -194,7 +194,7 @@ limits! {
             LUA_BYTES_MIN: usize = Bytes(64 * MIB)
             => "memory; `--memory-max`", "As for work, but it applies to commands that delete too. Deleting a key or a range needs little.";
         "command, transaction or reply; a script's calls and reply together":
-            "a quarter of the store's limit, and at least a value"
+            "two fifths of the store's limit, and at least a value"
             => "memory; `--memory-max`",
             "As for work. At its port, it must also fit into the [budget](protocol-limits.md#memory).";
         "replies to writes that members keep until their ports have them":
@@ -204,10 +204,10 @@ limits! {
             => "memory; `--memory-max`", "A command with such a reply waits, and changes nothing meanwhile. Those that a dead port leaves behind expire.";
         "time for which members keep such a reply, or a command that is larger than a value": "{}, not counting outages",
             SPOOL_TTL: Duration = Time(MINUTE)
-            => "memory", "The command fails with `TRYAGAIN`, or the reply with `UNCERTAIN`.";
-        "outage through which a port waits for a pop, script, transaction or write to a whole collection that may have been applied, or to put a job back": "{}",
+            => "memory", "The command fails with `LOADING`, or its connection closes.";
+        "outage through which a port waits for a pop, script, transaction or write to a whole collection that may have been applied": "{}",
             OUTAGE_MAX: Duration = Time(MINUTE.saturating_mul(60))
-            => "a cluster may never return", "The command fails with `UNCERTAIN`, and what it has removed is not put back.";
+            => "a cluster may never return", "The connection closes, and what a pop has removed is lost.";
         "collection that is packed into one row": "{} elements and {}",
             PACK_ELEMENTS: usize = Count(128),
             PACK_BYTES: usize = Bytes(2 * KIB)

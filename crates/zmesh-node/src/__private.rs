@@ -27,6 +27,11 @@ pub fn has_leader(client: &crate::replica::Client) -> bool {
     client.has_leader()
 }
 
+/// Whether no rule of the policy applies to the node itself.
+pub fn is_unrestricted(node: &crate::node::Node) -> bool {
+    node.own_rights().of(None).is_unrestricted()
+}
+
 /// The heartbeat settings and the request timeout that a builder has so far.
 pub fn timing(builder: &Builder) -> (crate::link::greeting::Heartbeat, std::time::Duration) {
     builder.timing()

@@ -34,6 +34,7 @@ pub use crate::nats::fuzz as fuzz_nats;
 pub use crate::nats::{Options as NatsOptions, TlsMode as NatsTlsMode};
 pub use crate::port::security::Security;
 pub use crate::port::traffic::Traffic;
+pub use crate::redis::RedisOptions;
 #[doc(hidden)]
 pub use crate::redis::{Decoder as RedisDecoder, Scanned, Store as RedisStore};
 pub use crate::simple::wire::{Decode, Decoded, Malformed};
@@ -185,8 +186,23 @@ impl Server {
         address: &Address,
         security: &Security,
     ) -> Result<Self, ServerError> {
+        Self::redis_with_options(node, host, address, security, RedisOptions::default())
+    }
+
+    /// Like [`redis_with`](Self::redis_with), with settings for outages and for Sentinel clients.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`ServerError`] if the server could not start.
+    pub fn redis_with_options(
+        node: &Node,
+        host: Option<&Host>,
+        address: &Address,
+        security: &Security,
+        options: RedisOptions,
+    ) -> Result<Self, ServerError> {
         let (kv, log) = Host::clients(host, node);
-        Self::start(Redis::new(node, kv, log), node, address, security)
+        Self::start(Redis::new(node, kv, log, options), node, address, security)
     }
 
     /// Serves NATS clients on a TCP address; see docs/guide/nats.md.

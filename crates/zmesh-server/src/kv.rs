@@ -10,6 +10,6 @@ pub mod script;
 pub(crate) mod whole;
 
 pub use machine::{KvMachine, LEASE_KEYS_MAX, LEASE_TTL_MAX, LEASE_TTL_MIN, LEASES_MAX, redis};
-pub use machine::{Rehearsal, notifications, rehearse};
+pub use machine::{Rehearsal, messages, notifications, rehearse};
 pub(crate) use machine::{StoreBase, restore_allowance};
 pub use zmesh_node::kv::*;

@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! restricted   30 | restriction: value | command or query        of feature level 4
-//! restriction  owner u64 | readable | writable | topics | list of: bytes u64, ranges
+//! restriction  owner u64 | readable | writable | topics | list of: bytes u64, ranges | publishers
+//! publishers   nothing or, from feature level 6 on, a list of values
 //! ranges       list of: start: value, end: value
 //! ```
 //!
@@ -28,6 +29,8 @@ pub(crate) struct Restriction {
     pub(crate) writable: Ranges,
     pub(crate) topics: Ranges,
     pub(crate) quotas: Vec<ByteAllowance>,
+    /// The names of the identities whose rules apply to the [messages](crate::kv::messages) of a batch.
+    pub(crate) publishers: Option<Vec<Bytes>>,
 }
 
 /// A quota of bytes.
@@ -48,6 +51,9 @@ impl Restriction {
             out.put_u64_le(quota.bytes_max);
             put_ranges(out, &quota.keys);
         });
+        if let Some(publishers) = &self.publishers {
+            own.put_list(publishers, |out, name| out.put_value(name));
+        }
         let mut out = BytesMut::with_capacity(5 + own.len() + operation.len());
         out.put_slice(RestrictedCommand::OPCODE);
         out.put_value(&own);
@@ -74,6 +80,7 @@ impl Restriction {
             topics: read_ranges(&mut input)?,
             quotas: input
                 .list(|it| Ok(ByteAllowance { bytes_max: it.u64()?, keys: read_ranges(it)? }))?,
+            publishers: (!input.is_empty()).then(|| input.list(Reader::value)).transpose()?,
         };
         input.end().map(|()| restriction)
     }

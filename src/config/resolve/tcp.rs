@@ -98,7 +98,33 @@ impl Resolver {
         for (port, cert, key) in [(redis, redis_cert, redis_key), (plain, tcp_cert, tcp_key)] {
             self.require(&[(cert.0, cert.2, port), (cert.0, cert.2, key), (key.0, key.2, cert)])?;
         }
+        self.require(&[
+            ("ports.redis_advertise", given.redis_advertise.is_some(), redis),
+            ("ports.redis_master_name", given.redis_master_name.is_some(), redis),
+        ])?;
+        self.sentinel(given)?;
         self.zmq(given, node)
+    }
+
+    /// Checks what a Redis port tells Sentinel clients, and rewrites its address as `host:port`.
+    fn sentinel(&self, given: &mut PortsSettings) -> Result<()> {
+        for name in given.redis_master_name.iter_mut().flatten() {
+            *name = name.trim().to_owned();
+            if name.is_empty() || name.contains(char::is_whitespace) {
+                let reason = format!("{name:?} is not one word (example: orders)");
+                return Err(self.origins.refuse("ports.redis_master_name", reason));
+            }
+        }
+        let Some(text) = &mut given.redis_advertise else { return Ok(()) };
+        let bare = text.trim().trim_start_matches("rediss://").trim_start_matches("redis://");
+        // The port number 0 stands for that of the listener.
+        let is_dialable = |it: &Address| matches!(it, Address::Tcp { host, .. } if Address::tcp(host, REDIS_PORT).is_dialable());
+        let Some(address) = address(bare, 0).filter(is_dialable) else {
+            let reason = format!("clients cannot dial {text:?} (example: a.example:{REDIS_PORT})");
+            return Err(self.origins.refuse("ports.redis_advertise", reason));
+        };
+        *text = address.to_string().trim_start_matches("tcp://").to_owned();
+        Ok(())
     }
 
     /// Refuses the first setting that is set without the one that it requires.

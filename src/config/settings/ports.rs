@@ -82,6 +82,32 @@ settings! {
         #[arg(long, env = "ZMESH_REDIS_KEY", value_name = "FILE")]
         redis_key: PathBuf;
 
+        /// Address that Sentinel clients get for this node's Redis port, such as `a.example`
+        /// [default: the address of --redis; on all interfaces, where such a client reached it].
+        #[arg(long, env = "ZMESH_REDIS_ADVERTISE", value_name = "ADDRESS")]
+        redis_advertise: String;
+
+        /// Master name that SENTINEL MASTERS lists besides mymaster and the cluster's name; may be
+        /// repeated [default: none].
+        #[arg(long, env = "ZMESH_REDIS_MASTER_NAME", value_name = "NAME", value_delimiter = ',')]
+        redis_master_name: Vec<String>;
+
+        /// Report the role master only at the Redis port that Sentinel names [default: false].
+        ///
+        /// This is for clients that look for one primary among several addresses. The other ports
+        /// still accept writes.
+        #[arg(long, env = "ZMESH_REDIS_ONE_PRIMARY", value_name = "BOOL")]
+        #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+        redis_one_primary: bool;
+
+        /// Fail Redis commands after 5 s of an outage, with TRYAGAIN or UNCERTAIN [default: false].
+        ///
+        /// Otherwise they wait for a minute, and then get LOADING or a closed connection. Most
+        /// libraries recover only from those.
+        #[arg(long, env = "ZMESH_REDIS_EXPLICIT_ERRORS", value_name = "BOOL")]
+        #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+        redis_explicit_errors: bool;
+
         /// PEM file with the TLS certificate chain for --tcp-kv and --tcp-log [default: no TLS].
         #[arg(long, env = "ZMESH_TCP_CERT", value_name = "FILE")]
         tcp_cert: PathBuf;

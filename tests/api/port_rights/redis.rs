@@ -77,6 +77,21 @@ fn shard_channels_and_scripts_need_the_rights_of_the_plain_channel() {
 }
 
 #[test]
+fn sentinel_events_need_no_right_but_show_no_messages() {
+    let world = World::start(&["app subscribe a.>", "other publish >"]);
+    let mut subscriber = world.redis("app");
+    assert_eq!(subscriber.command("SUBSCRIBE +switch-master"), "subscribe +switch-master :1");
+    assert_eq!(subscriber.command("PSUBSCRIBE [-+]sdown"), "psubscribe [-+]sdown :2");
+    assert_denied(&subscriber.command("PSUBSCRIBE s*"));
+    subscriber.command("SUBSCRIBE a.last");
+    let mut other = world.redis("other");
+    for channel in ["+switch-master", "+sdown", "a.last"] {
+        other.command(&format!("PUBLISH {channel} forged"));
+    }
+    assert_eq!(subscriber.reply(), "message a.last forged");
+}
+
+#[test]
 fn notifications_need_only_the_right_to_read_their_key() {
     let world = World::start(&["app read own", "other publish >"]);
     let mut account = Account::new(Role::Admin);

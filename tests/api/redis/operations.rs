@@ -58,16 +58,16 @@ async fn slow_log_keeps_the_newest_commands_and_no_password() {
 #[tokio::test]
 async fn member_without_a_leader_fails_health_checks_and_releases_sentinel_clients() {
     let mut mesh = Mesh::start().await;
-    let (mut client, address) = (mesh.client(0).await, mesh.ports[0].address());
+    let mut client = mesh.client(0).await;
     let primary = client.call("SENTINEL get-master-addr-by-name any").await;
-    assert_eq!(primary.replace(' ', ":"), address.to_string());
+    assert!(mesh.ports.iter().any(|it| it.address().to_string() == primary.replace(' ', ":")));
     assert_eq!([client.call("ROLE").await, client.call("PING").await], ["master 0", "PONG"]);
     for at in [1, 2] {
         mesh.cluster.kill(at);
     }
     assert!(client.is_closed().await);
     let mut client = mesh.client(0).await;
-    assert!(client.call("PING").await.starts_with("MASTERDOWN"));
+    assert!(client.call("PING").await.starts_with("LOADING"));
     assert_eq!(client.call("SENTINEL get-master-addr-by-name any").await, "nil");
     assert!(client.call("SENTINEL MASTERS").await.contains("name mymaster"));
     assert!(client.info("replication").await.contains(&"role:slave".to_owned()));

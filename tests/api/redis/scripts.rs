@@ -178,7 +178,7 @@ async fn quick_script_passes_endless_ones_which_fail_without_blaming_the_quorum(
     let (ran, waited): (Vec<_>, Vec<_>) = replies.iter().partition(|it| it.contains("time limit"));
     assert!(!ran.is_empty() && !waited.is_empty(), "{replies:?}");
     for reply in waited {
-        let words = ["TRYAGAIN BUSY", "other scripts", "SCRIPT KILL", "nothing was done"];
+        let words = ["LOADING BUSY", "other scripts", "SCRIPT KILL", "nothing was done"];
         assert!(words.iter().all(|it| reply.contains(it)), "{replies:?}");
     }
 }

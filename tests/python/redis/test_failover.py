@@ -22,6 +22,8 @@ HERE = Path(__file__).parent
 WITH_SENTINEL = {
     "redis-py": (sys.executable, "with_redis_py.py"),
     "ioredis": ("node", "with_ioredis.cjs"),
+    "node-redis": ("node", "with_node_redis.cjs"),
+    "jedis": ("java", "WithJedis.java"),
     "redis-rb": ("ruby", "with_redis_rb.rb"),
     "phpredis": ("php", "with_phpredis.php"),
 }
@@ -65,10 +67,13 @@ def run(tmp_path: Path) -> Iterator[Run]:
 @pytest.mark.parametrize(("fault", "sentinel"), [("killed", True), ("cut off", True), ("cut off", False)])
 def test_clients_resume_and_no_acknowledged_write_is_missing(run: Run, fault: str, sentinel: bool) -> None:
     leader, *others = MEMBERS
+    # The first port that a Sentinel client reaches becomes the primary.
+    if sentinel:
+        assert ask(leader, "SENTINEL GET-MASTER-ADDR-BY-NAME", "orders") == (b"10.0.0.1", 6379)
     programs = WITH_SENTINEL if sentinel else {}
     configuration = HERE.parents[2] / "deploy" / "haproxy.cfg"
     run.start("haproxy", "-db", "-f", configuration, env={**os.environ, "REDIS_PASSWORD": PASSWORD})
-    # Clients use the first Sentinel that responds, and HAProxy gives each member one of its three.
+    # HAProxy gives each member one of its three clients.
     for key, program in programs.items():
         run.count(key, *program, sentinels=" ".join(f"10.0.0.{member}" for member in MEMBERS))
     for member in MEMBERS:

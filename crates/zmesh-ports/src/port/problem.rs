@@ -7,6 +7,7 @@ use std::fmt;
 
 use crate::access::{Denied, Verb};
 use crate::error::{Effect, ErrorCode};
+use crate::kv::redis::reply::ErrorClass;
 use crate::memory::Exhausted;
 use crate::node::{RequestError, TickError};
 use crate::publish::PublishError;
@@ -116,12 +117,12 @@ impl From<TickError> for Problem {
 
 impl From<Problem> for kv::redis::reply::Error {
     fn from(problem: Problem) -> Self {
-        let kind = match problem.effect {
-            Effect::Unknown => "UNCERTAIN",
-            Effect::None if problem.is_denial() => "NOPERM",
-            Effect::None if problem.code.is_retryable() => "TRYAGAIN",
-            Effect::None => "ERR",
+        let (class, code) = match problem.effect {
+            Effect::Unknown => (ErrorClass::Uncertain, "UNCERTAIN"),
+            Effect::None if problem.is_denial() => (ErrorClass::Denied, "NOPERM"),
+            Effect::None if problem.code.is_retryable() => (ErrorClass::Unavailable, "TRYAGAIN"),
+            Effect::None => (ErrorClass::Refused, "ERR"),
         };
-        format!("{kind} {problem}").into()
+        Self::formatted(class, format!("{code} {problem}"))
     }
 }

@@ -1,20 +1,28 @@
 //! Shell: Redis publish/subscribe. A channel maps to the mesh subject of the same name.
-//! Keyspace [notifications] come from the store instead.
+//! Keyspace [notifications] come from the store instead, and so do the messages of scripts and
+//! transactions, which must keep the order of their commits. Events of [`sentinel`] come from the port.
 //!
 //! The port subscribes as the node and checks the client's rights itself, because a shard channel
 //! is named like a plain one in rules, and a notification needs only the right to read its key.
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::future::pending;
 use std::pin::pin;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::sync::broadcast;
+use tokio::time::Instant;
 
-use super::notifications::{self, LAG_BYTES_MAX, Notifications};
+use super::notifications::{self, FeedMessage, FeedSource, LAG_BYTES_MAX, Notifications};
+use super::sentinel::{self, SentinelEvent};
 use super::shared::Shared;
 use crate::access::{Rights, Verb};
 use crate::error::Effect;
+use crate::kv::messages::is_shard;
 use crate::kv::redis::args::Args;
 use crate::kv::redis::glob::Glob;
 use crate::kv::redis::reply::{Answer, Reply};
@@ -34,6 +42,12 @@ const SUBSCRIPTION_BYTES: usize = 1 << 10;
 /// The start of the subject of a shard channel. No wildcard matches it, and no channel maps to it.
 const SHARDS: &str = "%port.shard.";
 
+/// The header of a message that the store has too: `CLUSTER/REVISION/SUBJECT`. Sites have different
+/// stores, and a program may forward a message to another subject with its headers.
+const COMMIT_HEADER: &str = "zmesh-commit";
+/// How long such a copy waits for the store's. The subscriber's later messages wait behind it.
+const FEED_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// What a subscription is to.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(super) enum Kind {
@@ -51,6 +65,12 @@ pub(super) struct Channels {
     shards: usize,
     unconfirmed: Vec<PatternId>,
     notifications: Option<Box<Notifications>>,
+    committed: Option<Box<Notifications>>,
+    /// The copy of a committed message that waits for the feed, with its revision and deadline.
+    held: Option<Box<(Message, u64, Instant)>>,
+    events: Option<broadcast::Receiver<SentinelEvent>>,
+    /// The messages for the last event that are still to be sent.
+    announced: VecDeque<Reply>,
     /// The memory of the subscriptions, and its reservation.
     memory: usize,
     charge: Charge,
@@ -61,8 +81,11 @@ pub(super) struct Subscribed {
     name: Bytes,
     glob: Option<Glob>,
     /// The pattern to which the client must have the right. Without one, the subscription gets
-    /// only notifications.
+    /// only notifications and events.
     required: Option<String>,
+    /// Whether it was made for Sentinel's events, and whether it gets them.
+    pub(super) is_for_sentinel: bool,
+    gets_events: bool,
 }
 
 /// The subscriptions of the whole mesh, with the number of subscribers.
@@ -125,10 +148,18 @@ impl Channels {
         if self.ids.contains_key(&(kind, name.clone())) {
             return Ok(());
         }
-        let subscribed = Subscribed::new(&caller.credentials(), kind, name)?;
+        let mut subscribed = Subscribed::new(&caller.credentials(), kind, name)?;
         let (notified, mut started) = (subscribed.notified(), None);
         if let Some(is_required) = notified.filter(|_| self.notifications.is_none()) {
-            started = Some(Box::new(port.notifications.join(&port.store.kv, is_required).await?));
+            let source =
+                if is_required { FeedSource::Keyspace } else { FeedSource::KeyspaceIfAvailable };
+            started = Some(Box::new(port.notifications.join(&port.store.kv, source).await?));
+        }
+        let (kv, feeds) = &*port.messages;
+        let mut committed = None;
+        // A node with limited rights cannot read the store's messages, and delivers their copies.
+        if self.committed.is_none() && zmesh_node::__private::is_unrestricted(&port.node) {
+            committed = Some(Box::new(feeds.join(kv, FeedSource::Messages).await?));
         }
         let memory = self.memory + memory_of(name);
         self.charge.set(caller, Priority::Subscription, memory)?;
@@ -142,7 +173,18 @@ impl Channels {
         let id = added.map_err(|it| Problem::new(it.code(), Effect::None, it.to_string()))?;
         self.notifications = self.notifications.take().or(started);
         if let Some(notifications) = self.notifications.as_mut().filter(|_| notified.is_some()) {
-            notifications.add(id, &subscribed.name, subscribed.glob.as_ref());
+            notifications.add(id, kind, &subscribed.name, subscribed.glob.as_ref());
+        }
+        self.committed = self.committed.take().or(committed);
+        if let Some(committed) = &mut self.committed {
+            committed.add(id, kind, &subscribed.name, subscribed.glob.as_ref());
+        }
+        // Sentinel clients also subscribe to `*`, but the other clients of Redis get no events there.
+        subscribed.gets_events |= subscribed.glob.is_some()
+            && name == "*"
+            && port.health.has_sentinel_clients.load(Ordering::Relaxed);
+        if subscribed.gets_events && self.events.is_none() {
+            self.events = Some(port.sentinel.subscribe());
         }
         self.ids.insert((kind, subscribed.name.clone()), id);
         self.names.insert(id, subscribed);
@@ -155,9 +197,11 @@ impl Channels {
         self.names.remove(&id);
         self.shards -= usize::from(kind == Kind::Shard);
         self.notifications.take_if(|it| it.remove(id));
+        self.committed.take_if(|it| it.remove(id));
+        self.announced.clear();
         match &mut self.messages {
             Some(messages) if !self.ids.is_empty() => messages.remove(id),
-            Some(_) | None => self.messages = None,
+            Some(_) | None => (self.messages, self.held, self.events) = (None, None, None),
         }
         self.memory -= memory_of(name);
         self.settle(caller);
@@ -167,7 +211,7 @@ impl Channels {
     pub(super) fn check(&mut self, credentials: &Credentials) -> Answer<()> {
         let rights = credentials.rights();
         for subscribed in self.names.values_mut() {
-            if subscribed.name.starts_with(b"__key") {
+            if subscribed.name.starts_with(b"__key") || subscribed.is_for_sentinel {
                 subscribed.required.take_if(|it| !rights.allows(Verb::Subscribe, it));
             }
             if let Some(pattern) = &subscribed.required {
@@ -180,20 +224,42 @@ impl Channels {
     /// Waits for the next message. After an error, messages are lost. Cancel safe.
     pub(super) async fn next(&mut self, caller: &Caller) -> Answer {
         loop {
-            let Some(messages) = &mut self.messages else { return std::future::pending().await };
-            let received = match &mut self.notifications {
-                None => messages.next().await,
-                Some(notifications) => tokio::select! {
-                    received = messages.next() => received,
-                    read = Box::pin(notifications.next()) => {
-                        let (id, channel, payload) = read?;
-                        return Ok(self.names[&id].push(channel, payload));
+            if let Some(push) = self.announced.pop_front() {
+                return Ok(push);
+            }
+            if self.held.is_some() {
+                match Box::pin(self.release(caller)).await {
+                    Some(push) => return push,
+                    None => continue,
+                }
+            }
+            let Some(messages) = &mut self.messages else { return pending().await };
+            // The mesh goes first, because a copy there keeps a committed message in its place among
+            // the other messages of its publisher.
+            let received = tokio::select! {
+                biased;
+                received = messages.next() => received,
+                message = next_of(self.notifications.as_deref()) => {
+                    let FeedMessage { id, channel, payload, .. } = message?;
+                    return Ok(self.names[&id].push(channel, payload));
+                }
+                message = next_of(self.committed.as_deref()) => {
+                    match self.push_committed(message?) {
+                        Some(push) => return Ok(push),
+                        None => continue,
                     }
-                },
+                }
+                event = next_event(&mut self.events) => {
+                    self.announce(event);
+                    continue;
+                }
             };
             match received {
                 Ok(Some(message)) => {
-                    if let Some(push) = self.push(caller, message) {
+                    if let Some(revision) = self.revision_of(&message) {
+                        let deadline = Instant::now() + FEED_TIMEOUT;
+                        self.held = Some(Box::new((message, revision, deadline)));
+                    } else if let Some(push) = self.push(caller, message) {
                         return push;
                     }
                 }
@@ -211,6 +277,45 @@ impl Channels {
                 Err(loss) => return Err(format!("ERR {loss}").into()),
             }
         }
+    }
+
+    /// The revision at which this connection's feed has a message, if it is a copy.
+    fn revision_of(&self, message: &Message) -> Option<u64> {
+        let (cluster, rest) = message.headers.get(COMMIT_HEADER)?.split_once('/')?;
+        let (revision, _) = rest.split_once('/').filter(|it| it.1 == message.subject())?;
+        let own = self.committed.as_ref()?.cluster()?;
+        revision.parse().ok().filter(|_| cluster.parse() == Ok(own))
+    }
+
+    /// Makes a step towards releasing the held copy: first the committed messages up to its own, and
+    /// then the copy itself unless it was among them. Cancel safe.
+    async fn release(&mut self, caller: &Caller) -> Option<Answer> {
+        let &(_, revision, deadline) = self.held.as_deref()?;
+        let mut is_delivered = false;
+        if let Some(committed) = &self.committed {
+            is_delivered = committed.delivers(revision, deadline).await;
+            match committed.take_through(revision) {
+                Ok(Some(message)) => return self.push_committed(message).map(Ok),
+                Ok(None) => {}
+                Err(error) => return Some(Err(error)),
+            }
+        }
+        let (copy, ..) = *self.held.take().filter(|_| !is_delivered)?;
+        self.push(caller, copy)
+    }
+
+    fn push_committed(
+        &self,
+        FeedMessage { id, channel, payload, .. }: FeedMessage,
+    ) -> Option<Reply> {
+        let subscribed = self.names.get(&id).filter(|it| it.required.is_some())?;
+        Some(subscribed.push(channel, payload))
+    }
+
+    fn announce(&mut self, (channel, payload): SentinelEvent) {
+        let all = self.names.values().filter(|it| it.gets_events);
+        let matching = all.filter(|it| it.matches(channel.as_bytes()) || it.name == channel);
+        self.announced.extend(matching.map(|it| it.push(channel.into(), payload.clone())));
     }
 
     /// Like [`next`](Self::next), but does not wait.
@@ -254,11 +359,14 @@ impl Subscribed {
     pub(super) fn new(credentials: &Credentials, kind: Kind, name: &[u8]) -> Answer<Self> {
         let glob = (kind == Kind::Pattern).then(|| Glob::new(name)).transpose()?;
         let required = glob.as_ref().map_or_else(|| escape(name).into_owned(), subjects);
-        let mut it = Self { kind, name: Bytes::copy_from_slice(name), glob, required: None };
-        if it.notified() != Some(true) || credentials.rights().allows(Verb::Subscribe, &required) {
+        let is_for_sentinel = kind != Kind::Shard && sentinel::is_for_events(name, glob.as_ref());
+        let (name, gets_events) = (Bytes::copy_from_slice(name), is_for_sentinel);
+        let mut it = Self { kind, name, glob, required: None, is_for_sentinel, gets_events };
+        let needs_right = !is_for_sentinel && it.notified() != Some(true);
+        if needs_right || credentials.rights().allows(Verb::Subscribe, &required) {
             credentials.require(Verb::Subscribe, required.as_bytes())?;
             it.required = Some(required);
-        } else if !credentials.rights().overlaps_range(Verb::Read, b"", b"") {
+        } else if !is_for_sentinel && !credentials.rights().overlaps_range(Verb::Read, b"", b"") {
             credentials.require(Verb::Read, b"*")?;
         }
         Ok(it)
@@ -267,8 +375,10 @@ impl Subscribed {
     /// If it can match a notification, whether it was made for those, unlike a pattern such as `*`.
     fn notified(&self) -> Option<bool> {
         let prefix = self.glob.as_ref().map_or_else(|| self.name.clone(), Glob::prefix);
-        (self.kind != Kind::Shard && notifications::may_match(&prefix, self.glob.is_some()))
-            .then(|| prefix.starts_with(b"__key"))
+        (self.kind != Kind::Shard
+            && !self.is_for_sentinel
+            && notifications::may_match(&prefix, self.glob.is_some()))
+        .then(|| prefix.starts_with(b"__key"))
     }
 
     fn matches(&self, channel: &[u8]) -> bool {
@@ -313,18 +423,44 @@ fn memory_of(name: &[u8]) -> usize {
     SUBSCRIPTION_BYTES + 4 * name.len()
 }
 
-/// Runs `PUBLISH` or `SPUBLISH`.
-pub(super) async fn publish(node: &Node, kind: Kind, args: &mut Args<'_>) -> Answer {
+async fn next_of(feed: Option<&Notifications>) -> Answer<FeedMessage> {
+    match feed {
+        Some(feed) => feed.next().await,
+        None => pending().await,
+    }
+}
+
+async fn next_event(events: &mut Option<broadcast::Receiver<SentinelEvent>>) -> SentinelEvent {
+    loop {
+        let Some(receiver) = events else { return pending().await };
+        match receiver.recv().await {
+            Ok(event) => return event,
+            // The latest events name the current primary.
+            Err(broadcast::error::RecvError::Lagged(_)) => {}
+            Err(broadcast::error::RecvError::Closed) => *events = None,
+        }
+    }
+}
+
+/// Runs `PUBLISH` or `SPUBLISH`. Unless `revision` is 0, the store has the message there.
+pub(super) async fn publish(port: &Shared, words: &[Bytes], revision: u64) -> Answer {
+    let node = &port.node;
+    let (kind, mut args) =
+        (if is_shard(words) { Kind::Shard } else { Kind::Channel }, Args::new(words));
     let subject = kind.subject(args.word()?);
     let payload = Bytes::copy_from_slice(args.word()?);
-    let sent = match subject.strip_prefix(SHARDS) {
-        None => node.publish_raw(&subject, payload).await,
+    let mut publish = match subject.strip_prefix(SHARDS) {
+        None => node.publish_raw(&subject, payload),
         Some(channel) => {
             let admitted = node.access().admit(&rights_of(node), Verb::Publish, channel.as_bytes());
             admitted.map_err(Problem::from)?;
-            node.itself().publish_raw(&subject, payload).await
+            node.itself().publish_raw(&subject, payload)
         }
     };
+    if let Some(cluster) = (revision > 0).then(|| port.store.kv.client().cluster()).flatten() {
+        publish = publish.header(COMMIT_HEADER, format!("{cluster}/{revision}/{subject}"));
+    }
+    let sent = publish.await;
     Ok(sent.map_err(|error| Problem::new(error.code(), error.effect(), error.to_string()))?.into())
 }
 

@@ -8,7 +8,7 @@ use tokio::time::sleep;
 use zmesh_node::__private::has_leader;
 
 use super::clients::Clients;
-use crate::kv::redis::reply::{Answer, Error, require};
+use crate::kv::redis::reply::{Answer, Error, ErrorClass, require};
 use crate::replica::Client;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -16,8 +16,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const DOWN_POLLS: u32 = 12;
 /// After how many it disconnects its clients, including those that it has just given its address.
 const DISCONNECT_POLLS: u32 = DOWN_POLLS + 4;
-const DOWN: Error =
-    Error::new("MASTERDOWN this node reaches no leader: use another, and see `zmesh status`");
+const DOWN: Error = Error::classified(
+    ErrorClass::Unavailable,
+    "MASTERDOWN this node reaches no leader: use another, and see `zmesh status`",
+);
 
 #[derive(Debug, Default)]
 pub(super) struct PortHealth {

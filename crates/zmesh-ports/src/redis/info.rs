@@ -59,14 +59,7 @@ pub(super) async fn info(port: &Shared, traffic: &Traffic, requested: &[Bytes]) 
             }
             "Persistence" => lines(&[("loading", &0), ("async_loading", &0)]),
             "Stats" => stats(port, traffic, usage.as_ref()),
-            "Replication" if port.health.is_down() => {
-                lines(&[("role", &"slave"), ("master_link_status", &"down")])
-            }
-            // Every node accepts writes, so clients need not know the other nodes.
-            "Replication" => lines(&[
-                ("role", &"master"),
-                ("connected_slaves", &replicas::connected(&port.store)),
-            ]),
+            "Replication" => replication(port),
             COMMANDS => commands(port, traffic),
             "Errorstats" => errors(port),
             "Cluster" => lines(&[("cluster_enabled", &0)]),
@@ -212,4 +205,20 @@ async fn keyspace(port: &Shared) -> Option<String> {
     }
     // Such members have one database, and do not count the keys that expire.
     Some(format!("db0:keys={}\n", text(store.ask(vec!["dbsize".into()]).await.ok()?)))
+}
+
+fn replication(port: &Shared) -> String {
+    match port.sentinel.followed() {
+        _ if port.health.is_down() => lines(&[("role", &"slave"), ("master_link_status", &"down")]),
+        Some(primary) => lines(&[
+            ("role", &"slave"),
+            ("master_host", &primary.host),
+            ("master_port", &primary.port),
+            ("master_link_status", &"up"),
+            ("slave_read_only", &0),
+        ]),
+        None => {
+            lines(&[("role", &"master"), ("connected_slaves", &replicas::connected(&port.store))])
+        }
+    }
 }

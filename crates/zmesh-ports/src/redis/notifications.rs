@@ -1,20 +1,29 @@
-//! Shell: Distributes keyspace notifications to the subscribers of one identity.
+//! Shell: Distributes what the store's history has for subscribers: the keyspace notifications of one
+//! identity, or the messages of scripts and transactions.
 //!
 //! They share one [reader], so a subscriber costs only the messages that it matches. Each has an
 //! inbox, so a slow one delays no other.
 
+mod coverage;
 mod reader;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::pin::pin;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::{JoinSet, yield_now};
+use tokio::time::{Instant, timeout_at};
+use uuid::Uuid;
 
-use self::reader::{NotificationReader, NotificationRow, attempt, last_revision};
+use self::coverage::{DeliveredBy, FeedCoverage};
+pub(super) use self::reader::FeedSource;
+use self::reader::{FeedItem, NotificationReader, attempt, last_revision};
+use super::channels::Kind;
 use crate::kv::Kv;
+use crate::kv::messages::ChannelMessage;
 use crate::kv::redis::glob::Glob;
 use crate::kv::redis::reply::{Answer, Error};
 use crate::memory::{Budget, Priority, Reservation};
@@ -30,17 +39,20 @@ const TURN_MESSAGES: usize = 256;
 /// How the channels of notifications start.
 const PREFIXES: [&[u8]; 2] = [b"__keyevent@", b"__keyspace@"];
 const TOO_SLOW: Error = Error::new(
-    "ERR keyspace notifications are missing: a subscriber may lag by 40 MiB, within the node's \
+    "ERR messages are missing: a subscriber may lag by 40 MiB, within the node's \
      memory budget for subscriptions (--memory-max)",
 );
 
-/// The feeds of an identity: for patterns such as `*`, and for subscriptions that need the store.
+/// The feeds of an identity, one for each [`FeedSource`].
 #[derive(Default)]
-pub(super) struct NotificationFeeds([Mutex<Weak<NotificationFeed>>; 2]);
+pub(super) struct NotificationFeeds([Mutex<Weak<NotificationFeed>>; 3]);
 
 /// A reader's task, which ends with its last subscriber.
 struct NotificationFeed {
     routes: Arc<Mutex<NotificationRoutes>>,
+    /// Notified when the coverage has changed.
+    progress: Arc<Notify>,
+    kv: Kv,
     _task: JoinSet<()>,
 }
 
@@ -49,7 +61,9 @@ type Receivers = BTreeMap<u64, (Arc<NotificationInbox>, PatternId)>;
 
 #[derive(Default)]
 struct NotificationRoutes {
-    channels: BTreeMap<Bytes, Receivers>,
+    /// Channels, and shard channels.
+    channels: [BTreeMap<Bytes, Receivers>; 2],
+    coverage: FeedCoverage,
     patterns: BTreeMap<Bytes, (Glob, Receivers)>,
     connections: u64,
     /// Whether the reader has ended, and why.
@@ -65,19 +79,26 @@ struct NotificationInbox {
 
 #[derive(Default)]
 struct NotificationQueue {
-    messages: VecDeque<(PatternId, Bytes, Bytes, Option<Reservation>)>,
+    messages: VecDeque<(FeedMessage, Option<Reservation>)>,
     bytes: usize,
     /// Why the messages after these are missing.
     error: Option<Error>,
 }
 
-/// The subscriptions of one connection that can match a notification.
+/// A message for one subscription.
+pub(super) struct FeedMessage {
+    pub(super) id: PatternId,
+    pub(super) channel: Bytes,
+    pub(super) payload: Bytes,
+    revision: u64,
+}
+
+/// The subscriptions of one connection to a feed.
 pub(super) struct Notifications {
     feed: Arc<NotificationFeed>,
     number: u64,
     inbox: Arc<NotificationInbox>,
-    /// The name of each, and whether it is a pattern.
-    names: BTreeMap<PatternId, (Bytes, bool)>,
+    names: BTreeMap<PatternId, (Bytes, Kind)>,
 }
 
 /// Whether a channel, or a pattern with this literal prefix, can match a notification.
@@ -86,22 +107,21 @@ pub(super) fn may_match(prefix: &[u8], is_pattern: bool) -> bool {
 }
 
 impl NotificationFeeds {
-    /// Starts at the current revision. Unless `is_required`, that works without the store.
-    pub(super) async fn join(&self, kv: &Kv, is_required: bool) -> Answer<Notifications> {
-        let slot = &self.0[usize::from(is_required)];
+    /// Starts at the current revision. Only [`FeedSource::Keyspace`] fails without the store.
+    pub(super) async fn join(&self, kv: &Kv, source: FeedSource) -> Answer<Notifications> {
+        let slot = &self.0[source as usize];
         let running = || slot.lock().upgrade().filter(|it| it.routes.lock().end.is_none());
         let started = match running() {
             Some(feed) => Ok(feed),
-            None => Err(Box::new(NotificationReader::start(kv, is_required).await?)),
+            None => Err(Box::new(NotificationReader::start(kv, source).await?)),
         };
         // Another connection may have started a feed meanwhile.
         let (feed, after) = match started.or_else(|reader| running().ok_or(reader)) {
-            Ok(feed) => (feed, attempt(is_required, last_revision(&kv.rows())).await?.unwrap_or(0)),
+            Ok(feed) => {
+                (feed, attempt(kv, source, last_revision(&kv.rows(), source)).await?.unwrap_or(0))
+            }
             Err(reader) => {
-                let (routes, mut task) = (Arc::<Mutex<_>>::default(), JoinSet::new());
-                let budget = kv.client().node().budget().clone();
-                task.spawn(distribute(*reader, Arc::clone(&routes), budget));
-                let feed = Arc::new(NotificationFeed { routes, _task: task });
+                let feed = Arc::new(NotificationFeed::start(*reader, kv));
                 *slot.lock() = Arc::downgrade(&feed);
                 (feed, 0)
             }
@@ -116,41 +136,71 @@ impl NotificationFeeds {
     }
 }
 
+impl NotificationFeed {
+    fn start(reader: NotificationReader, kv: &Kv) -> Self {
+        let (mut routes, mut task) = (NotificationRoutes::default(), JoinSet::new());
+        reader.position().into_iter().for_each(|after| routes.coverage.resume(after));
+        let (routes, progress) = (Arc::new(Mutex::new(routes)), Arc::<Notify>::default());
+        let budget = kv.client().node().budget().clone();
+        task.spawn(distribute(reader, Arc::clone(&routes), Arc::clone(&progress), budget));
+        Self { routes, progress, kv: kv.clone(), _task: task }
+    }
+}
+
 async fn distribute(
     mut reader: NotificationReader,
     routes: Arc<Mutex<NotificationRoutes>>,
+    progress: Arc<Notify>,
     budget: Budget,
 ) {
+    let is_committed = reader.source == FeedSource::Messages;
     let end = loop {
-        let NotificationRow { revision, messages } = match reader.next().await {
-            Ok(Some(row)) => row,
-            ended => break ended.map(drop),
-        };
-        for turn in messages.chunks(TURN_MESSAGES) {
-            for (channel, payload) in turn {
-                let routes = routes.lock();
-                let patterns = routes.patterns.values().filter(|it| it.0.matches(channel, &mut 0));
-                let all = routes.channels.get(channel).into_iter().chain(patterns.map(|it| &it.1));
-                for (inbox, id) in
-                    all.flat_map(Receivers::values).filter(|it| it.0.after < revision)
-                {
-                    inbox.push(*id, channel, payload, &budget);
+        match reader.next().await {
+            Ok(Some(FeedItem::Resumed { after })) => routes.lock().coverage.resume(after),
+            Ok(Some(FeedItem::Row { revision, messages })) => {
+                if is_committed && !routes.lock().coverage.admits(revision) {
+                    continue;
                 }
+                for turn in messages.chunks(TURN_MESSAGES) {
+                    turn.iter().for_each(|it| routes.lock().deliver(revision, it, &budget));
+                    yield_now().await;
+                }
+                routes.lock().coverage.delivered(revision);
             }
-            yield_now().await;
+            ended => break ended.map(drop),
         }
+        progress.notify_waiters();
     };
     let mut routes = routes.lock();
     if let Err(error) = &end {
-        let all = routes.channels.values().chain(routes.patterns.values().map(|it| &it.1));
+        let channels = routes.channels.iter().flat_map(BTreeMap::values);
+        let all = channels.chain(routes.patterns.values().map(|it| &it.1));
         all.flat_map(Receivers::values).for_each(|(inbox, _)| inbox.fail(error));
     }
     routes.end = Some(end);
+    progress.notify_waiters();
+}
+
+impl NotificationRoutes {
+    fn deliver(&self, revision: u64, message: &ChannelMessage, budget: &Budget) {
+        let ChannelMessage { is_shard, channel, payload } = message;
+        let patterns =
+            self.patterns.values().filter(|it| !is_shard && it.0.matches(channel, &mut 0));
+        let named = self.channels[usize::from(*is_shard)].get(channel);
+        let all = named.into_iter().chain(patterns.map(|it| &it.1)).flat_map(Receivers::values);
+        // The copy does not keep the whole row alive.
+        let mut shared = None;
+        for (inbox, id) in all.filter(|it| it.0.after < revision) {
+            let payload = shared.get_or_insert_with(|| Bytes::copy_from_slice(payload)).clone();
+            inbox
+                .push(FeedMessage { id: *id, channel: channel.clone(), payload, revision }, budget);
+        }
+    }
 }
 
 impl NotificationInbox {
-    fn push(&self, id: PatternId, channel: &Bytes, payload: &Bytes, budget: &Budget) {
-        let (mut queue, bytes) = (self.queue.lock(), size(channel, payload));
+    fn push(&self, message: FeedMessage, budget: &Budget) {
+        let (mut queue, bytes) = (self.queue.lock(), message.size());
         if queue.error.is_some() {
             return;
         }
@@ -158,9 +208,7 @@ impl NotificationInbox {
         match is_charged.then(|| budget.try_reserve(bytes, Priority::Subscription)).transpose() {
             Ok(reserved) if queue.bytes + bytes <= LAG_BYTES_MAX => {
                 queue.bytes += bytes;
-                // The copy does not keep the whole row alive.
-                let payload = Bytes::copy_from_slice(payload);
-                queue.messages.push_back((id, channel.clone(), payload, reserved));
+                queue.messages.push_back((message, reserved));
             }
             Ok(_) | Err(_) => queue.error = Some(TOO_SLOW),
         }
@@ -173,30 +221,41 @@ impl NotificationInbox {
     }
 }
 
-fn size(channel: &[u8], payload: &[u8]) -> usize {
-    MESSAGE_BYTES + channel.len() + payload.len()
+impl FeedMessage {
+    fn size(&self) -> usize {
+        MESSAGE_BYTES + self.channel.len() + self.payload.len()
+    }
 }
 
 impl Notifications {
-    pub(super) fn add(&mut self, id: PatternId, name: &Bytes, glob: Option<&Glob>) {
+    pub(super) fn add(&mut self, id: PatternId, kind: Kind, name: &Bytes, glob: Option<&Glob>) {
         let routes = &mut *self.feed.routes.lock();
         let receivers = match glob.cloned() {
             Some(glob) => {
                 &mut routes.patterns.entry(name.clone()).or_insert((glob, Receivers::new())).1
             }
-            None => routes.channels.entry(name.clone()).or_default(),
+            None => {
+                routes.channels[usize::from(kind == Kind::Shard)].entry(name.clone()).or_default()
+            }
         };
         receivers.insert(self.number, (Arc::clone(&self.inbox), id));
-        self.names.insert(id, (name.clone(), glob.is_some()));
+        self.names.insert(id, (name.clone(), kind));
         if let Some(Err(error)) = &routes.end {
             self.inbox.fail(error);
         }
     }
 
+    /// The cluster whose revisions the feed has.
+    pub(super) fn cluster(&self) -> Option<Uuid> {
+        self.feed.kv.client().cluster()
+    }
+
     /// Removes a subscription if it is one of these, and returns whether none is left.
     pub(super) fn remove(&mut self, id: PatternId) -> bool {
-        if let Some((name, is_pattern)) = self.names.remove(&id) {
+        if let Some((name, kind)) = self.names.remove(&id) {
             let NotificationRoutes { channels, patterns, .. } = &mut *self.feed.routes.lock();
+            let (channels, is_pattern) =
+                (&mut channels[usize::from(kind == Kind::Shard)], kind == Kind::Pattern);
             let was_last =
                 |all: &mut Receivers| all.remove(&self.number).is_some() && all.is_empty();
             if is_pattern && patterns.get_mut(&name).is_some_and(|it| was_last(&mut it.1)) {
@@ -208,22 +267,53 @@ impl Notifications {
         self.names.is_empty()
     }
 
-    /// Waits for the next subscription, channel and payload. After an error, some are lost. Cancel
-    /// safe.
-    pub(super) async fn next(&mut self) -> Answer<(PatternId, Bytes, Bytes)> {
+    /// Waits for the next message. After an error, some are lost. Cancel safe.
+    pub(super) async fn next(&self) -> Answer<FeedMessage> {
         loop {
-            {
-                let mut queue = self.inbox.queue.lock();
-                while let Some((id, channel, payload, _reserved)) = queue.messages.pop_front() {
-                    queue.bytes -= size(&channel, &payload);
-                    if self.names.contains_key(&id) {
-                        return Ok((id, channel, payload));
-                    }
-                }
-                queue.messages.shrink_to(FREE_BYTES / MESSAGE_BYTES);
-                queue.error.clone().map_or(Ok(()), Err)?;
+            if let Some(message) = self.take_through(u64::MAX)? {
+                return Ok(message);
             }
             self.inbox.arrival.notified().await;
+        }
+    }
+
+    /// Takes the next message, unless it is of a later revision.
+    pub(super) fn take_through(&self, revision: u64) -> Answer<Option<FeedMessage>> {
+        let mut queue = self.inbox.queue.lock();
+        while let Some((message, _)) = queue.messages.front() {
+            if message.revision > revision {
+                return Ok(None);
+            }
+            let bytes = message.size();
+            queue.bytes -= bytes;
+            let message = queue.messages.pop_front().map(|(message, _reserved)| message);
+            if let Some(message) = message.filter(|it| self.names.contains_key(&it.id)) {
+                return Ok(Some(message));
+            }
+        }
+        queue.messages.shrink_to(FREE_BYTES / MESSAGE_BYTES);
+        queue.error.clone().map_or(Ok(None), Err)
+    }
+
+    /// Waits until it is [decided](coverage) whether the feed delivers a revision, and returns that.
+    /// Cancel safe.
+    pub(super) async fn delivers(&self, revision: u64, deadline: Instant) -> bool {
+        loop {
+            let mut progress = pin!(self.feed.progress.notified());
+            progress.as_mut().enable();
+            {
+                let mut routes = self.feed.routes.lock();
+                if routes.end.is_some() {
+                    return false;
+                }
+                if Instant::now() >= deadline {
+                    routes.coverage.give_up(revision);
+                }
+                if let Some(by) = routes.coverage.decide(revision) {
+                    return by == DeliveredBy::Feed;
+                }
+            }
+            let _elapsed = timeout_at(deadline, progress).await;
         }
     }
 }

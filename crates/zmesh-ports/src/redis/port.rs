@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 
 use super::all_clients;
+use super::options::RedisOptions;
 use super::session::{self, NO_SLOT};
 use super::shared::{CONNECTIONS_MAX, Handles, Shared};
 use crate::kv::Kv;
@@ -19,8 +20,8 @@ use crate::port::{Connection, Port};
 pub(crate) struct Redis(Handles);
 
 impl Redis {
-    pub(crate) fn new(node: &Node, kv: Kv, log: Log) -> Self {
-        Self(Handles::new(node, kv, log))
+    pub(crate) fn new(node: &Node, kv: Kv, log: Log, options: RedisOptions) -> Self {
+        Self(Handles::new(node, kv, log, options))
     }
 }
 
@@ -41,11 +42,13 @@ impl Port for Redis {
 
     /// Deletes expired keys, wakes blocked clients, follows the leader, and answers other ports.
     async fn background(self: Arc<Self>, address: SocketAddr) {
-        let Shared { node, store, waiters, health, clients, tcp_port, .. } = &self.0.own;
+        let Shared { node, store, waiters, health, clients, tcp_port, sentinel, outage, .. } =
+            &self.0.own;
         tcp_port.get_or_init(|| address.port());
         tokio::join!(
             store.sweep(),
-            waiters.watch(&store.kv),
+            waiters.watch(&self.0.own.messages.0, outage.delay().unwrap_or_default()),
+            sentinel.run(address, health),
             waiters.coordinate(node),
             health.follow(store.kv.client(), clients),
             all_clients::serve(node, clients),

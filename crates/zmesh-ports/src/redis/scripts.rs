@@ -13,8 +13,8 @@ use uuid::Uuid;
 use zmesh_base::feature::Feature;
 use zmesh_protocol::codec::Row;
 
-use super::channels::{self, Kind};
-use super::requeue::scalars;
+use super::channels;
+use super::scalars::scalars;
 use super::shared::Shared;
 use super::sources::Sources;
 use super::store::Store;
@@ -22,12 +22,11 @@ use crate::kv;
 use crate::kv::redis::args::{Args, parsed};
 use crate::kv::redis::batch::{BatchEnd, Outcome, RedisBatch};
 use crate::kv::redis::commands::{self, NO_LUA};
-use crate::kv::redis::reply::{Answer, Error, OK, Reply, require};
+use crate::kv::redis::reply::{Answer, Error, ErrorClass, OK, Reply, require};
 use crate::kv::redis::script_cache::NO_SCRIPT;
 use crate::kv::redis::scripts::{NOT_BUSY, needs_lua};
 use crate::kv::table::{DoomScript, FindScript, KillFoundScript, KillScript};
 use crate::kv::{Rehearsal, rehearse};
-use crate::node::Node;
 use crate::port::problem::Problem;
 
 /// How often the port runs a script whose keys keep changing.
@@ -39,7 +38,8 @@ const ON_KEYS: &str = "del exists unlink";
 /// How long `SCRIPT KILL` waits for its commit. That allows for a failover.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 const KILL_POLL_INTERVAL: Duration = Duration::from_millis(10);
-const NOT_COMMITTED: Error = Error::new(
+const NOT_COMMITTED: Error = Error::classified(
+    ErrorClass::Uncertain,
     "UNCERTAIN the kill is not committed, so the script may run again: repeat SCRIPT KILL",
 );
 
@@ -64,7 +64,8 @@ pub(super) async fn run(
         return Ok(outcome.unwrap_or_else(|| outcome_of(&NO_LUA.into(), batch)));
     }
     if !outcome.published.is_empty() {
-        Box::pin(publish(&port.node, std::mem::take(&mut outcome.published))).await;
+        let published = std::mem::take(&mut outcome.published);
+        Box::pin(publish(port, published, outcome.messages_revision)).await;
     }
     Ok(outcome)
 }
@@ -112,11 +113,9 @@ async fn query<R: Row>(store: &Store, row: &R) -> Result<R::Response, Problem> {
 }
 
 /// Publishes the messages of scripts that have committed.
-async fn publish(node: &Node, published: Vec<Vec<Bytes>>) {
+async fn publish(port: &Shared, published: Vec<Vec<Bytes>>, revision: u64) {
     for words in published {
-        let kind =
-            if words[0].eq_ignore_ascii_case(b"spublish") { Kind::Shard } else { Kind::Channel };
-        if let Err(error) = channels::publish(node, kind, &mut Args::new(&words)).await {
+        if let Err(error) = channels::publish(port, &words, revision).await {
             tracing::debug!(error = error.text(), "a script's message was not published");
         }
     }
@@ -215,7 +214,8 @@ async fn evaluate(port: &Shared, words: &[Bytes], is_resp3: bool) -> Answer<Opti
             }
         }
     }
-    Err("TRYAGAIN the script's keys kept changing (nothing was done)".into())
+    let text = "TRYAGAIN the script's keys kept changing (nothing was done)";
+    Err(Error::classified(ErrorClass::Unavailable, text))
 }
 
 type Versions = Vec<(u64, Bytes)>;

@@ -4,7 +4,6 @@
 //! completes.
 
 mod blocking;
-mod pop;
 mod users;
 
 use std::net::SocketAddr;
@@ -16,26 +15,28 @@ use bytes::{Bytes, BytesMut};
 use tokio::sync::watch;
 use tokio::time::sleep;
 use uuid::Uuid;
+use zmesh_base::feature::Feature;
 
 use super::channels::{self, Channels, Kind, Subscribed};
 use super::clients::ClientEntry;
+use super::outage::OutageStyle;
 use super::request::{self, Executor, Request};
 use super::shared::{Handles, Shared};
 use super::slow_log::SlowLogEntry;
 use super::socket::{MustClose, RedisSocket};
 use super::transaction::MultiState;
 use super::{all_clients, decoder, info, introspection, replicas, scripts, sentinel, statistics};
+use crate::kv::messages::{QUEUED_PUBLISH, QUEUED_SHARD_PUBLISH};
 use crate::kv::redis::args::Args;
 use crate::kv::redis::batch::{self, BatchEnd, Outcome, RedisBatch};
 use crate::kv::redis::commands;
-use crate::kv::redis::reply::{Answer, Error, OK, Reply, require};
+use crate::kv::redis::reply::{Answer, Error, ErrorClass, OK, Reply, require};
 use crate::port::caller::Caller;
 use crate::port::charge::FREE_BYTES;
 use crate::port::credentials::Credentials;
 use crate::port::grace::{GRACE, cut_off};
 use crate::port::problem::Problem;
 use crate::port::{Connection, REQUEST_TIMEOUT};
-use crate::replica::until_caller_leaves;
 use crate::time::Time;
 
 /// The size at which a command batch is full.
@@ -48,7 +49,10 @@ const UNAUTHENTICATED_BYTES_MAX: usize = 16 << 10;
 const UNLOGGED: [&str; 7] = ["acl", "auth", "hello", "wait", "waitaof", "xread", "xreadgroup"];
 const QUEUED: Reply = Reply::Status("QUEUED");
 const NO_AUTH: Error = Error::new("NOAUTH Authentication required.");
-const NO_MEMORY: Error = Error::new("UNCERTAIN the replies exceed the node's memory budget");
+const NO_MEMORY: Error = Error::classified(
+    ErrorClass::Uncertain,
+    "UNCERTAIN the replies exceed the node's memory budget",
+);
 /// The error at the connection limit, in the words of Redis.
 pub(super) const NO_SLOT: Error = Error::new("ERR max number of clients reached");
 
@@ -63,7 +67,7 @@ pub(super) async fn serve(handles: &Handles, Connection { stream, caller, stop }
         caller,
         id: registered.id,
         local_address,
-        socket: RedisSocket::new(stream, caller, killed),
+        socket: RedisSocket::new(stream, caller, killed, handles.own.outage),
         stop: stop.clone(),
         state: State::default(),
         batch: Vec::new(),
@@ -193,15 +197,21 @@ impl Session<'_> {
     /// Writes the reply to a command, and returns its outcome. An error replaces a reply that the
     /// memory budget does not allow.
     fn write_answer(&mut self, is_write: bool, answer: Answer) -> &'static str {
-        let mut reply = answer.unwrap_or_else(Reply::from);
-        if self.state.wants(&reply)
-            && let Err(problem) = self.socket.try_write(&reply, self.state.is_resp3)
+        let reply = answer.unwrap_or_else(Reply::from);
+        let is_wanted = self.state.wants(&reply);
+        let error = if let Reply::Error(error) = reply {
+            error
+        } else if is_wanted && let Err(problem) = self.socket.try_write(&reply, self.state.is_resp3)
         {
-            reply = Error::from(if is_write { problem.in_part() } else { problem }).into();
-            self.write(&reply);
-        }
-        let error = error_of(&reply).inspect(|text| self.port.statistics.lock().count_error(text));
-        error.map_or("ok", outcome_of)
+            Error::from(if is_write { problem.in_part() } else { problem })
+        } else {
+            let Some(text) = stored_error(&reply) else { return "ok" };
+            self.port.statistics.lock().count_error(text);
+            return "refused";
+        };
+        let shown = is_wanted.then(|| self.socket.write_error(error.clone())).flatten();
+        self.port.statistics.lock().count_error(shown.as_ref().unwrap_or(&error).text().as_bytes());
+        if error.class() == ErrorClass::Uncertain { "unknown" } else { "refused" }
     }
 
     fn log_if_slow(&self, words: &[Bytes], others: usize, took: Duration) {
@@ -306,8 +316,7 @@ impl Session<'_> {
         is_write: bool,
         of: Option<Uuid>,
     ) -> Answer<Outcome> {
-        let run = pin!(scripts::run(&self.port, batch, is_write, of));
-        until_caller_leaves(self.socket.closed(), run).await
+        self.socket.attend(pin!(scripts::run(&self.port, batch, is_write, of))).await
     }
 
     async fn run_batch(&mut self) -> Result<(), MustClose> {
@@ -322,11 +331,7 @@ impl Session<'_> {
             let started = self.now();
             let mut later = batch.commands.split_off(window.min(requests.len()));
             let is_write = requests.iter().take(window).any(|it| it.is_write);
-            let outcome = if batch.commands.iter().all(|words| super::requeue::is_pop(words)) {
-                Box::pin(self.pop(&mut batch, is_write, Some(pop::HALF_CLOSE_GRACE))).await?
-            } else {
-                self.store(&mut batch, is_write, None).await
-            };
+            let outcome = self.store(&mut batch, is_write, None).await;
             batch.commands.append(&mut later);
             let took = self.now() - started;
             let others = outcome.as_ref().map_or(0, |it| it.replies.len().saturating_sub(1));
@@ -334,7 +339,7 @@ impl Session<'_> {
             let Ok(Outcome { replies, numbered, end, .. }) = outcome else {
                 // The store runs a pipeline up to its first denied command, so this is the first.
                 if let Some(denial) =
-                    outcome.clone().err().filter(|it| it.text().starts_with("NOPERM"))
+                    outcome.clone().err().filter(|it| it.class() == ErrorClass::Denied)
                 {
                     let (denied, _) = (requests.remove(0), batch.commands.remove(0));
                     self.reply(denied.name, denied.is_write, Err(denial), took);
@@ -344,7 +349,7 @@ impl Session<'_> {
                 requests.iter().for_each(|it| {
                     self.reply(it.name, it.is_write, outcome.clone().map(|_| OK), took)
                 });
-                break;
+                return self.flush_if_full().await;
             };
             self.port.store.cursors.remember(&numbered);
             let done = replies.len().min(requests.len());
@@ -387,8 +392,7 @@ impl Session<'_> {
                 }
             }
             _ if request.executor == Executor::Log => {
-                let run = pin!(self.port.topics.run(self.caller, name, args));
-                until_caller_leaves(self.socket.closed(), run).await
+                self.socket.attend(pin!(self.port.topics.run(self.caller, name, args))).await
             }
             _ if name.ends_with("subscribe") => self.subscribe(name, args.rest()).await,
             "exec" => self.exec().await,
@@ -434,8 +438,7 @@ impl Session<'_> {
                 port.health.check().map(|()| Reply::Status("PONG"))
             }
             "ping" | "echo" => Ok(args.word().map_or(Reply::Status("PONG"), Reply::from)),
-            "publish" => channels::publish(&port.node, Kind::Channel, args).await,
-            "spublish" => channels::publish(&port.node, Kind::Shard, args).await,
+            "publish" | "spublish" => channels::publish(port, words, 0).await,
             "wait" | "waitaof" => replicas::wait(&port.store, name, args, false).await,
             "pubsub" => channels::describe(&port.node, args),
             "reset" => {
@@ -446,7 +449,7 @@ impl Session<'_> {
             }
             "role" => Ok(sentinel::role(port)),
             "script" => scripts::kill(&port.store).await,
-            "sentinel" => sentinel::answer(port, self.local_address, args),
+            "sentinel" => sentinel::answer(port, self.local_address, args).await,
             "slowlog" => {
                 port.require_administrator("SLOWLOG").and_then(|()| port.slow_log.answer(args))
             }
@@ -494,9 +497,11 @@ impl Session<'_> {
         if !command.ends_with("unsubscribe") {
             // A command that is refused for one name subscribes to none.
             let credentials = self.caller.credentials();
-            names
-                .iter()
-                .try_for_each(|name| Subscribed::new(&credentials, kind, name).map(drop))?;
+            for name in &names {
+                if Subscribed::new(&credentials, kind, name)?.is_for_sentinel {
+                    self.port.sentinel.reached_at(self.local_address);
+                }
+            }
         }
         let (mut confirmations, mut result) = (Vec::new(), Ok(()));
         for name in &names {
@@ -553,12 +558,22 @@ impl Session<'_> {
         let is_select = |request: &Request| request.name == "select";
         let selects =
             self.state.database != 0 || queued.iter().any(|it| is_select(it) && it.words[1] != "0");
-        let is_stored = |it: &Request| it.executor == Executor::Store || selects && is_select(it);
-        let commands = queued.iter().filter(|it| is_stored(it)).map(|it| it.words.clone());
+        let is_write = queued.iter().any(|it| it.is_write);
+        let is_message = |it: &Request| matches!(it.name, "publish" | "spublish");
+        let commits_messages = is_write && self.port.store.has(Feature::CommittedMessages);
+        let is_stored = |it: &Request| {
+            it.executor == Executor::Store
+                || selects && is_select(it)
+                || commits_messages && is_message(it)
+        };
+        let commands = queued.iter().filter(|it| is_stored(it)).map(stored_words);
         let mut batch = RedisBatch { watched: Some(watched), ..self.batch_of(commands.collect()) };
-        let outcome = self.store(&mut batch, queued.iter().any(|it| it.is_write), cluster).await?;
+        let outcome = self.store(&mut batch, is_write, cluster).await?;
         match outcome.end {
             BatchEnd::Conflict => return Ok(Reply::NullArray),
+            BatchEnd::Failed(error) if error.class() == ErrorClass::Unavailable => {
+                return Err(error);
+            }
             BatchEnd::Failed(limit) => {
                 return Err(format!(
                     "EXECABORT Transaction discarded because of: {}",
@@ -576,18 +591,48 @@ impl Session<'_> {
             replies.push(match request.executor {
                 Executor::Store => reply.map(Reply::Encoded).into(),
                 Executor::Log | Executor::Port => {
-                    let answer = self.answer(request.name, &request.words).await;
-                    let mut out = BytesMut::new();
-                    answer.unwrap_or_else(Reply::from).write(self.state.is_resp3, &mut out);
-                    match transaction.reserve(self.caller, out.capacity()) {
-                        Ok(()) => Reply::Encoded(out.freeze()),
-                        Err(_) => NO_MEMORY.into(),
-                    }
+                    let answer = if is_message(request) {
+                        let revision = if commits_messages { outcome.messages_revision } else { 0 };
+                        channels::publish(&self.port, &request.words, revision).await
+                    } else {
+                        self.answer(request.name, &request.words).await
+                    };
+                    self.keep_reply(&mut transaction, answer)?
                 }
             });
         }
         Ok(Reply::Array(replies))
     }
+
+    /// Encodes the reply to a command that the port has run for a transaction.
+    fn keep_reply(&self, transaction: &mut MultiState, answer: Answer) -> Answer {
+        // A client that gets `LOADING` may repeat the whole transaction, which has committed.
+        let nested = |error: Error| match (self.port.outage, error.class()) {
+            (OutageStyle::Explicit, _) | (_, ErrorClass::Denied | ErrorClass::Refused) => {
+                Ok(Reply::from(error))
+            }
+            (OutageStyle::AsRedis, ErrorClass::Unavailable | ErrorClass::Uncertain) => {
+                Err(Error::formatted(ErrorClass::Uncertain, error.text().to_owned()))
+            }
+        };
+        let mut out = BytesMut::new();
+        answer.or_else(nested)?.write(self.state.is_resp3, &mut out);
+        match transaction.reserve(self.caller, out.capacity()) {
+            Ok(()) => Ok(Reply::Encoded(out.freeze())),
+            Err(_) => nested(NO_MEMORY),
+        }
+    }
+}
+
+/// The words with which the store runs a command of a transaction.
+fn stored_words(request: &Request) -> Vec<Bytes> {
+    let mut words = request.words.clone();
+    match request.name {
+        "publish" => words[0] = QUEUED_PUBLISH.into(),
+        "spublish" => words[0] = QUEUED_SHARD_PUBLISH.into(),
+        _ => {}
+    }
+    words
 }
 
 /// Whether the slow log may have a command that the port has run.
@@ -601,20 +646,9 @@ fn is_logged(request: &Request) -> bool {
         || (request.name == "config" && request.words.iter().any(is_secret)))
 }
 
-/// The text of a reply that is an error.
-fn error_of(reply: &Reply) -> Option<&[u8]> {
-    if let Reply::Error(error) = reply {
-        Some(error.text().as_bytes())
-    } else if let Reply::Encoded(bytes) = reply {
-        bytes.strip_prefix(b"-")
-    } else {
-        None
-    }
-}
-
-/// The outcome label of an error in metrics.
-fn outcome_of(error: &[u8]) -> &'static str {
-    if error.starts_with(b"UNCERTAIN") { "unknown" } else { "refused" }
+/// The text of an error with which the store has replied.
+fn stored_error(reply: &Reply) -> Option<&[u8]> {
+    if let Reply::Encoded(bytes) = reply { bytes.strip_prefix(b"-") } else { None }
 }
 
 fn only_reply(mut outcome: Outcome) -> Reply {

@@ -7,6 +7,9 @@ use parking_lot::Mutex;
 use super::clients::Clients;
 use super::health::PortHealth;
 use super::notifications::NotificationFeeds;
+use super::options::RedisOptions;
+use super::outage::OutageStyle;
+use super::sentinel::Sentinel;
 use super::slow_log::SlowLog;
 use super::sources::Sources;
 use super::statistics::Statistics;
@@ -32,6 +35,10 @@ pub(super) struct Shared {
     pub(super) sources: Arc<Sources>,
     pub(super) topics: Topics,
     pub(super) notifications: NotificationFeeds,
+    /// The store's handle with the node's own rights, and its feed of committed messages.
+    pub(super) messages: Arc<(Kv, NotificationFeeds)>,
+    pub(super) outage: OutageStyle,
+    pub(super) sentinel: Arc<Sentinel>,
     pub(super) waiters: Arc<Waiters>,
     pub(super) health: Arc<PortHealth>,
     pub(super) slow_log: Arc<SlowLog>,
@@ -42,10 +49,16 @@ pub(super) struct Shared {
 
 impl Shared {
     /// Creates the registries, with the node's own handles.
-    fn new(node: &Node, kv: Kv, log: Log) -> Self {
+    fn new(node: &Node, kv: Kv, log: Log, options: RedisOptions) -> Self {
+        let outage =
+            if options.has_explicit_errors { OutageStyle::Explicit } else { OutageStyle::AsRedis };
+        let log = outage.delay().into_iter().fold(log, Log::with_timeout);
         Self {
             node: node.clone(),
-            store: Store::new(kv),
+            store: Store::new(kv.clone(), outage.delay()),
+            messages: Arc::new((kv, NotificationFeeds::default())),
+            outage,
+            sentinel: Arc::new(Sentinel::new(node, options)),
             sources: Arc::default(),
             topics: Topics::new(log),
             notifications: NotificationFeeds::default(),
@@ -73,6 +86,9 @@ impl Shared {
             sources: Arc::clone(&self.sources),
             topics: self.topics.on_behalf_of(identity),
             notifications: NotificationFeeds::default(),
+            messages: Arc::clone(&self.messages),
+            outage: self.outage,
+            sentinel: Arc::clone(&self.sentinel),
             waiters: Arc::clone(&self.waiters),
             health: Arc::clone(&self.health),
             slow_log: Arc::clone(&self.slow_log),
@@ -91,8 +107,8 @@ pub(super) struct Handles {
 }
 
 impl Handles {
-    pub(super) fn new(node: &Node, kv: Kv, log: Log) -> Self {
-        Self { own: Shared::new(node, kv, log), of_callers: PerIdentity::default() }
+    pub(super) fn new(node: &Node, kv: Kv, log: Log, options: RedisOptions) -> Self {
+        Self { own: Shared::new(node, kv, log, options), of_callers: PerIdentity::default() }
     }
 
     pub(super) fn of(&self, identity: &Identity) -> Arc<Shared> {

@@ -1,19 +1,27 @@
 //! Shell: Reads the commands and writes the replies of one Redis connection.
 
+use std::pin::Pin;
+
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::decoder::{Decoder, Scanned};
-use crate::kv::redis::reply::{Answer, Error, Reply};
+use super::outage::OutageStyle;
+use crate::kv::redis::reply::{Answer, Error, ErrorClass, Reply};
 use crate::memory::Priority;
 use crate::port::caller::Caller;
 use crate::port::charge::Charge;
 use crate::port::problem::Problem;
 use crate::port::socket::Ended;
 use crate::port::{self, ClientStream};
+use crate::replica::until_caller_leaves;
 
 /// The size at which buffered replies should be sent.
 const FLUSH_BYTES: usize = 64 << 10;
+const DISCONNECTED: Error = Error::classified(
+    ErrorClass::Uncertain,
+    "UNCERTAIN the port has disconnected this client (it may have been done)",
+);
 
 /// Signals that the connection must close, with the error to send to the client, if any.
 #[derive(Debug)]
@@ -44,7 +52,8 @@ pub(super) struct RedisSocket<'a> {
     /// The memory of the decoded commands that have not finished.
     decoded: Charge,
     /// Why a reply was lost. No later reply is sent, since the client would misattribute it.
-    lost: Option<Problem>,
+    lost: Option<Error>,
+    outage: OutageStyle,
     /// Completes when the client is killed, which is like a disconnect.
     killed: oneshot::Receiver<()>,
 }
@@ -54,10 +63,11 @@ impl<'a> RedisSocket<'a> {
         stream: &'a mut ClientStream,
         caller: &'a Caller,
         killed: oneshot::Receiver<()>,
+        outage: OutageStyle,
     ) -> Self {
         let (socket, (decoder, decoded)) =
             (port::socket::Socket::new(stream, caller), Default::default());
-        Self { socket, caller, decoder, wants: 0, decoded, lost: None, killed }
+        Self { socket, caller, decoder, wants: 0, decoded, lost: None, outage, killed }
     }
 
     /// Returns the next command, if it has fully arrived. `pending` is the memory of the earlier
@@ -110,24 +120,44 @@ impl<'a> RedisSocket<'a> {
         }
     }
 
-    /// Shows the client the end of the connection, while its command is still running.
-    pub(super) async fn half_close(&mut self) {
-        let _gone = self.send().await;
-        let _gone = self.socket.half_close().await;
+    /// Runs the work of a command. It is not retried once the client has disconnected, and is
+    /// abandoned if the client is killed, which may be because this member hangs.
+    pub(super) async fn attend<T>(
+        &mut self,
+        work: Pin<&mut impl Future<Output = Answer<T>>>,
+    ) -> Answer<T> {
+        tokio::select! {
+            biased;
+            _ = killed(&mut self.killed) => Err(DISCONNECTED),
+            answer = until_caller_leaves(self.socket.closed(), work) => answer,
+        }
     }
 
     /// Buffers a reply, unless the memory budget is exhausted.
     pub(super) fn try_write(&mut self, reply: &Reply, is_resp3: bool) -> Result<(), Problem> {
-        match (&self.lost, reply) {
-            (Some(problem), _) => Err(problem.clone()),
-            (None, Reply::Encoded(bytes)) if self.socket.output().put_if_fitting(bytes) => Ok(()),
-            (None, _) => self.socket.put(|out| reply.emit(is_resp3, out)),
+        match reply {
+            _ if self.lost.is_some() => Ok(()),
+            Reply::Encoded(bytes) if self.socket.output().put_if_fitting(bytes) => Ok(()),
+            _ => self.socket.put(|out| reply.emit(is_resp3, out)),
         }
     }
 
     /// Buffers a reply. If the memory budget is exhausted, the next flush closes the connection.
     pub(super) fn write(&mut self, reply: &Reply, is_resp3: bool) {
-        self.lost = self.try_write(reply, is_resp3).err();
+        if let Err(problem) = self.try_write(reply, is_resp3) {
+            self.lost = Some(problem.in_part().into());
+        }
+    }
+
+    /// Buffers an error as the client should see it, and returns that. Otherwise the next flush
+    /// closes the connection.
+    pub(super) fn write_error(&mut self, error: Error) -> Option<Error> {
+        let shown = self.outage.present(error.clone());
+        match &shown {
+            Some(shown) => self.write(&shown.clone().into(), false),
+            None => _ = self.lost.get_or_insert(error),
+        }
+        shown
     }
 
     /// Returns whether there is anything to flush.
@@ -143,16 +173,16 @@ impl<'a> RedisSocket<'a> {
     /// Sends the buffered replies.
     pub(super) async fn flush(&mut self) -> Result<(), MustClose> {
         self.send().await?;
-        self.lost.clone().map_or(Ok(()), |problem| Err(Error::from(problem.in_part()).into()))
+        self.lost.clone().map_or(Ok(()), |error| Err(error.into()))
     }
 
     /// Sends the remaining replies and the reason for closing.
     pub(super) async fn close(mut self, MustClose(error): MustClose) {
-        let error = self.lost.take().map(|problem| problem.in_part().into()).or(error);
+        let error = self.lost.take().or(error);
         if self.send().await.is_ok()
             && let Some(error) = error
         {
-            self.write(&error.into(), false);
+            self.write_error(error);
             let _gone = self.send().await;
         }
     }

@@ -34,8 +34,8 @@ pub(super) async fn run(
         let applied = command(client, &part).await.map_err(Problem::of_read)?;
         if SpoolPart::response(&applied.response).is_none() {
             let message = format!(
-                "{} bytes do not fit beside the other large commands into a quarter of the store's \
-                 limit: send smaller parts, or see `zmesh kv limits`",
+                "{} bytes do not fit beside the other large commands into their share of the \
+                 store's limit: send smaller parts, or see `zmesh kv limits`",
                 whole.len()
             );
             return Err(Problem::new(ErrorCode::PayloadTooLarge, Effect::None, message));

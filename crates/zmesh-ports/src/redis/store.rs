@@ -18,14 +18,14 @@ use zmesh_node::__private::{
 
 use super::cursors::Cursors;
 use super::reply_memory::{PopQueue, has_pop};
-use super::requeue::scalars;
+use super::scalars::scalars;
 use super::{plain_reads, spool};
 use crate::access::Identity;
 use crate::error::{Effect, ErrorCode};
 use crate::kv;
 use crate::kv::Kv;
 use crate::kv::redis::batch::{BatchEnd, Outcome, RedisBatch, SpooledOutcome};
-use crate::kv::redis::reply::Answer;
+use crate::kv::redis::reply::{Answer, ErrorClass};
 use crate::kv::redis::scripts::needs_lua;
 use crate::kv::redis::{commands, cost};
 use crate::memory::SMALL_BYTES_MAX;
@@ -64,9 +64,15 @@ pub struct Store {
 }
 
 impl Store {
-    pub(super) fn new(kv: Kv) -> Self {
+    pub(super) fn new(kv: Kv, delay: Option<Duration>) -> Self {
         let (high, low) = Uuid::new_v4().as_u64_pair();
-        Self::with_seed(kv, high ^ low)
+        let store = Self::with_seed(kv, high ^ low);
+        delay.map(|delay| store.waiting(delay)).unwrap_or(store)
+    }
+
+    /// A handle whose commands wait this long for a leader.
+    fn waiting(&self, timeout: Duration) -> Self {
+        Self { leader_timeout: timeout, ..self.with_kv(self.kv.clone().with_timeout(timeout)) }
     }
 
     /// Creates a handle whose random choices derive from `seed`.
@@ -120,8 +126,8 @@ impl Store {
     ///
     /// # Errors
     ///
-    /// Returns the error reply for the client. It begins with `UNCERTAIN` if the batch may have
-    /// taken effect.
+    /// Returns the error reply for the client. Its class is `Uncertain` if the batch may have taken
+    /// effect.
     pub async fn run(
         &self,
         batch: &mut RedisBatch,
@@ -131,19 +137,18 @@ impl Store {
         self.send(batch, is_write, cluster, true).await
     }
 
-    /// Runs a write that must wait through an outage, because no client would repeat it.
+    /// Runs a write that waits through an outage. The port does not need it, but it is released.
     ///
     /// # Errors
     ///
     /// As for [`run`](Self::run).
     pub async fn run_through_outage(&self, batch: &mut RedisBatch) -> Answer<Outcome> {
-        let kv = self.kv.clone().with_timeout(OUTAGE_MAX);
-        let store = Self { leader_timeout: OUTAGE_MAX, ..self.with_kv(kv) };
-        let began = Instant::now();
+        let (store, began) = (self.waiting(OUTAGE_MAX), Instant::now());
         loop {
             let outcome = store.run(batch, true, None).await;
             // The parts of a large write expire while this port alone is cut off.
-            let may_repeat = outcome.as_ref().is_err_and(|it| it.text().starts_with("TRYAGAIN"));
+            let may_repeat =
+                outcome.as_ref().is_err_and(|it| it.class() == ErrorClass::Unavailable);
             if !may_repeat || began.elapsed() >= OUTAGE_MAX {
                 return outcome;
             }
@@ -181,6 +186,7 @@ impl Store {
             (batch.now, batch.seed) =
                 kept_seed.map_or_else(|| self.time_and_seed(batch, is_write, now), |it| (now, it));
             batch.allows_spooling = self.has(Feature::LargeRedis);
+            batch.commits_messages = (is_slow && is_write) && self.has(Feature::CommittedMessages);
             // The future is boxed, because it is large and rarely needed.
             let applied = if is_slow {
                 Box::pin(request_slowly(client, batch, is_write, self.leader_timeout)).await

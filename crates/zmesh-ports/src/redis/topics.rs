@@ -4,6 +4,7 @@
 //! fields is stored as a JSON array, marked by a header.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -103,7 +104,7 @@ impl Topics {
             "xrange" | "xrevrange" => {
                 self.range(caller, &self.topic(args.word()?)?, args, name == "xrevrange").await
             }
-            "xread" | "xreadgroup" => self.read(&Reading::read(args)?).await,
+            "xread" | "xreadgroup" => self.read(caller, &Reading::read(args)?).await,
             "xack" => {
                 let group = self.group(args.word()?, args.word()?)?;
                 // An id without a receipt never reaches the log.
@@ -138,10 +139,27 @@ impl Topics {
         let most = usize::try_from(end.saturating_sub(next)).map_or(count, |all| all.min(count));
         let may_fit = most <= VALUE_BYTES_MAX / size_of::<Reply>() + READ_MAX;
         require(may_fit || view.options.compaction.is_some(), TOO_LONG)?;
-        let _turn = if most > READ_MAX { self.long_ranges.acquire().await.ok() } else { None };
+        let (entries, is_whole) = self.collect(caller, topic, next..end, count, is_reverse).await?;
+        require(is_whole, TOO_LONG)?;
+        Ok(entries.into_reply(is_reverse))
+    }
+
+    /// Reads up to `count` records, and returns whether they all fit into a reply.
+    async fn collect(
+        &self,
+        caller: &Caller,
+        topic: &Topic,
+        Range { start: mut next, end }: Range<u64>,
+        count: usize,
+        is_reverse: bool,
+    ) -> Answer<(StreamEntries, bool)> {
+        let is_long = count > READ_MAX && end.saturating_sub(next) > READ_MAX as u64;
+        let _turn = if is_long { self.long_ranges.acquire().await.ok() } else { None };
         let (mut entries, mut bytes) = (StreamEntries::default(), 0);
         while next < end && entries.count() < count {
-            require(bytes < VALUE_BYTES_MAX, TOO_LONG)?;
+            if bytes >= VALUE_BYTES_MAX {
+                return Ok((entries, false));
+            }
             let mut page = page(topic, next, count - entries.count()).await?;
             next = page.last().map_or(end, |(stored, _)| stored.offset + 1);
             page.retain(|(stored, _)| stored.offset < end);
@@ -155,10 +173,10 @@ impl Topics {
             });
             entries.add(caller, page)?;
         }
-        Ok(entries.into_reply(is_reverse))
+        Ok((entries, true))
     }
 
-    async fn read(&self, reading: &Reading<'_>) -> Answer {
+    async fn read(&self, caller: &Caller, reading: &Reading<'_>) -> Answer {
         let ([key], [id]) = (reading.keys, reading.ids) else {
             return Err("ERR a topic is read by itself".into());
         };
@@ -167,7 +185,18 @@ impl Topics {
             millis => Duration::from_millis(millis.unwrap_or(0)),
         };
         let entries = match reading.group {
-            None => follow(&self.topic(key)?, id, reading.count.min(READ_MAX), wait).await?,
+            None => {
+                let topic = self.topic(key)?;
+                let all = offsets(&topic).await?;
+                let next = if id == "$" { all.end } else { after(Id::parse(id)?).max(all.start) };
+                // A topic may be larger than any memory, so the reply ends where `XRANGE` would fail.
+                let stored = self.collect(caller, &topic, next..all.end, reading.count, false);
+                let (stored, _) = stored.await?;
+                if stored.count() > 0 {
+                    return Ok(Reply::Streams(vec![(key.into(), stored.into_reply(false))]));
+                }
+                follow(&topic, next, wait).await?
+            }
             Some((group, consumer)) if id == ">" => {
                 self.fetch(&self.group(key, group)?, consumer, reading, wait).await?
             }
@@ -280,7 +309,7 @@ fn entry(stored: &Stored, headers: &Headers) -> Reply {
     Reply::pair(id_of(stored.offset), fields)
 }
 
-async fn offsets(topic: &Topic) -> Answer<std::ops::Range<u64>> {
+async fn offsets(topic: &Topic) -> Answer<Range<u64>> {
     Ok(view(topic).await?.map_or(0..0, |view| view.first..view.next))
 }
 
@@ -320,16 +349,7 @@ async fn page(topic: &Topic, from: u64, count: usize) -> Answer<Vec<(Stored, Hea
     Ok(page.records.into_iter().zip(headers).take(count).collect())
 }
 
-async fn follow(topic: &Topic, id: &[u8], count: usize, wait: Duration) -> Answer<Vec<Reply>> {
-    let all = offsets(topic).await?;
-    let next = if id == b"$" { all.end } else { after(Id::parse(id)?).max(all.start) };
-    if next < all.end {
-        return Ok(page(topic, next, count)
-            .await?
-            .iter()
-            .map(|(stored, headers)| entry(stored, headers))
-            .collect());
-    }
+async fn follow(topic: &Topic, next: u64, wait: Duration) -> Answer<Vec<Reply>> {
     let mut tail = topic.tail(Start::Offset(next));
     let Ok(stored) = timeout(wait, tail.next()).await else { return Ok(Vec::new()) };
     Ok(vec![entry(&stored?, tail.headers())])

@@ -10,12 +10,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::lines::{self, LineName, LinePlace, WaitLines};
 use crate::kv::layout::HEADERS;
 use crate::kv::redis::batch::Blocked;
-use crate::kv::redis::reply::Error;
+use crate::kv::redis::reply::{Error, ErrorClass};
 use crate::kv::{KeyRange, Kv};
 use crate::node::Node;
 use crate::publish::Bridge;
@@ -102,16 +102,20 @@ impl Waiters {
         self.lines.lock().announcement()
     }
 
-    /// Watches all Redis keys for changes while any client is blocked.
-    pub(super) async fn watch(&self, kv: &Kv) {
+    /// Watches all Redis keys for changes while any client is blocked. The clients outlast an outage
+    /// for `delay`.
+    pub(super) async fn watch(&self, kv: &Kv, delay: Duration) {
+        let mut last_worked = Instant::now();
         loop {
             while self.lines.lock().is_empty() {
                 self.joined.notified().await;
+                last_worked = Instant::now();
             }
             tokio::select! {
-                failed = self.follow(kv) => {
+                failed = self.follow(kv, &mut last_worked) => {
                     // After other errors, such as a replaced cluster, a new watch succeeds.
-                    if failed.is_err_and(|error| error.is_retryable()) {
+                    let is_outage = failed.is_err_and(|error| error.is_retryable());
+                    if is_outage && last_worked.elapsed() >= delay {
                         self.unavailable.notify_waiters();
                     }
                     sleep(RETRY_DELAY).await;
@@ -124,7 +128,8 @@ impl Waiters {
     /// Waits until changes can no longer be noticed. Returns the error for a blocked client.
     pub(super) async fn failed(&self) -> Error {
         self.unavailable.notified().await;
-        Error::new("TRYAGAIN NO_QUORUM: no replica is in contact with a leader (nothing was done)")
+        let text = "TRYAGAIN NO_QUORUM: no replica is in contact with a leader (nothing was done)";
+        Error::classified(ErrorClass::Unavailable, text)
     }
 
     async fn all_left(&self) {
@@ -133,12 +138,12 @@ impl Waiters {
         }
     }
 
-    async fn follow(&self, kv: &Kv) -> Result<(), crate::kv::Error> {
+    async fn follow(&self, kv: &Kv, last_worked: &mut Instant) -> Result<(), crate::kv::Error> {
         let mut watch = kv.rows().watch(KeyRange::prefix(HEADERS)).await?;
         // Changes may have been missed before the watch started.
         self.lines.lock().change_all();
         loop {
-            let events = watch.next_batch().await?;
+            let events = watch.next_batch().await.inspect_err(|_| *last_worked = Instant::now())?;
             let mut lines = self.lines.lock();
             for event in events.iter().filter(|event| event.key.starts_with(HEADERS)) {
                 lines.change(event.key.slice(HEADERS.len()..));

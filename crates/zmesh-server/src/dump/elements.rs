@@ -155,7 +155,7 @@ pub(super) fn line_of(header: &Header, element: &StoredElement) -> Option<Line> 
         (Kind::Hash, b'm') => Line::Field { name: member()?, value: Blob::of(value) },
         (Kind::List, b'l') => {
             let position = u64::from_be_bytes(rest.try_into().ok()?).wrapping_sub(header.head);
-            (position < header.length as u64).then(|| Line::Item { value: Blob::of(value) })?
+            (position < header.span() as u64).then(|| Line::Item { value: Blob::of(value) })?
         }
         (Kind::Set, b'm') => Line::Member { name: member()?, score: None },
         (Kind::SortedSet, b'm') => {

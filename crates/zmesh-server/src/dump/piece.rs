@@ -62,7 +62,7 @@ impl Piece {
         match self {
             Self::Collection { key, shape: CollectionShape { kind, length, head }, expires_at } => {
                 let length = usize::try_from(length).unwrap_or(usize::MAX);
-                let header = Header { kind, expiry: expires_at, id, length, head };
+                let header = Header { kind, expiry: expires_at, id, length, head, gaps: 0 };
                 if length == 0 && kind != Kind::Stream { Vec::new() } else { rows(&key, header) }
             }
             Self::Element((part, value)) => vec![Item::Key { key: element_row(id, &part), value }],

@@ -9,11 +9,13 @@
 //! g | id              garbage: a deleted collection whose elements are still to be reclaimed
 //! h | key             the header of a collection, or of a string that expires or has chunks:
 //!                     kind u8 | expiry u64, 0 none | id u64 | length u64 | head u64
+//!                     and for a list with gaps: | gaps u64, which its stored length includes
 //! o | ...             the outbox and feeds, see `kv/outbox.rs`
 //! r | id | part       a trim: the elements from this part up to the part in the value, exclusive,
 //!                     are deleted and still to be reclaimed
 //! s | name            a cached script: loaded u8 | source
 //! t | expiry | key    an index of expiry times, which feature level 3 maintains
+//! u                   the messages of the last script or transaction, see `machine/messages.rs`
 //! v | number u32      a part of the keyspace notifications of the last revision that had any
 //! w                   the setting `notify-keyspace-events`
 //! x                   the setting `work-limit`
@@ -49,6 +51,7 @@ pub const HEADERS: &[u8] = b"\xffredis/h";
 pub const TRIMS: &[u8] = b"\xffredis/r";
 pub const SCRIPTS: &[u8] = b"\xffredis/s";
 pub const EXPIRIES: &[u8] = b"\xffredis/t";
+pub const MESSAGES: &[u8] = b"\xffredis/u";
 pub const NOTIFICATIONS: &[u8] = b"\xffredis/v";
 pub const NOTIFIED: &[u8] = b"\xffredis/w";
 pub(crate) const WORK_LIMIT: &[u8] = b"\xffredis/x";
@@ -104,6 +107,8 @@ pub struct Header {
     pub length: usize,
     /// The number of the first element of a list.
     pub head: u64,
+    /// The unused numbers between the first and the last element of a list.
+    pub gaps: usize,
 }
 
 impl<'a> Row<'a> {
@@ -133,22 +138,34 @@ impl Header {
     pub fn decode(mut value: &[u8]) -> Result<Self, Malformed> {
         let kind = Kind::from_number(value.u8()?)?;
         let (expiry, id) = (Some(value.u64()?).filter(|it| *it > 0), value.u64()?);
-        let length = u32::try_from(value.u64()?).map_err(|_| Malformed)? as usize;
-        Ok(Self { kind, expiry, id, length, head: value.u64()? })
+        let span = u32::try_from(value.u64()?).map_err(|_| Malformed)? as usize;
+        let head = value.u64()?;
+        let gaps = value.first_chunk().filter(|_| kind == Kind::List).copied();
+        let gaps = gaps.and_then(|it| usize::try_from(u64::from_le_bytes(it)).ok());
+        let gaps = gaps.filter(|gaps| *gaps < span).unwrap_or(0);
+        Ok(Self { kind, expiry, id, length: span - gaps, head, gaps })
     }
 
     pub fn encode(&self) -> Bytes {
-        Bytes::copy_from_slice(&self.to_array())
+        self.with_encoding(Bytes::copy_from_slice)
     }
 
-    pub(crate) fn to_array(self) -> [u8; HEADER_BYTES] {
-        let mut array = [0; HEADER_BYTES];
-        let mut out = &mut array[..];
+    /// Passes on the encoding, which is on the stack.
+    #[inline]
+    pub(crate) fn with_encoding<T>(&self, take: impl FnOnce(&[u8]) -> T) -> T {
+        let mut array = [0; HEADER_BYTES + size_of::<u64>()];
+        let (mut out, span, gaps) = (&mut array[..], self.span() as u64, self.gaps as u64);
         out.put_u8(self.kind as u8);
-        for number in [self.expiry.unwrap_or(0), self.id, self.length as u64, self.head] {
+        for number in [self.expiry.unwrap_or(0), self.id, span, self.head, gaps] {
             out.put_u64_le(number);
         }
-        array
+        take(if self.gaps == 0 { &array[..HEADER_BYTES] } else { &array })
+    }
+
+    /// The length with the gaps. It is stored as the length, so that the dumps of releases that know
+    /// no gaps still have every element.
+    pub const fn span(&self) -> usize {
+        self.length + self.gaps
     }
 
     pub fn is_collection(&self) -> bool {
@@ -160,8 +177,9 @@ impl Header {
         self.kind == Kind::String && self.length > 0
     }
 
+    /// What a copy needs besides the elements. Its store counts the gaps.
     pub fn shape(&self) -> CollectionShape {
-        CollectionShape { kind: self.kind, length: self.length as u64, head: self.head }
+        CollectionShape { kind: self.kind, length: self.span() as u64, head: self.head }
     }
 }
 

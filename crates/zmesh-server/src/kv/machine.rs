@@ -61,6 +61,7 @@ mod legacy;
 mod lens;
 mod loading;
 mod merge;
+pub mod messages;
 mod meter;
 mod mirrors;
 mod moment;

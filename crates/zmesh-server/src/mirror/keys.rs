@@ -454,7 +454,7 @@ impl KeyMirror<'_> {
             };
             match (&key.value, patch) {
                 (KeyContent::Collection { header, .. }, Some(patch)) => {
-                    let patch = patch.step(name.clone(), header.shape());
+                    let patch = patch.step(name.clone(), self.writer.shape_of(header).await?);
                     self.put(view, &key, Some(vec![patch, expire_step(name, key.expires_at)]))
                         .await?;
                 }

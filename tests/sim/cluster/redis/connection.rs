@@ -7,6 +7,7 @@ use zmesh::kv::Kv;
 use zmesh::tcp::RedisStore;
 use zmesh::{Effect, ErrorCode};
 use zmesh_server::kv::redis::batch::{BatchEnd, RedisBatch};
+use zmesh_server::kv::redis::reply::ErrorClass;
 use zmesh_testkit::plan::ms;
 
 use super::history::{Command, History, KEYS, Outcome, Reply, Request};
@@ -147,7 +148,7 @@ impl Connection {
             Ok(outcome) => {
                 Outcome::Answered(outcome.replies.iter().map(|it| Reply::parse(it)).collect())
             }
-            Err(error) => self.failure(error.text(), error.text().starts_with("UNCERTAIN")),
+            Err(error) => self.failure(error.text(), error.class() == ErrorClass::Uncertain),
         }
     }
 

@@ -13,11 +13,10 @@ use tokio::time::sleep;
 use super::super::request::Request;
 use super::super::socket::MustClose;
 use super::super::transaction::memory_of;
-use super::super::{requeue, waiters};
+use super::super::waiters;
 use super::{Session, only_reply};
-use crate::kv::redis::batch::{BatchEnd, Blocked, Outcome, RedisBatch};
+use crate::kv::redis::batch::{BatchEnd, Blocked, Outcome};
 use crate::kv::redis::reply::Answer;
-use crate::replica::until_caller_leaves;
 
 /// How long an element is left for an older client of another node, which may have failed.
 const TURN_TIMEOUT: Duration = Duration::from_millis(500);
@@ -66,10 +65,7 @@ impl Session<'_> {
             } else if !has_change {
                 continue;
             }
-            let mut outcome = {
-                let probe = pin!(port.store.probe(&mut batch));
-                until_caller_leaves(self.socket.closed(), probe).await
-            };
+            let mut outcome = self.socket.attend(pin!(port.store.probe(&mut batch))).await;
             if !has_change && outcome.is_ok() {
                 continue;
             }
@@ -81,7 +77,8 @@ impl Session<'_> {
                     }
                     continue;
                 }
-                outcome = self.take(&mut batch).await?;
+                self.check_open().await?;
+                outcome = self.store(&mut batch, true, None).await;
             }
             match outcome {
                 Ok(Outcome { end: BatchEnd::Blocked(_), .. }) => waiter.found_nothing(),
@@ -91,16 +88,6 @@ impl Session<'_> {
                 outcome => return Ok(Some(outcome.map(only_reply))),
             }
             ahead = None;
-        }
-    }
-
-    /// Runs the blocked command as a write.
-    async fn take(&mut self, batch: &mut RedisBatch) -> Result<Answer<Outcome>, MustClose> {
-        self.check_open().await?;
-        if requeue::is_pop(&batch.commands[0]) {
-            self.pop(batch, true, None).await
-        } else {
-            Ok(self.store(batch, true, None).await)
         }
     }
 

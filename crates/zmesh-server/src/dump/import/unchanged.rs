@@ -63,7 +63,7 @@ impl Present {
         let key = self.find(name, expires_at).await?;
         let (Some(key), Some((view, _))) = (&key, &self.view) else { return Ok(false) };
         let KeyContent::Collection { header, .. } = &key.value else { return Ok(false) };
-        if (header.kind, header.shape().length) != (shape.kind, shape.length) {
+        if (header.kind, header.length as u64) != (shape.kind, shape.length) {
             return Ok(false);
         }
         // A restore renumbers a list, so the elements are compared as it would write them.

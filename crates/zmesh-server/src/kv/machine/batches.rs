@@ -18,6 +18,7 @@ use super::features::StoreFeatures;
 use super::keyspace::Keyspace;
 use super::moment::Moment;
 use super::redis::batch::{BatchEnd, Outcome, RedisBatch};
+use super::redis::cost::{self, BatchCost};
 use super::redis::restricted::exceed_quota;
 use super::redis::scripts::{ScriptMode, Scripting};
 use super::redis::switch::script_id;
@@ -48,7 +49,7 @@ impl KvMachine {
         let reads = batch.commands.split_off(count);
         let pinned_bytes_max = pinned_bytes_max(effects);
         let mode = BatchMode::Command { pinned_bytes_max, spool: &self.spool };
-        let (drafted, outcome) =
+        let (mut drafted, mut outcome) =
             self.run_batch(&mut batch, self.restriction.as_ref(), &moment, mode, &mut scripting);
         effects.count_work(drafted.steps);
         if scripting.is_stale {
@@ -57,6 +58,9 @@ impl KvMachine {
         }
         for (position, was_killed) in scripting.killed.into_iter().enumerate() {
             self.switch.applied(script_id(batch.seed, position), was_killed);
+        }
+        if batch.commits_messages && !outcome.published.is_empty() {
+            self.commit_messages(revision, &mut drafted, &mut outcome);
         }
         let response = outcome.encode();
         self.is_redis_commit = self.features().has(Feature::LargeRedis);
@@ -126,6 +130,27 @@ impl KvMachine {
         }
     }
 
+    /// Whether an encoded batch is slow. If that is in doubt, it runs on a draft until it has done
+    /// too much.
+    pub(super) fn is_slow_batch(&self, entry: &Bytes, batch: &[u8], is_prepared: bool) -> bool {
+        let batch = match cost::estimate(&self.store, &entry.slice_ref(batch)) {
+            BatchCost::Quick => return false,
+            BatchCost::Slow => return true,
+            BatchCost::Unknown(batch) => batch,
+        };
+        // The entry's stamp is not applied yet, and the replies of a script depend on its time.
+        let now = if is_prepared { batch.now } else { self.time.now };
+        let moment = Moment::new(self.time, Some(now));
+        let restriction = Restriction::detach(entry).map(|(restriction, _)| restriction);
+        let mut keyspace = self.keyspace(&moment, DraftAccess::Redis);
+        (keyspace.now, keyspace.draft.restriction) = (now, restriction.as_ref());
+        keyspace.draft.limit_steps(cost::SLOW_STEPS);
+        let mode = BatchMode::Command { pinned_bytes_max: usize::MAX, spool: &self.spool };
+        let scripts = if is_prepared { ScriptMode::Replay } else { ScriptMode::Refuse };
+        let (drafted, _) = redis::run(keyspace, &batch, mode, &mut Scripting::new(scripts));
+        drafted.steps >= cost::SLOW_STEPS as u64 || drafted.purge.is_some()
+    }
+
     /// Extends the outcome of a pipeline's writes by that of the reads that follow them.
     fn with_reads(&self, mut outcome: Outcome, mut reads: RedisBatch, moment: &Moment) -> Outcome {
         let restriction = self.restriction.as_ref();
@@ -154,6 +179,7 @@ fn admit(
     let batch =
         batch.ok().filter(|it| it.database.is_none() || features.has(Feature::ExtendedRedis));
     let batch = batch.filter(|it| !it.allows_spooling || features.has(Feature::LargeRedis));
+    let batch = batch.filter(|it| !it.commits_messages || features.has(Feature::CommittedMessages));
     batch.ok_or(Response::Refused(InvalidCommand::Truncated))
 }
 

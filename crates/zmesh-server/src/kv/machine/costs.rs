@@ -6,11 +6,11 @@ use bytes::Bytes;
 use zmesh_base::limit::SLOW_ROWS;
 use zmesh_protocol::replica::merged;
 
+use super::KvMachine;
 use super::moment::Moment;
 use super::queries::Unwrapped;
 use super::redis::batch::RedisBatch;
 use super::redis::commands;
-use super::{KvMachine, redis};
 use crate::codec::{Row, Wire};
 use crate::kv::command::edit::{KvEdit, Step};
 use crate::kv::command::{KeyRange, Operation};
@@ -62,7 +62,7 @@ impl KvMachine {
         }
         let batch = inner.strip_prefix(RunPrepared::OPCODE).unwrap_or(inner);
         if RunBatch::matches(batch) {
-            return redis::cost::is_slow(&self.store, &command.slice_ref(&batch[1..]));
+            return self.is_slow_batch(command, &batch[1..], batch.len() < inner.len());
         }
         let may_be_slow =
             ApplyEdit::matches(inner) || RevokeLease::matches(inner) || SetEviction::matches(inner);
@@ -79,7 +79,7 @@ impl KvMachine {
     pub(super) fn is_slow_read(&self, query: &Bytes) -> bool {
         let inner = Restriction::skip(query);
         if QueryBatch::matches(inner) {
-            return redis::cost::is_slow(&self.store, &query.slice_ref(&inner[1..]));
+            return self.is_slow_batch(query, &inner[1..], false);
         }
         // A read from the archive first undoes the later changes of its keys.
         let is_archived = |part: &[u8]| {

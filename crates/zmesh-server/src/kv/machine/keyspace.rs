@@ -121,7 +121,9 @@ impl<'a> Keyspace<'a> {
     /// Writes a header. An empty collection is deleted, unless it is a stream.
     pub(super) fn save(&mut self, object: &Object) {
         if object.is_needed() {
-            with_name([HEADERS, &object.key], |row| self.draft.put_once(row, &object.to_array()))
+            with_name([HEADERS, &object.key], |row| {
+                object.with_encoding(|header| self.draft.put_once(row, header));
+            });
         } else {
             self.remove_header(object)
         }

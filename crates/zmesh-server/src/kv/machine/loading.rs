@@ -7,10 +7,11 @@
 //! Pure. Each function returns false, and may leave partial changes, if its collection is missing.
 
 use bytes::Bytes;
+use zmesh_base::feature::Feature;
 
 use super::keyspace::{Keyspace, Object};
 use crate::kv::command::edit::{CollectionShape, Element};
-use crate::kv::command::{KeyRange, RESERVED};
+use crate::kv::command::{KeyRange, Kind, RESERVED};
 use crate::kv::layout::{Header, element_row};
 
 /// How long a staged collection outlives its last change, in milliseconds.
@@ -76,8 +77,14 @@ impl Keyspace<'_> {
         may_pack: bool,
     ) {
         let length = usize::try_from(length).unwrap_or(usize::MAX);
-        object.header = Header { kind, length, head, ..object.header };
-        if may_pack {
+        object.header = Header { kind, length, head, gaps: 0, ..object.header };
+        if kind == Kind::List && self.draft.supports(Feature::ListGaps) {
+            let rows = KeyRange::prefix(object.element(&[b"l"]));
+            let count = Some(self.draft.count(&rows, false, length)).filter(|count| *count > 0);
+            object.length = count.unwrap_or(length);
+            object.gaps = length - object.length;
+        }
+        if may_pack && object.gaps == 0 {
             self.try_pack(&mut object);
         }
         if object.is_needed() { self.save(&object) } else { self.remove(&object) }

@@ -28,7 +28,8 @@ use zmesh_base::feature::Feature;
 use super::capacity::SpacePriority;
 use super::draft::{self, DraftAccess, DraftLimit, Drafted, Purge};
 use super::keyspace::Keyspace;
-use super::spool::{REPLIES_BYTES_MAX, Spool, content_bytes_max};
+use super::messages;
+use super::spool::{REPLIES_BYTES_MAX, Spool, SpoolSize};
 use args::Args;
 use batch::{BatchEnd, Outcome, RedisBatch};
 use db::Db;
@@ -39,6 +40,10 @@ use scripts::{ScriptMode, Scripting};
 pub(super) const REPLIES_BYTES: usize = 128 << 10;
 const TOO_LARGE: Error = Error::new("ERR the reply would exceed 8 MiB: ask for less at a time");
 const TOO_LARGE_TO_SPOOL: Error = Error::new(
+    "ERR the reply would exceed two fifths of the store's limit: ask for less at a time, or raise \
+     --memory-max",
+);
+const TOO_LARGE_AT_LEVEL_5: Error = Error::new(
     "ERR the reply would exceed a quarter of the store's limit: ask for less at a time, or raise \
      --memory-max",
 );
@@ -72,6 +77,8 @@ pub(super) fn run(
     scripting.killed.clear();
     let (is_resp3, allows_spooling) = (batch.is_resp3, batch.allows_spooling);
     let (mut bytes_max, mut spooled) = (REPLIES_BYTES_MAX, 0);
+    let is_exact = db.draft.supports(Feature::ExactRedis);
+    let spool_size = SpoolSize::new(db.draft.store.limits, is_exact);
     if may_write {
         db.draft.expect_commands(batch.commands.len());
     }
@@ -84,14 +91,14 @@ pub(super) fn run(
                 spooled = spool.bytes();
             }
             db.draft.limit_beside_spool(spooled);
-            bytes_max =
-                spool.outcome_bytes_max(db.draft.store, db.keyspace.now).max(pinned_bytes_max);
+            bytes_max = spool.outcome_bytes_max(spool_size, db.keyspace.now).max(pinned_bytes_max);
         }
     }
     db.draft.database = batch.database.unwrap_or(0);
     let mut replies = BatchReplies {
         is_resp3,
         allows_spooling,
+        is_exact,
         all: Vec::with_capacity(batch.commands.len()),
         bytes_max,
         ..BatchReplies::default()
@@ -99,15 +106,15 @@ pub(super) fn run(
     let end = match &batch.watched {
         None => pipeline(&mut db, &batch.commands, may_write, &mut replies, scripting),
         Some(watched) => {
-            let end = transaction(&mut db, watched, &batch.commands, &mut replies, scripting);
+            let end = transaction(&mut db, watched, batch, &mut replies, scripting);
             if may_write || !db.draft.has_written_since(0) { end } else { BatchEnd::Writes }
         }
     };
     let is_first = batch.watched.is_some() || replies.is_first_refused;
     let lacks_memory = db.draft.limit() == Some(DraftLimit::Memory);
     let is_large = replies.needed > 0 || lacks_memory;
-    let awaits_spool = (1..=content_bytes_max(db.draft.store)).contains(&replies.needed)
-        || (lacks_memory && spooled > 0);
+    let awaits_spool =
+        (1..=spool_size.content).contains(&replies.needed) || (lacks_memory && spooled > 0);
     // The leader keeps the record of a script that waits, so that applying it ends the batch here.
     let awaits_memory = db.awaits_memory && matches!(scripting.mode, ScriptMode::Replay);
     let postponed = match (allows_spooling && is_first, may_write) {
@@ -129,7 +136,8 @@ pub(super) fn run(
     let lookups = if batch.database.is_some() { db.lookups.counts } else { [0; 2] };
     let mut drafted = db.keyspace.draft.finish();
     drafted.was_limited = !is_postponed && (drafted.was_limited || (is_first && is_large));
-    (drafted, Outcome { replies: replies.all, numbered, end, published, lookups })
+    let replies = replies.all;
+    (drafted, Outcome { replies, numbered, end, published, lookups, messages_revision: 0 })
 }
 
 /// Runs a pipeline, in which each command is atomic on its own.
@@ -186,13 +194,17 @@ fn pipeline(
 fn transaction(
     db: &mut Db<'_>,
     watched: &[(u64, Bytes)],
-    commands: &[Vec<Bytes>],
+    batch: &RedisBatch,
     replies: &mut BatchReplies,
     scripting: &mut Scripting,
 ) -> BatchEnd {
     let has_changed = watched.iter().any(|(version, key)| db.has_changed(key, *version));
     let all = db.check(0).and_then(|()| {
-        commands.iter().filter(|_| !has_changed).try_for_each(|words| {
+        batch.commands.iter().filter(|_| !has_changed).try_for_each(|words| {
+            if batch.commits_messages && messages::is_queued(words) {
+                scripting.published.push(words.clone());
+                return replies.push(&OK);
+            }
             replies.push(&call(db, words, Some(scripting))?)?;
             match (db.end == BatchEnd::Again, db.draft.supports(Feature::ExtendedRedis)) {
                 (false, _) => Ok(()),
@@ -247,6 +259,7 @@ fn call(
 struct BatchReplies {
     is_resp3: bool,
     allows_spooling: bool,
+    is_exact: bool,
     all: Vec<Bytes>,
     bytes: usize,
     bytes_max: usize,
@@ -274,7 +287,11 @@ impl BatchReplies {
         let bytes = self.bytes + size_of::<u32>() + encoded.len();
         if bytes > self.bytes_max {
             self.needed = bytes;
-            return Err(if self.allows_spooling { TOO_LARGE_TO_SPOOL } else { TOO_LARGE });
+            return Err(match (self.allows_spooling, self.is_exact) {
+                (false, _) => TOO_LARGE,
+                (true, false) => TOO_LARGE_AT_LEVEL_5,
+                (true, true) => TOO_LARGE_TO_SPOOL,
+            });
         }
         self.bytes = bytes;
         self.all.push(encoded);

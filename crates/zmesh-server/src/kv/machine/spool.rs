@@ -19,7 +19,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use zmesh_base::limit::{OUTAGE_MAX, SPOOL_RESERVE_BYTES, SPOOL_TTL};
 
-use super::store::KeyStore;
 use crate::kv::command::{Limits, VALUE_BYTES_MAX};
 use crate::replica::InvalidSnapshot;
 
@@ -33,8 +32,6 @@ pub(super) const FATE_TTL: Duration = OUTAGE_MAX.saturating_mul(2);
 const RECENT: Duration = Duration::from_secs(2);
 /// The outcomes up to each of these sizes have a reserve, so that larger ones do not hold them up.
 const RESERVED_SIZES: [usize; 3] = [64 << 10, 8 << 10, 1 << 10];
-/// How many contents of the largest size fit.
-const CONTENTS_MAX: usize = 2;
 /// The memory of a content without its bytes.
 const CONTENT_BYTES: usize = 1 << 10;
 
@@ -60,13 +57,24 @@ enum SpooledKind {
     KilledScript,
 }
 
-/// The largest batch or outcome.
-pub(super) fn content_bytes_max(store: &KeyStore) -> usize {
-    content_bytes_within(store.limits)
+/// What the spool of a store may hold.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SpoolSize {
+    /// The largest batch or outcome.
+    pub(super) content: usize,
+    /// A quarter of the store's limit. The contents in parts have two of those together.
+    quarter: usize,
 }
 
-pub(super) fn content_bytes_within(limits: Limits) -> usize {
-    usize::try_from(limits.bytes_max / 4).unwrap_or(usize::MAX / 4).max(REPLIES_BYTES_MAX)
+impl SpoolSize {
+    /// The record of a script that moves and returns a third of the store needs more than a quarter.
+    /// So with [`ExactRedis`](zmesh_base::feature::Feature), one content may take most of the spool.
+    pub(super) fn new(limits: Limits, is_exact: bool) -> Self {
+        let size =
+            |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX / 4).max(REPLIES_BYTES_MAX);
+        let quarter = size(limits.bytes_max / 4);
+        Self { content: if is_exact { size(limits.bytes_max / 5 * 2) } else { quarter }, quarter }
+    }
 }
 
 impl Spool {
@@ -149,10 +157,9 @@ impl Spool {
     }
 
     /// How many more bytes fit, for a content that has `used` bytes.
-    pub(super) fn free_bytes(&self, store: &KeyStore, used: u64) -> usize {
-        let largest = content_bytes_max(store);
-        let own = largest.saturating_sub(usize::try_from(used).unwrap_or(usize::MAX));
-        let all = CONTENTS_MAX * (largest + CONTENT_BYTES);
+    pub(super) fn free_bytes(&self, size: SpoolSize, used: u64) -> usize {
+        let own = size.content.saturating_sub(usize::try_from(used).unwrap_or(usize::MAX));
+        let all = 2 * (size.quarter + CONTENT_BYTES);
         own.min(all.saturating_sub(self.bytes_where(|it| it.kind == SpooledKind::InParts)))
     }
 
@@ -161,13 +168,13 @@ impl Spool {
     ///
     /// A port that dies leaves its outcomes until they expire. It has removed all but the recent
     /// ones, so those get only half of the memory, and the other ports can go on.
-    pub(super) fn outcome_bytes_max(&self, store: &KeyStore, now: u64) -> usize {
-        let half = (content_bytes_max(store) / 2).max(REPLIES_BYTES_MAX);
+    pub(super) fn outcome_bytes_max(&self, size: SpoolSize, now: u64) -> usize {
+        let half = (size.quarter / 2).max(REPLIES_BYTES_MAX);
         let is_whole = |it: &SpooledContent| it.kind == SpooledKind::WholeOutcome;
         let is_recent = |it: &SpooledContent| after(it.expiry, RECENT) > after(now, SPOOL_TTL);
         let recent = self.bytes_where(|it| is_whole(it) && is_recent(it));
         if recent < half && self.bytes_where(is_whole) < 2 * half {
-            return self.free_bytes(store, 0).max(REPLIES_BYTES_MAX);
+            return self.free_bytes(size, 0).max(REPLIES_BYTES_MAX);
         }
         // An outcome is somewhat larger than its replies.
         let used = |size: usize| self.bytes_where(|it| is_whole(it) && it.bytes <= 2 * size);

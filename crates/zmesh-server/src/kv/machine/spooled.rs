@@ -6,13 +6,14 @@
 //! Pure.
 
 use bytes::Bytes;
+use zmesh_base::feature::Feature;
 
 use super::redis::batch::{BatchEnd, Outcome, PART_BYTES, RedisBatch, SpooledOutcome};
 use super::redis::reply::{Answer, Error};
 use super::redis::restricted::check_batch;
 use super::redis::scripts::{ScriptMode, Scripting};
 use super::restricted::owner;
-use super::spool::{REPLIES_BYTES_MAX, content_bytes_max};
+use super::spool::{REPLIES_BYTES_MAX, SpoolSize};
 use super::{KvMachine, failed};
 use crate::codec::Row;
 use crate::kv::command::replies::KvDone;
@@ -22,18 +23,17 @@ use crate::kv::table::{RunPrepared, RunSpooled, RunSpooledPrepared, SpoolPart};
 use crate::replica::Effects;
 use crate::restriction::Restriction;
 
-const EXPIRED: Error =
-    Error::new("TRYAGAIN the command took too long to arrive (nothing was done)");
-
 impl KvMachine {
+    pub(super) fn spool_size(&self) -> SpoolSize {
+        SpoolSize::new(self.store.limits, self.features().has(Feature::ExactRedis))
+    }
+
     pub(super) fn spool_part(&mut self, part: SpoolPart) -> Result<KvDone, Response> {
         let (SpoolPart { id, offset, bytes }, owner) = (part, owner(self.restriction.as_ref()));
-        if bytes.len() > self.spool.free_bytes(&self.store, offset) {
+        if bytes.len() > self.spool.free_bytes(self.spool_size(), offset) {
             self.spool.remove(id, owner);
             self.count_limited(true);
-            return Err(failed(Failure::Quota {
-                bytes_max: content_bytes_max(&self.store) as u64,
-            }));
+            return Err(failed(Failure::Quota { bytes_max: self.spool_size().content as u64 }));
         }
         // A gap leaves a content that cannot be decoded. The copy does not keep a frame alive.
         self.spool.append(id, owner, offset, Bytes::copy_from_slice(&bytes), self.time.now);
@@ -67,8 +67,8 @@ impl KvMachine {
 
     /// The batch that the caller has spooled, if it may run.
     pub(super) fn spooled_batch(&self, id: u64, seed: u64) -> Answer<RedisBatch> {
-        let bytes = self.spool.get(id, owner(self.restriction.as_ref())).ok_or(EXPIRED)?;
-        let batch = RedisBatch { seed, ..RedisBatch::decode(bytes).map_err(|_| EXPIRED)? };
+        let bytes = self.spool.get(id, owner(self.restriction.as_ref())).ok_or(Error::EXPIRED)?;
+        let batch = RedisBatch { seed, ..RedisBatch::decode(bytes).map_err(|_| Error::EXPIRED)? };
         self.restriction.iter().try_for_each(|it| check_batch(it, &batch)).map(|()| batch)
     }
 
@@ -106,7 +106,9 @@ impl KvMachine {
         self.spool.remove(id, 0);
         let Some(batch) = batch else {
             effects.reject_as_stale();
-            return Ok(Outcome { end: BatchEnd::Failed(EXPIRED), ..Outcome::default() }.encode());
+            return Ok(
+                Outcome { end: BatchEnd::Failed(Error::EXPIRED), ..Outcome::default() }.encode()
+            );
         };
         self.apply_batch(revision, Ok(batch), Scripting::new(ScriptMode::Replay), effects)
     }

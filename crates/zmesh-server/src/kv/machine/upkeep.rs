@@ -14,7 +14,7 @@ use super::leases::Timing;
 use super::moment::Moment;
 use super::notifications::EXPIRED;
 use super::timers::ExpiryTimer;
-use crate::kv::layout::header_row;
+use crate::kv::layout::{MESSAGES, header_row};
 use crate::replica::{Effects, Stamp};
 
 /// The number of timers that a tick runs. Their keys are scattered, so each costs many cache misses.
@@ -77,6 +77,9 @@ impl KvMachine {
                 keys.header(key);
             }
         }
+        if self.messages_expiry().is_some_and(|expiry| expiry <= self.time.now) {
+            keys.draft.remove(MESSAGES);
+        }
         keys.draft.release_due(revision, self.time);
         let end = keys.draft.mark() + TICK_GARBAGE;
         while self.index.garbage > 0 && keys.draft.mark() < end && keys.reclaim(TICK_GARBAGE) {}
@@ -90,7 +93,8 @@ impl KvMachine {
             Some(1)
         } else {
             let others = self.next_delayed(after).into_iter().chain(self.spool.next_expiry(after));
-            others.chain(self.index.timers.next(after)).min()
+            let messages = self.messages_expiry().filter(|expiry| *expiry > after);
+            others.chain(messages).chain(self.index.timers.next(after)).min()
         }
     }
 }

@@ -18,6 +18,7 @@ use super::read::PinnedView;
 use crate::kv::command::edit::{
     CollectionShape, Expiry, KvEdit, LARGE_STEPS_MAX, LargeEdit, STEPS_MAX, Step,
 };
+use crate::kv::layout::Header;
 use crate::kv::{Condition, Error, Kv, OPERATIONS_MAX, Operation, Txn};
 
 /// The maximum size of an edit with more than one key.
@@ -153,13 +154,21 @@ impl Writer {
     ) -> Result<Vec<Step>, Error> {
         let shape = match &key.value {
             KeyContent::String(value) => return Ok(string_steps(name, value.clone(), expires_at)),
-            KeyContent::Collection { header, .. } => header.shape(),
+            KeyContent::Collection { header, .. } => self.shape_of(header).await?,
         };
         let (mut elements, mut staged) = (view.elements(key), self.new_collection());
         while let Some(element) = elements.next().await? {
             self.stage(&mut staged, element).await?;
         }
         Ok(staged.publish(name, shape, expires_at))
+    }
+
+    /// The shape of a collection's copy. It fails if the store would misread the elements.
+    pub(crate) async fn shape_of(&self, header: &Header) -> Result<CollectionShape, Error> {
+        if header.gaps > 0 {
+            zmesh_node::__private::require(&self.kv, Feature::ListGaps).await?;
+        }
+        Ok(header.shape())
     }
 
     pub(crate) fn new_collection(&self) -> Staged {

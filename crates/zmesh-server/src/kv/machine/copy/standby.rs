@@ -361,7 +361,7 @@ impl KvMachine {
             if let Ok(header @ Header { expiry: Some(expiry), .. }) = Header::decode(row.value())
                 && !changes.contains(row.key())
             {
-                let value = Header { expiry: Some(shifted(expiry)), ..header }.to_array();
+                let value = Header { expiry: Some(shifted(expiry)), ..header }.encode();
                 changes
                     .insert(row.key(), Some(NewValue { lease: row.lease, ..NewValue::of(&value) }));
             }

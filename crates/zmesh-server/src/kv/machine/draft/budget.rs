@@ -42,6 +42,8 @@ const MEMORY_BYTES_MIN: usize = 4 * VALUE_BYTES_MAX;
 #[derive(Clone)]
 pub(super) struct WorkBudget {
     work_max: usize,
+    /// Only a trial limits the work of commands that have no limit.
+    free_work_max: usize,
     memory_max: usize,
     pub(super) work: Cell<usize>,
     /// The work of commands that have no limit.
@@ -59,7 +61,8 @@ impl WorkBudget {
             (FIXED_WORK_MAX, usize::MAX)
         };
         let (work, free_work, changed_bytes, command_bytes) = Default::default();
-        Self { work_max, memory_max, work, free_work, changed_bytes, command_bytes }
+        let free_work_max = usize::MAX;
+        Self { work_max, free_work_max, memory_max, work, free_work, changed_bytes, command_bytes }
     }
 
     pub(super) fn steps(&self) -> u64 {
@@ -88,7 +91,7 @@ impl Draft<'_> {
         let total =
             if self.access == DraftAccess::Redis { &budget.work } else { &budget.free_work };
         total.set(total.get().saturating_add(work));
-        if budget.work.get() > budget.work_max {
+        if budget.work.get() > budget.work_max || total.get() > budget.free_work_max {
             self.fail(DraftLimit::Work);
         }
         self.limit.get().is_none()
@@ -122,6 +125,11 @@ impl Draft<'_> {
     pub(super) fn hold_change(&mut self, bytes: usize, is_first: bool) {
         self.budget.changed_bytes += CHANGE_BYTES + bytes + if is_first { ROW_BYTES } else { 0 };
         self.hold(0);
+    }
+
+    /// Ends every command after this much work, including one that deletes.
+    pub(in crate::kv::machine) fn limit_steps(&mut self, steps: usize) {
+        (self.budget.work_max, self.budget.free_work_max) = (steps * STEP, steps * STEP);
     }
 
     /// Leaves most of the memory to commands.

@@ -42,6 +42,10 @@ impl RightsCheck<'_, '_> {
         if may_write && batch.allows_spooling {
             self.restrict();
         }
+        if batch.commits_messages {
+            let names = self.rights().identities().map(|it| it.name().to_string().into());
+            self.restrict().publishers = Some(names.collect());
+        }
         // The seed gives an id to each collection that is new or missing. With the id of another
         // collection, even a read would find its elements.
         batch.seed = self.inspection.scramble(batch.seed);

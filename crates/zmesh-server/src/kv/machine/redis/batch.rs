@@ -2,8 +2,8 @@
 //!
 //! ```text
 //! batch     10 | now u64 | seed u64 | mode u8 | transaction u8 | if so: numbered | list of words
-//! mode      RESP3 + 2 * (0, or 1 + database) + 128 if it allows spooling
-//! outcome   11 | replies: words | numbered | end | published: list of words | lookups
+//! mode      RESP3 + 2 * (0, or 1 + database) + 64 if it commits messages + 128 if it allows spooling
+//! outcome   11 | replies: words | numbered | end | published: list of words | lookups | revision u64
 //!           or, if that is in the spool: 29 | id u64 | bytes u64 | nothing, or the outcome
 //! lookups   hits u32 | misses u32
 //! end       0 done | 1 writes | 2 again | 3 conflict | 4 error: value | 5 ms u64 | keys: words | words
@@ -12,7 +12,8 @@
 //! ```
 //!
 //! A list begins with its count (4 bytes), a value with its length (4 bytes). An outcome with
-//! nothing published and no lookups stops after its end. Pure.
+//! nothing published, no lookups and no revision stops after its end. A revision of 0 is left out.
+//! Pure.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -31,6 +32,7 @@ type Numbered = List<(Plain, Value)>;
 
 const OUTCOME: u8 = 11;
 const SPOOLED: u8 = 29;
+const COMMITS_MESSAGES: u8 = 64;
 const ALLOWS_SPOOLING: u8 = 128;
 
 /// Commands from one connection, in order.
@@ -49,6 +51,9 @@ pub struct RedisBatch {
     pub commands: Vec<Vec<Bytes>>,
     /// Whether the port can read a [`SpooledOutcome`]. It is refused below feature level 5.
     pub allows_spooling: bool,
+    /// Whether the store keeps the [messages](crate::kv::messages) that the batch publishes. It is
+    /// refused below feature level 6.
+    pub commits_messages: bool,
 }
 
 /// The response for a large [`Outcome`], which stays in the spool until the port removes it.
@@ -85,6 +90,8 @@ pub struct Outcome {
     pub published: Vec<Vec<Bytes>>,
     /// How many keys the reading commands found, and missed. Only for a batch with a database.
     pub lookups: [u32; 2],
+    /// The revision that has the [messages](crate::kv::messages) of the batch, or 0 if none has.
+    pub messages_revision: u64,
 }
 
 /// Why a batch stopped.
@@ -163,7 +170,8 @@ impl Wire for RedisBatch {
     fn write(&self, out: &mut BytesMut) {
         [self.now, self.seed].write(out);
         let mode = u8::from(self.is_resp3) + 2 * self.database.map_or(0, |it| 1 + it);
-        out.put_u8(mode + if self.allows_spooling { ALLOWS_SPOOLING } else { 0 });
+        let mode = mode + u8::from(self.commits_messages) * COMMITS_MESSAGES;
+        out.put_u8(mode + u8::from(self.allows_spooling) * ALLOWS_SPOOLING);
         Optional::<Numbered>::write(&self.watched, out);
         List::<Words>::write(&self.commands, out);
     }
@@ -171,12 +179,22 @@ impl Wire for RedisBatch {
     fn read(input: &mut Bytes) -> Result<Self, Malformed> {
         let (now, seed, mode) = (input.u64()?, input.u64()?, input.u8()?);
         let (allows_spooling, mode) = (mode >= ALLOWS_SPOOLING, mode % ALLOWS_SPOOLING);
+        let (commits_messages, mode) = (mode >= COMMITS_MESSAGES, mode % COMMITS_MESSAGES);
         let (is_resp3, database) = (mode % 2 == 1, (mode / 2).checked_sub(1));
         if now >= 1 << 47 || database >= Some(DATABASE_COUNT) {
             return Err(Malformed);
         }
         let (watched, commands) = (Optional::<Numbered>::read(input)?, List::<Words>::read(input)?);
-        Ok(Self { now, seed, is_resp3, database, watched, commands, allows_spooling })
+        Ok(Self {
+            now,
+            seed,
+            is_resp3,
+            database,
+            watched,
+            commands,
+            allows_spooling,
+            commits_messages,
+        })
     }
 }
 
@@ -186,9 +204,12 @@ impl Outcome {
         Tagged::<OUTCOME, Words>::write(&self.replies, &mut out);
         Numbered::write(&self.numbered, &mut out);
         self.end.write(&mut out);
-        if !self.published.is_empty() || self.lookups != [0; 2] {
+        if !self.published.is_empty() || self.lookups != [0; 2] || self.messages_revision > 0 {
             List::<Words>::write(&self.published, &mut out);
             self.lookups.write(&mut out);
+        }
+        if self.messages_revision > 0 {
+            out.put_u64_le(self.messages_revision);
         }
         out.freeze()
     }
@@ -199,9 +220,10 @@ impl Outcome {
         let (published, lookups) = if input.is_empty() {
             Default::default()
         } else {
-            <(List<Words>, Plain)>::decode(input)?
+            <(List<Words>, Plain)>::read(&mut input)?
         };
-        Ok(Self { replies, numbered, end, published, lookups })
+        let messages_revision = if input.is_empty() { 0 } else { input.u64()? };
+        input.end().map(|()| Self { replies, numbered, end, published, lookups, messages_revision })
     }
 }
 
@@ -213,7 +235,9 @@ impl AsRef<[u8]> for Error {
 
 impl Contents for Error {
     fn of(text: Bytes) -> Result<Self, Malformed> {
-        Ok(String::from_utf8_lossy(&text).into_owned().into())
+        // The encoding has no class, and the store has only this error of another one.
+        let error = Self::from(String::from_utf8_lossy(&text).into_owned());
+        Ok(if error.text() == Self::EXPIRED.text() { Self::EXPIRED } else { error })
     }
 }
 

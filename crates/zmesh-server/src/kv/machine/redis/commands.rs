@@ -36,7 +36,6 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 
-pub(super) use self::scores::sortable;
 use super::args::Args;
 use super::reply::{Answer, Error, shown};
 pub use command::Command;

@@ -144,7 +144,7 @@ impl<'a> Db<'a> {
 
     /// Creates an empty collection, which exists once it is [saved](Keyspace::save).
     pub(super) fn empty(&mut self, key: &Bytes, kind: Kind) -> Object {
-        let header = Header { kind, expiry: None, id: self.random(), length: 0, head: LIST_HEAD };
+        let header = Header { kind, id: self.random(), head: LIST_HEAD, ..Header::default() };
         let is_packed = Pack::may_hold(kind, 0) && self.draft.supports(Feature::LargeRedis);
         Object { key: key.clone(), header, is_packed }
     }

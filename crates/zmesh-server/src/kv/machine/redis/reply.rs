@@ -90,18 +90,47 @@ impl ListedStrings {
 
 /// An error reply: an uppercase error code followed by a message.
 #[derive(Clone, Debug, Eq, PartialEq)]
-pub struct Error(Cow<'static, str>);
+pub struct Error(Cow<'static, str>, ErrorClass);
+
+/// What an error says about its command. A port decides by this, and never by the text.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub enum ErrorClass {
+    /// The command was not applied, because its caller lacks a right.
+    Denied,
+    /// The command is wrong, or has reached a limit.
+    Refused,
+    /// The command was not applied, and may succeed later.
+    Unavailable,
+    /// The command may have been applied, or may still be.
+    Uncertain,
+}
 
 impl Error {
     pub const SYNTAX: Self = Self::new("ERR syntax error");
     pub(crate) const NO_KEY: Self = Self::new("ERR no such key");
+    pub(crate) const EXPIRED: Self = Self::classified(
+        ErrorClass::Unavailable,
+        "TRYAGAIN the command took too long to arrive (nothing was done)",
+    );
     pub(super) const NO_BUDGET: Self = Self::new(
         "BUSY the leader has no free memory for the script: retry, do less at a time, or raise \
          --memory-max (nothing was changed)",
     );
 
     pub const fn new(text: &'static str) -> Self {
-        Self(Cow::Borrowed(text))
+        Self::classified(ErrorClass::Refused, text)
+    }
+
+    pub const fn classified(class: ErrorClass, text: &'static str) -> Self {
+        Self(Cow::Borrowed(text), class)
+    }
+
+    pub fn formatted(class: ErrorClass, text: String) -> Self {
+        Self(text.into(), class)
+    }
+
+    pub const fn class(&self) -> ErrorClass {
+        self.1
     }
 
     pub fn text(&self) -> &str {
@@ -231,7 +260,7 @@ macro_rules! from {
 
 from!(Error {
     text: &'static str => Self::new(text),
-    text: String => Self(text.into()),
+    text: String => Self::formatted(ErrorClass::Refused, text),
 });
 
 from!(Reply {

@@ -9,7 +9,7 @@ use super::super::moment::Moment;
 use super::super::redis::batch::RedisBatch;
 use super::super::redis::scripts::recorder::{ROUND_TIME, ScriptRecorder};
 use super::super::redis::scripts::{ScriptMode, Scripting};
-use super::super::spool::{Spool, content_bytes_within};
+use super::super::spool::{Spool, SpoolSize};
 use super::super::{KvMachine, redis};
 use crate::codec::{Feature, Row as _};
 use crate::kv::command::LogTime;
@@ -53,9 +53,10 @@ impl KvMachine {
             // A prepared batch that finds the spool occupied is stale, and runs again. Scripts that
             // occupy it themselves must not wait for each other that way.
             let (batch, spool_bytes) = match StoreCommand::read(&inner, |_| true) {
-                Ok(StoreCommand::RunSpooledScripted(it)) => {
-                    (copy.spooled_batch(it.id, it.seed).ok(), copy.spool.free_bytes(&copy.store, 0))
-                }
+                Ok(StoreCommand::RunSpooledScripted(it)) => (
+                    copy.spooled_batch(it.id, it.seed).ok(),
+                    copy.spool.free_bytes(copy.spool_size(), 0),
+                ),
                 _ => (RedisBatch::decode(inner.slice(1..)).ok(), usize::MAX),
             };
             let Some(batch) = batch else { return Some(Attempt::Prepared(command.clone())) };
@@ -117,7 +118,8 @@ impl KvMachine {
     /// member's own keeps a script from filling its memory.
     fn record_bytes_max(&self) -> usize {
         let own = self.interpreter.ceiling.filter(|_| self.store.ceiling.is_none());
-        content_bytes_within(own.map_or(self.store.limits, |it| it.fit(self.store.limits)))
+        let limits = own.map_or(self.store.limits, |it| it.fit(self.store.limits));
+        SpoolSize::new(limits, self.features().has(Feature::ExactRedis)).content
     }
 
     fn commit_copy(&mut self, drafted: Drafted) {

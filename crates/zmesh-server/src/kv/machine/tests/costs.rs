@@ -8,15 +8,17 @@ use zmesh_base::limit::SLOW_ROWS;
 #[test]
 fn only_commands_that_visit_many_rows_are_slow() {
     let mut world = Timed::new();
-    let members = String::from_iter((0..=SLOW_ROWS).map(|number| format!(" {number}")));
+    let members = String::from_iter((0..=2 * SLOW_ROWS).map(|number| format!(" {number}")));
     world.redis(&format!("SADD a{members}; SADD b{members}; SADD small 1"));
     world.redis(&format!("RPUSH list{members}"));
-    world
-        .redis(&format!("ZADD z{}", String::from_iter((0..9_000).map(|it| format!(" {it} {it}")))));
+    world.redis(&format!(
+        "ZADD z{}",
+        String::from_iter((0..18_000).map(|it| format!(" {it} {it}")))
+    ));
     let restore = format!("RESTORE k 0 {}", "x".repeat(SLOW_ROWS + 1));
+    let watched = world.outcome(&world.batch("_watch k")).numbered;
     let is_slow = |text| {
-        let batch =
-            RedisBatch { watched: Some(vec![(1, "k".into())]), ..world.batch(text) }.encode();
+        let batch = RedisBatch { watched: Some(watched.clone()), ..world.batch(text) }.encode();
         assert_eq!(world.machine.is_slow(&batch), world.machine.is_slow_query(&batch), "{text}");
         world.machine.is_slow(&batch)
     };
@@ -24,9 +26,13 @@ fn only_commands_that_visit_many_rows_are_slow() {
         assert!(is_slow(text), "{text}");
     }
     assert!(is_slow("LRANGE list 0 -1") && !is_slow("LRANGE list 0 9"));
-    for text in [&restore, "LRANGE list 0 9000", "ZRANGEBYSCORE z -inf 8500", "LPOP list 9000"] {
+    for text in [&restore, "LRANGE list 0 18000", "ZRANGEBYSCORE z -inf 17000", "LPOP list 18000"] {
         assert!(is_slow(text), "{text}");
     }
+    for (near, far) in [("LREM list 1 5", "LREM list -1 5"), ("LPOS list 5", "LPOS list none")] {
+        assert!(!is_slow(near) && is_slow(far), "{far}");
+    }
+    assert!(is_slow("MEMORY USAGE z") && !is_slow("MEMORY USAGE small"));
     for text in ["ZRANGE z (5 90 BYSCORE", "ZRANGEBYSCORE z 0 +inf LIMIT 0 9", "SPOP small 9000"] {
         assert!(!is_slow(text), "{text}");
     }

@@ -177,7 +177,7 @@ fn abandoned_replies_leave_space_for_smaller_ones() {
     let mut ids = 0..;
     let counts = [1 << 20, 50_000, 5_000, 200].map(|bytes| {
         let mut count = 0;
-        while machine.spool.outcome_bytes_max(&machine.store, 0) >= bytes {
+        while machine.spool.outcome_bytes_max(machine.spool_size(), 0) >= bytes {
             machine.spool.keep_outcome(ids.next().unwrap(), 0, vec![0; bytes].into(), 0);
             count += 1;
         }
@@ -219,4 +219,15 @@ fn batch_and_outcome_larger_than_a_message_survive_a_restart_and_expire() {
     assert!(world.machine.spool.is_empty());
     let late = Outcome::decode(world.apply(&RunSpooled { id: 8, seed: 1 }.request().unwrap()));
     assert!(matches!(late.unwrap().end, BatchEnd::Failed(it) if it.text().starts_with("TRYAGAIN")));
+}
+
+#[test]
+fn stream_read_returns_every_entry() {
+    let mut world = Timed::new();
+    let add = format!("xadd s * body {}", "x".repeat(10_000));
+    world.redis(&[add.as_str(); 300].join(";"));
+    world.redis("xgroup create s g 0");
+    for read in ["xread streams s 0", "xreadgroup group g c streams s >"] {
+        assert_eq!(world.redis(read).matches("body").count(), 300, "{read}");
+    }
 }

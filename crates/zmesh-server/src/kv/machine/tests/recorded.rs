@@ -145,7 +145,9 @@ fn decode_damaged(sample: &Bytes) -> u32 {
         let annotated = annotated.map(|(it, response)| (it.time, it.entries, response));
         let usage = Usage::decode(response);
         let (outcome, plain) = (Outcome::decode(response.clone()), Response::decode(response));
-        format!("{plain:?} {annotated:?} {usage:?} {:?}", outcome.ok())
+        // The recorded digests are of the fields that an outcome had in the releases.
+        let outcome = format!("{:?}", outcome.ok()).replace(", messages_revision: 0", "");
+        format!("{plain:?} {annotated:?} {usage:?} {}", outcome.replace("\", Refused)", "\")"))
     })
 }
 

@@ -218,7 +218,11 @@ fn fields(db: &mut Db<'_>, args: &mut Args<'_>, may_write: bool) -> Answer {
             continue;
         }
         require(may_write, "ERR BITFIELD_RO only supports the GET subcommand")?;
-        let exact = i128::from(args.integer()?) + if name == "SET" { 0 } else { old };
+        let mut exact = i128::from(args.integer()?) + if name == "SET" { 0 } else { old };
+        // Redis reads the value of an unsigned field as an unsigned number.
+        if name == "SET" && field.values.start == 0 && db.draft.supports(Feature::ExactRedis) {
+            exact = exact.rem_euclid(1 << u64::BITS);
+        }
         let new = match overflow {
             "WRAP" => Some(field.wrapped(exact)),
             "SAT" => Some(exact.clamp(field.values.start, field.values.end - 1)),

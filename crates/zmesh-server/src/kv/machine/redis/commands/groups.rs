@@ -290,7 +290,7 @@ fn deliver(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
         let (group, wants_new) = (StreamGroup::existing(db, key, name)?, id == ">");
         let given: Vec<PendingEntry> = if wants_new {
             let last = group.last(db).unwrap_or_default();
-            let ids = group.stream.after(db, last, reading.count);
+            let ids = group.stream.after(db, last, &reading);
             group.advance(db, last, &ids);
             ids.into_iter().map(|id| PendingEntry::new(id, consumer, db.now)).collect()
         } else {

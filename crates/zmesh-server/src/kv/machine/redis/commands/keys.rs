@@ -118,7 +118,7 @@ fn duplicate(db: &mut Db<'_>, source: &Object, database: u8, to: &Bytes) {
     }
     db.within(database, |db| db.delete(to));
     let mut target = db.empty(to, source.kind);
-    (target.length, target.head) = (source.length, source.head);
+    (target.length, target.head, target.gaps) = (source.length, source.head, source.gaps);
     let mut rest = KeyRange::all();
     loop {
         let elements = db.elements(source.element(&[]), &rest, false).take(COPY_STEP);

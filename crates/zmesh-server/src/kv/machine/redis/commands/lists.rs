@@ -1,6 +1,9 @@
-//! List commands. Element keys are `l | number (8)`, numbered consecutively from the head.
+//! List commands. Element keys are `l | number (8)`, numbered upwards from the head.
 //!
-//! Pure.
+//! The numbers are consecutive, so that a position gives a row's name. Only `LREM` leaves gaps, where
+//! closing them would rewrite many rows. The store's tree then finds a position.
+//!
+//! Pure. Invariant: a list has elements at its first and last number, and a packed one has no gaps.
 
 use std::ops::Range;
 
@@ -44,6 +47,10 @@ pub(super) const COMMANDS: &[Command] = &[
 ];
 
 const SIDES: [&str; 2] = ["LEFT", "RIGHT"];
+/// The most elements that `LREM` renumbers.
+const RENUMBERED_MAX: usize = 256;
+/// The span from which it always does, because a header has 32 bits for that.
+const SPAN_MAX: usize = 1 << 31;
 
 #[derive(Clone, Copy, Eq, PartialEq)]
 enum ListSide {
@@ -65,8 +72,46 @@ fn open(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer<Object> {
     db.open(args.word()?, Kind::List)
 }
 
-fn number(list: &Object, at: usize) -> [u8; 8] {
-    list.head.wrapping_add(at as u64).to_be_bytes()
+/// The name that is `offset` numbers after the head.
+fn name_at(list: &Object, offset: usize) -> [u8; 8] {
+    list.head.wrapping_add(offset as u64).to_be_bytes()
+}
+
+/// The offset of the element at a position. That of the position after the last is the span.
+fn offset(db: &Db<'_>, list: &Object, at: usize) -> usize {
+    match at {
+        _ if list.gaps == 0 || at == 0 => at,
+        _ if at >= list.length => list.span(),
+        _ if at <= list.length / 2 => search(db, list, Left, at),
+        _ => search(db, list, Right, list.length - 1 - at),
+    }
+}
+
+/// The offset of the row that follows `skip` others, counted from a side.
+fn search(db: &Db<'_>, list: &Object, from: ListSide, skip: usize) -> usize {
+    let [start, end] = [0, list.span()].map(|it| list.element(&[b"l", &name_at(list, it)]));
+    let row = db.draft.nth(&KeyRange::between(start, end), from == Right, skip);
+    let number = row.and_then(|row| row.last_chunk().copied()).map(u64::from_be_bytes);
+    number.and_then(|it| usize::try_from(it.wrapping_sub(list.head)).ok()).unwrap_or(0)
+}
+
+/// The name of the element at a position.
+fn number(db: &Db<'_>, list: &Object, at: usize) -> [u8; 8] {
+    name_at(list, offset(db, list, at))
+}
+
+/// Drops the gaps that a removal has left at one end.
+fn close_end(db: &Db<'_>, list: &mut Object, side: ListSide) {
+    if list.gaps == 0 || list.length == 0 {
+        list.gaps = 0;
+        return;
+    }
+    let outermost = search(db, list, side, 0);
+    let unused = if side == Left { outermost } else { list.span().saturating_sub(outermost + 1) };
+    list.gaps = list.gaps.saturating_sub(unused);
+    if side == Left {
+        list.head = list.head.wrapping_add(unused as u64);
+    }
 }
 
 fn values<'a, 'd>(
@@ -79,8 +124,8 @@ fn values<'a, 'd>(
     let packed = pack.into_iter().flat_map(Pack::iter).skip(at.start).take(at.len());
     let packed = directed(Vec::from_iter(packed).into_iter(), from == Right);
     let rows = pack.is_none().then(|| {
-        let range =
-            KeyRange::between(number(list, at.start).to_vec(), number(list, at.end).to_vec());
+        let [start, end] = [at.start, at.end].map(|at| number(db, list, at).to_vec());
+        let range = KeyRange::between(start, end);
         db.elements(list.element(&[b"l"]), &range, from == Right)
     });
     packed.chain(rows.into_iter().flatten()).map(|(_, value)| value).take(at.len())
@@ -108,7 +153,7 @@ fn put(
 ) {
     for value in values {
         list.head = list.head.wrapping_sub((side == Left).into());
-        let name = number(list, if side == Left { 0 } else { list.length });
+        let name = name_at(list, if side == Left { 0 } else { list.span() });
         db.put_element(list, &ElementName::of(&name), value.as_ref());
         list.length += 1;
     }
@@ -122,9 +167,10 @@ fn copies(db: &Db<'_>, list: &Object, side: ListSide, count: usize) -> Vec<Bytes
 fn remove_each(db: &mut Db<'_>, list: &mut Object, side: ListSide, count: usize) {
     for _ in 0..count {
         list.shrink(1);
-        let name = number(list, if side == Left { 0 } else { list.length });
+        let name = name_at(list, if side == Left { 0 } else { list.span() });
         db.remove_element(list, &ElementName::of(&name));
         list.head = list.head.wrapping_add((side == Left).into());
+        close_end(db, list, side);
     }
 }
 
@@ -211,7 +257,7 @@ fn get(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let (list, at) = (open(db, args)?, args.integer()?);
     Ok(positions(at, at, list.length)
         .next()
-        .and_then(|at| db.get_element(&list, &ElementName::of(&number(&list, at))))
+        .and_then(|at| db.get_element(&list, &ElementName::of(&number(db, &list, at))))
         .into())
 }
 
@@ -226,7 +272,7 @@ fn set(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let (mut list, at) =
         (db.existing(args.word()?, Kind::List)?.ok_or(Error::NO_KEY)?, args.integer()?);
     let at = positions(at, at, list.length).next().ok_or("ERR index out of range")?;
-    let name = number(&list, at);
+    let name = number(db, &list, at);
     db.put_element(&mut list, &ElementName::of(&name), args.word()?);
     db.save(&list);
     Ok(OK)
@@ -269,12 +315,30 @@ fn remove(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let (mut list, count, value) = (open(db, args)?, args.integer()?, args.word()?);
     let found = find(db, &list, value, ListSide::right_if(count < 0), usize::MAX);
     let found: Vec<usize> = found.take(limit(count.unsigned_abs())).collect();
-    if let Some((&first, &last)) = found.first().zip(found.last()) {
-        let at =
-            if count < 0 { list.length - last - 1..list.length - first } else { first..last + 1 };
+    let Some((&first, &last)) = found.first().zip(found.last()) else { return Ok(0_u64.into()) };
+    let length = list.length;
+    let at = if count < 0 { length - last - 1..length - first } else { first..last + 1 };
+    let renumbered = at.start.min(length - at.end) + at.len() - found.len();
+    if renumbered > RENUMBERED_MAX && list.span() < SPAN_MAX && db.draft.supports(Feature::ListGaps)
+    {
+        let positions = found.iter().map(|at| if count < 0 { length - at - 1 } else { *at });
+        leave_gaps(db, &mut list, positions);
+    } else {
         edit(db, &mut list, at, |values| values.retain(|it| it != value));
     }
     Ok(found.len().into())
+}
+
+/// Removes some of the elements, and leaves the others where they are.
+fn leave_gaps(db: &mut Db<'_>, list: &mut Object, positions: impl Iterator<Item = usize>) {
+    let names = Vec::from_iter(positions.map(|at| number(db, list, at)));
+    for name in &names {
+        db.remove_element(list, &ElementName::of(name));
+    }
+    list.shrink(names.len());
+    list.gaps += names.len();
+    [Left, Right].into_iter().for_each(|side| close_end(db, list, side));
+    db.save(list);
 }
 
 fn trim(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
@@ -299,12 +363,15 @@ fn drop_elements(db: &mut Db<'_>, list: &mut Object, side: ListSide, count: usiz
         return remove_each(db, list, side, count);
     }
     let start = if side == Left { 0 } else { list.length - count };
-    let [first, last] =
-        [start, start + count - 1].map(|at| [&b"l"[..], &number(list, at)].concat());
+    let offsets = [start, start + count - 1].map(|at| offset(db, list, at));
+    let [first, last] = offsets.map(|it| [&b"l"[..], &name_at(list, it)].concat());
     db.trim(list, &first, &last, count);
+    let span = (offsets[1] + 1).saturating_sub(offsets[0]);
+    list.gaps = list.gaps.saturating_sub(span.saturating_sub(count));
     if side == Left {
-        list.head = list.head.wrapping_add(count as u64);
+        list.head = list.head.wrapping_add(span as u64);
     }
+    close_end(db, list, side);
 }
 
 fn position(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {

@@ -22,7 +22,7 @@ use crate::kv::machine::merge::directed;
 const SIGN: u64 = 1 << 63;
 
 /// Maps a score to an integer with the same ordering.
-pub(in super::super) fn sortable(score: f64) -> u64 {
+pub(super) fn sortable(score: f64) -> u64 {
     // Adding zero normalizes negative zero.
     let bits = (score + 0.0).to_bits();
     if bits & SIGN == 0 { bits | SIGN } else { !bits }

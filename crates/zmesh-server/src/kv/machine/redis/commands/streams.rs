@@ -33,6 +33,8 @@ pub const TOPIC_PREFIX: &[u8] = b"zmesh:";
 
 /// Maximum entries that one approximate trim removes by default.
 const TRIMMED_MAX: usize = 10_000;
+/// What a read returns of each stream below feature level 6.
+const PAGE_BYTES: usize = 1 << 20;
 
 /// A stream.
 pub(super) struct RedisStream {
@@ -87,15 +89,25 @@ impl RedisStream {
         db.elements(self.object.element(&[b"x"]), range, is_reverse).map(|(id, _)| Id::decode(id))
     }
 
-    /// The ids of up to `count` entries after `id`. The entries total at most 1 MiB, except that
-    /// the first is included regardless of its size.
-    pub(super) fn after(&self, db: &Db<'_>, id: Id, count: usize) -> Vec<Id> {
+    /// The ids of the entries after `id` that a read returns. The first is included regardless of
+    /// its size.
+    pub(super) fn after(&self, db: &Db<'_>, id: Id, reading: &Reading<'_>) -> Vec<Id> {
+        let bytes_max = match (db.draft.supports(Feature::ExactRedis), reading.group) {
+            (false, _) => PAGE_BYTES,
+            (true, None) => usize::MAX,
+            // A consumer would repeat a refused read for ever. What it does not get stays for the next
+            // read, as if another consumer had taken it.
+            (true, Some(_)) => {
+                let share = db.draft.store.limits.bytes_max / 8 / reading.keys.len().max(1) as u64;
+                usize::try_from(share).unwrap_or(usize::MAX).max(PAGE_BYTES)
+            }
+        };
         let mut bytes = 0;
-        let entries =
-            db.elements(self.object.element(&[b"x"]), &id.later(), false).take(count).enumerate();
+        let entries = db.elements(self.object.element(&[b"x"]), &id.later(), false);
+        let entries = entries.take(reading.count).enumerate();
         let entries = entries.take_while(|(at, (_, fields))| {
             bytes += STEP + fields.len();
-            *at == 0 || bytes <= 1 << 20
+            *at == 0 || bytes <= bytes_max
         });
         entries.map(|(_, (id, _))| Id::decode(id)).collect()
     }
@@ -293,7 +305,7 @@ fn follow(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
             id => Id::parse(id)?,
         };
         again.push(after.text());
-        let ids = stream.after(db, after, reading.count);
+        let ids = stream.after(db, after, &reading);
         if !ids.is_empty() {
             found.push((key.into(), stream.entries(db, ids)));
         }

@@ -169,7 +169,7 @@ pub(super) fn check(lua: &Lua) -> mlua::Result<()> {
 
 /// Fails if a native buffer of this size is too large.
 pub(super) fn check_size(lua: &Lua, bytes: usize) -> mlua::Result<()> {
-    let is_large = bytes > LUA_BYTES_MIN / 4 && bytes > run_of(lua)?.limits.bytes / 4;
+    let is_large = bytes > LUA_BYTES_MIN / 2 && bytes > run_of(lua)?.limits.bytes / 2;
     if is_large { Err(exceed(lua, MEMORY)) } else { Ok(()) }
 }
 

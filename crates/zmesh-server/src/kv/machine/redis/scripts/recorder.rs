@@ -37,8 +37,8 @@ const TOO_LARGE: Error = Error::new(
     "ERR the script's commands and reply exceed 8 MiB: do less at a time (nothing was changed)",
 );
 const TOO_LARGE_TO_SPOOL: Error = Error::new(
-    "ERR the script's commands and reply exceed a quarter of the store's limit: do less at a time, or \
-     raise --memory-max (nothing was changed)",
+    "ERR the script's commands and reply exceed their share of the store's limit: do less at a time, \
+     or raise --memory-max (nothing was changed)",
 );
 const NOT_ALLOWED: Error = Error::new("ERR This Redis command is not allowed from script");
 const READ_ONLY: Error = Error::new("ERR Write commands are not allowed from read-only scripts.");

@@ -143,7 +143,7 @@ impl Runner {
 }
 
 fn describe_outcome(outcome: &Outcome, commands: usize) -> Vec<String> {
-    let Outcome { replies, numbered, end, published, lookups: [hits, misses] } = outcome;
+    let Outcome { replies, numbered, end, published, lookups: [hits, misses], .. } = outcome;
     let mut parts = vec![shown(&replies.concat())];
     parts.extend(
         (replies.len() != commands).then(|| format!("ran {} of {commands}", replies.len())),
