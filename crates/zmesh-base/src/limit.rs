@@ -190,7 +190,7 @@ limits! {
             => "other writes wait for it; `CONFIG SET work-limit MILLIONS`",
             "It changes nothing, and `ZmeshRedisLimit` fires. Single commands that delete have no limit.";
         "memory of a command, transaction or script":
-            "3/4 of the store's limit plus 3/2 of its free space, and at least four values; for Lua's values, half of the limit and at least {}, within the memory for replies",
+            "3/4 of the store's limit plus 3/2 of its free space, and at least four values; for Lua's values, half of the limit, or up to {} if the memory for replies has that",
             LUA_BYTES_MIN: usize = Bytes(64 * MIB)
             => "memory; `--memory-max`", "As for work, but it applies to commands that delete too. Deleting a key or a range needs little.";
         "command, transaction or reply; a script's calls and reply together":

@@ -210,3 +210,29 @@ def test_work_of_short_commands_makes_a_snapshot_due(tmp_path: Path) -> None:
         for _ in range(500):
             client.sinterstore("both", ["a", "b"])
         until(lambda: json.loads(cluster.run("status", "--json"))["replica"]["snapshot_bytes"])
+
+
+MOVE = """
+local due = redis.call(ARGV[1], KEYS[1], 0, -1)
+redis.call('del', KEYS[1])
+for at = 1, #due, 200 do redis.call('rpush', KEYS[2], unpack(due, at, math.min(at + 199, #due))) end
+return ARGV[1] == 'zrange' and due or #due
+"""
+
+
+@pytest.mark.parametrize(("read", "size"), [("zrange", 850), ("zrange", 500_000), ("lrange", 5_000)])
+def test_script_moves_a_backlog_that_fills_a_third_of_the_store(tmp_path: Path, read: str, size: int) -> None:
+    with Cluster(tmp_path, ["n1"], f"--memory-max={MEBIBYTES}MiB") as cluster:
+        client = Redis("127.0.0.1", cluster.ports["n1"], socket_timeout=120)
+        until(lambda: client.info("memory")["maxmemory"] < MEBIBYTES << 20)
+        jobs: list[bytes] = []
+        while (memory := client.info("memory"))["used_memory"] < memory["maxmemory"] / 3:
+            added = [b"%08d" % (len(jobs) + it) + b"x" * size for it in range(500_000 // size)]
+            if read == "zrange":
+                client.zadd("due", dict.fromkeys(added, 0))
+            else:
+                client.rpush("due", *added)
+            jobs += added
+        assert client.eval(MOVE, 2, "due", "ready", read) == (jobs if read == "zrange" else len(jobs))
+        assert (client.llen("ready"), client.lindex("ready", -1)) == (len(jobs), jobs[-1])
+        assert peak_mebibytes(cluster) < MEBIBYTES

@@ -14,7 +14,7 @@
 #[cfg(feature = "lua")]
 pub(in crate::kv::machine) mod recorder;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
 use super::super::capacity::SpacePriority;
 use super::super::draft::DraftAccess;
@@ -25,7 +25,7 @@ use super::db::Db;
 use super::reply::{Answer, Error, Reply, require};
 use super::script_cache as cache;
 use super::switch;
-use crate::codec::{Encoding, Malformed, Reader};
+use crate::codec::{Encoding, Malformed, Reader, Sink};
 
 pub const NOT_BUSY: Error = Error::new("NOTBUSY No scripts in execution right now.");
 const FLUSH_TOO_LARGE: Error =
@@ -107,7 +107,7 @@ impl Scripting {
                 if name.is_some_and(|name| matches!(name.as_str(), "publish" | "spublish")) {
                     published.push(words);
                 }
-                reply.is_ok_and(|reply| digest(&encoded(&reply, false)) == expected)
+                reply.is_ok_and(|reply| digest(&reply) == expected)
             });
         let was_killed = record.reply.strip_prefix(b"-").map(<[u8]>::trim_ascii_end)
             == Some(switch::KILLED.text().as_bytes());
@@ -223,17 +223,32 @@ fn connection_command(db: &Db<'_>, name: &str, words: &[Bytes]) -> Answer {
     })
 }
 
-fn encoded(reply: &Reply, is_resp3: bool) -> Bytes {
-    let mut out = BytesMut::new();
-    reply.write(is_resp3, &mut out);
-    out.freeze()
+/// A short reply itself in RESP2, and the hash of a longer one.
+fn digest(reply: &Reply) -> Bytes {
+    let mut digest = ReplyDigest::default();
+    reply.emit(false, &mut digest);
+    match digest.hash {
+        Some(hash) => Bytes::copy_from_slice(&hash.digest().bytes()),
+        None => digest.start.into(),
+    }
 }
 
-/// A short reply itself, and the hash of a longer one.
-fn digest(reply: &Bytes) -> Bytes {
-    if reply.len() < HASH_BYTES {
-        reply.clone()
-    } else {
-        Bytes::copy_from_slice(&sha1_smol::Sha1::from(reply).digest().bytes())
+/// Hashes a reply while it is encoded, because its encoding may be a large part of the store.
+#[derive(Default)]
+struct ReplyDigest {
+    start: Vec<u8>,
+    hash: Option<sha1_smol::Sha1>,
+}
+
+impl Sink for ReplyDigest {
+    fn copy(&mut self, bytes: &[u8]) {
+        if self.hash.is_none() && self.start.len() + bytes.len() < HASH_BYTES {
+            return self.start.extend_from_slice(bytes);
+        }
+        self.hash.get_or_insert_with(|| sha1_smol::Sha1::from(&self.start)).update(bytes);
+    }
+
+    fn share(&mut self, bytes: &Bytes) {
+        self.copy(bytes);
     }
 }

@@ -53,6 +53,9 @@ pub(in super::super) struct Stopwatch {
 pub(in super::super) struct ScriptLimits {
     time: Duration,
     bytes: usize,
+    /// What it may use although the node's budget could never cover it. Scripts run one at a time, and
+    /// share the memory for a second copy of the store with the other commands.
+    spare_bytes: usize,
 }
 
 /// The state of the running script.
@@ -91,9 +94,11 @@ impl ScriptLimits {
         if draft.supports(Feature::LargeRedis) {
             let half = usize::try_from(draft.store.limits.bytes_max / 2).unwrap_or(usize::MAX / 2);
             let bytes = half.max(LUA_BYTES_MIN);
-            Self { time: SCRIPT_TIME_PER_MILLION * draft.index.work_limit(), bytes }
+            // Without a ceiling, the store's limit says nothing about the members' memory.
+            let spare_bytes = if draft.store.ceiling.is_some() { half } else { 0 };
+            Self { time: SCRIPT_TIME_PER_MILLION * draft.index.work_limit(), bytes, spare_bytes }
         } else {
-            Self { time: FIXED_TIME_MAX, bytes: LUA_BYTES_MIN }
+            Self { time: FIXED_TIME_MAX, bytes: LUA_BYTES_MIN, spare_bytes: 0 }
         }
     }
 }
@@ -124,7 +129,11 @@ impl ScriptRun {
     fn cover(&mut self, used: usize) -> Result<(), Exhausted> {
         let growth = used.saturating_sub(self.covered);
         self.covered += growth;
-        self.memory.as_mut().filter(|_| growth > 0).map_or(Ok(()), |memory| memory.try_grow(growth))
+        let memory = self.memory.as_mut().filter(|_| growth > 0);
+        match memory.map_or(Ok(()), |memory| memory.try_grow(growth)) {
+            Err(lack) if !lack.is_temporary() && used <= self.limits.spare_bytes => Ok(()),
+            reserved => reserved,
+        }
     }
 }
 

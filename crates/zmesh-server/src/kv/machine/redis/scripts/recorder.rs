@@ -19,7 +19,7 @@ use super::super::reply::{Answer, Error, Reply, require};
 use super::super::restricted::check_call;
 use super::super::script_cache::{self as cache, NO_SCRIPT, name_of};
 use super::super::switch::{Switch, script_id};
-use super::{ScriptCalls, digest, encoded, needs_lua};
+use super::{ScriptCalls, digest, needs_lua};
 use crate::codec::Writer;
 use crate::kv::machine::draft::DraftLimit;
 
@@ -260,13 +260,12 @@ impl Recording<'_, '_> {
             check_call(restriction, words)?;
         }
         let reply = self.session.call(self.db, words)?;
-        let resp2 = encoded(&reply, false);
-        let digest = digest(&resp2);
+        let digest = digest(&reply);
         self.spend(batch::size(words) + size_of::<u32>() + digest.len())?;
         self.record.count += 1;
         batch::put_words(&mut self.record.calls, words);
         self.record.calls.put_value(&digest);
-        Ok(if is_resp3 { encoded(&reply, true) } else { resp2 })
+        Ok(encoded(&reply, is_resp3))
     }
 
     fn spend(&mut self, bytes: usize) -> Answer<()> {
@@ -290,6 +289,12 @@ impl RecordWriter {
         out.put_slice(&self.calls);
         out.freeze()
     }
+}
+
+fn encoded(reply: &Reply, is_resp3: bool) -> Bytes {
+    let mut out = BytesMut::new();
+    reply.write(is_resp3, &mut out);
+    out.freeze()
 }
 
 /// Checks that a script may call a command, whatever the store contains.
