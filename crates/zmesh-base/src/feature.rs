@@ -104,6 +104,10 @@ features! {
     /// Independent commands or queries of one client in one request.
     MergedOperations = 5,
 
+    /// Idempotency keys with a second name.
+    KeyAliases = 6,
+    /// Expired tokens that stay until the leader removes them, and the addresses of join tokens.
+    TokenUpkeep = 6,
     /// Cuts across all Raft groups, and standbys that follow them.
     ClusterCopies = 6,
     /// The messages of Redis scripts and transactions, in the store's history.

@@ -223,6 +223,15 @@ impl<M: Machine> Sessions<M> {
         self.keys.find(id, owner).or_else(|| self.names.find(id, owner))
     }
 
+    fn named_either(
+        &self,
+        id: CommandId,
+        alias: Option<CommandId>,
+        owner: u64,
+    ) -> Option<&NamedResult> {
+        self.named(id, owner).or_else(|| self.named(alias?, owner))
+    }
+
     fn name_limits(&self) -> NameLimits {
         NameLimits::new(&self.limits, self.retained_bytes)
     }
@@ -230,9 +239,11 @@ impl<M: Machine> Sessions<M> {
     /// Whether a submission repeats a command that was applied.
     fn is_repeated(&self, submission: &Bytes) -> bool {
         let Some(id) = self.command_id(submission) else { return false };
-        let owner = owner::split(submission).0.unwrap_or(0);
+        let (owner, submission) = owner::split(submission);
+        let owner = owner.unwrap_or(0);
         if submission::is_name(id) {
-            return self.named(id, owner).is_some_and(|named| named.owner == owner);
+            let known = self.named_either(id, submission::alias_of(submission), owner);
+            return known.is_some_and(|named| named.owner == owner);
         }
         self.session(id.session, owner).is_some_and(|it| it.kept.contains_key(&id.serial))
     }
@@ -246,6 +257,7 @@ impl<M: Machine> Sessions<M> {
         index: u64,
         owner: u64,
         submission: Submission,
+        alias: Option<CommandId>,
         effects: &mut Effects,
     ) -> Outcome {
         match submission {
@@ -275,7 +287,7 @@ impl<M: Machine> Sessions<M> {
                 let numbered =
                     NumberedCommand { owner, id, lowest, command: &command, inline_bytes: 0 };
                 let result = if submission::is_name(id) && effects.has(Feature::NamedCommands) {
-                    self.apply_named(index, numbered, effects)
+                    self.apply_named(index, numbered, alias, effects)
                 } else {
                     // Without the feature, a name is an unknown session, as in earlier builds.
                     self.apply_in_session(index, numbered, effects)
@@ -358,10 +370,11 @@ impl<M: Machine> Sessions<M> {
         &mut self,
         index: u64,
         numbered: NumberedCommand<'_>,
+        alias: Option<CommandId>,
         effects: &mut Effects,
     ) -> Result<(u64, Bytes), SessionError> {
         let NumberedCommand { owner, id, lowest: began, command, .. } = numbered;
-        match self.named(id, owner) {
+        match self.named_either(id, alias, owner) {
             Some(known) if (known.owner, known.began) == (owner, began) => {
                 return self.repeat(known.index, &known.response);
             }
@@ -380,12 +393,15 @@ impl<M: Machine> Sessions<M> {
         let kept = cached(&response, effects);
         let kept =
             if kept.len() <= COPIED_BYTES_MAX { Bytes::copy_from_slice(&kept) } else { kept };
+        let results = |response: KeptResponse| {
+            let result =
+                move |id| NamedResult { id, owner, index, began, response: response.clone() };
+            alias.into_iter().chain([id]).map(result)
+        };
         if self.retained_bytes.is_some() && submission::is_keyed(began) {
-            let response = self.keep_response(index, kept, false);
-            self.keys.push(NamedResult { id, owner, index, began, response });
+            results(self.keep_response(index, kept, false)).for_each(|it| self.keys.push(it));
         } else {
-            let response = KeptResponse::Inline(kept);
-            self.names.push(NamedResult { id, owner, index, began, response });
+            results(KeptResponse::Inline(kept)).for_each(|it| self.names.push(it));
             self.names.shrink_to(self.name_limits());
         }
         Ok((index, response))

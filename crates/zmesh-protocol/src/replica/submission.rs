@@ -9,6 +9,7 @@
 //!             4 | session u64 | seen u64                               expire
 //!             5                                                        mark
 //!             6 | number u64                                           above, of feature level 2
+//!            12 | alias [16] | name [16] | began u64 | command         aliased, of feature level 6
 //! outcome     0 | index u64 | response                                 done
 //!             1 | reason u8                                            refused
 //! inquiry     0                                                        not seen
@@ -22,6 +23,8 @@
 //! A name is a unique command id that needs no session. It occupies the session and serial fields,
 //! with the highest bit set to distinguish it from a session id. Builds that predate names find no
 //! such session, and reject the command as expired. Newer builds do the same below feature level 3.
+//!
+//! An aliased submission is a named one with a second name. It repeats any command that had either.
 //!
 //! In the log, a submission may follow the leader's [stamp](super::stamp) and its
 //! [owner], which decoding skips. Several numbered ones may be [merged].
@@ -56,6 +59,7 @@ const END: u8 = 3;
 const EXPIRE: u8 = 4;
 const MARK: u8 = 5;
 const ABOVE: u8 = 6;
+const ALIASED: u8 = 12;
 
 const DONE: u8 = 0;
 const REFUSED: u8 = 1;
@@ -95,6 +99,7 @@ pub struct CommandId {
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
 pub struct IdempotencyKey {
     name: u128,
+    alias: Option<u128>,
     content: u64,
 }
 
@@ -106,12 +111,16 @@ impl IdempotencyKey {
     /// Use a uniformly distributed hash, such as half of a SHA-256: writes with the same `name` are
     /// treated as the same write.
     pub const fn new(name: u128, content: u64) -> Self {
-        Self { name, content }
+        Self { name, alias: None, content }
     }
 
     /// Derives the key for one step of a multi-step write.
     pub const fn step(self, number: u32) -> Self {
-        Self { name: self.name ^ number as u128, ..self }
+        let alias = match self.alias {
+            Some(alias) => Some(alias ^ number as u128),
+            None => None,
+        };
+        Self { name: self.name ^ number as u128, alias, ..self }
     }
 }
 
@@ -420,10 +429,58 @@ fn number(input: &mut &[u8]) -> Result<u64, SessionError> {
 /// The fields of a valid [`Submission::Numbered`] without stamp and owner.
 #[inline]
 pub fn numbered(submission: &[u8]) -> Option<(CommandId, u64, &[u8])> {
-    let mut input = submission.strip_prefix(&[NUMBERED])?;
-    let id = CommandId { session: number(&mut input).ok()?, serial: number(&mut input).ok()? };
-    let lowest = number(&mut input).ok()?;
+    match submission.strip_prefix(&[NUMBERED]) {
+        Some(fields) => numbered_fields(fields),
+        None => aliased(submission).map(|(_, fields)| fields),
+    }
+}
+
+/// The id, the lowest sequence number or start index, and the command.
+type NumberedFields<'a> = (CommandId, u64, &'a [u8]);
+
+#[inline]
+fn numbered_fields(mut input: &[u8]) -> Option<NumberedFields<'_>> {
+    let (id, lowest) = (command_id(&mut input)?, number(&mut input).ok()?);
     (id.serial > 0 && lowest <= id.serial && !input.is_empty()).then_some((id, lowest, input))
+}
+
+#[inline]
+fn command_id(input: &mut &[u8]) -> Option<CommandId> {
+    Some(CommandId { session: number(input).ok()?, serial: number(input).ok()? })
+}
+
+#[inline]
+fn aliased(submission: &[u8]) -> Option<(CommandId, NumberedFields<'_>)> {
+    let mut input = submission.strip_prefix(&[ALIASED])?;
+    let (alias, fields @ (id, began, _)) = (command_id(&mut input)?, numbered_fields(input)?);
+    (is_name(id) && is_name(alias) && alias != id && is_keyed(began)).then_some((alias, fields))
+}
+
+/// The second name of a valid aliased submission without stamp and owner.
+#[inline]
+pub fn alias_of(submission: &[u8]) -> Option<CommandId> {
+    aliased(submission).map(|(alias, _)| alias)
+}
+
+/// Encodes a command that has an idempotency key with two names.
+pub fn encode_aliased([id, alias]: [CommandId; 2], began: u64, command: &[u8]) -> Bytes {
+    let mut out = BytesMut::with_capacity(41 + command.len());
+    out.put_u8(ALIASED);
+    for number in [alias.session, alias.serial, id.session, id.serial, began] {
+        out.put_u64_le(number);
+    }
+    out.put_slice(command);
+    out.freeze()
+}
+
+/// Gives a key a second name, which counts from feature level 6.
+pub const fn with_alias(key: IdempotencyKey, alias: u128) -> IdempotencyKey {
+    IdempotencyKey { alias: Some(alias), ..key }
+}
+
+/// The second name of the write with this key.
+pub fn alias_of_key(key: IdempotencyKey) -> Option<CommandId> {
+    key.alias.map(named_id)
 }
 
 /// What precedes the response in an [`Outcome::Done`].
@@ -483,14 +540,14 @@ pub fn command_of(bytes: &Bytes) -> Option<Bytes> {
 /// Whether an encoded submission concerns only its caller, and has neither stamp nor owner.
 #[inline]
 pub fn is_of_client(bytes: &[u8]) -> bool {
-    matches!(bytes.first().copied(), Some(END | NUMBERED | ONCE | OPEN))
+    matches!(bytes.first().copied(), Some(ALIASED | END | NUMBERED | ONCE | OPEN))
 }
 
 /// Whether an encoded submission has the same effect however often it is applied.
 #[inline]
 pub fn is_repeatable(bytes: &[u8]) -> bool {
     let tag = bytes.first().copied();
-    matches!(tag, Some(ABOVE | copy::TAG | END | MARK | merged::TAG | NUMBERED | OPEN))
+    matches!(tag, Some(ABOVE | ALIASED | copy::TAG | END | MARK | merged::TAG | NUMBERED | OPEN))
 }
 
 /// Encodes the response for an unknown name, with the index up to which names have been
@@ -610,7 +667,7 @@ mod tests {
         #[test]
         fn decoding_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..64)) {
             let bytes = Bytes::from(bytes);
-            let is_bare = owner::detach(&bytes).1 == bytes;
+            let is_bare = owner::detach(&bytes).1 == bytes && alias_of(&bytes).is_none();
             if let (Ok(submission), true) = (Submission::decode(&bytes), is_bare) {
                 prop_assert_eq!(submission.encode(), bytes.clone());
             }

@@ -26,7 +26,7 @@ use crate::submission::{self, CommandId, Inquiry, NUMBER_MAX, Outcome, SessionEr
 use crate::{merged, owner};
 
 /// The size of a submission without its command.
-const ENVELOPE_BYTES_MAX: usize = 25 + owner::PREFIX_BYTES;
+const ENVELOPE_BYTES_MAX: usize = 41 + owner::PREFIX_BYTES;
 
 impl<M: Machine> Sessions<M> {
     /// The commands of the inner machine in an entry.
@@ -70,14 +70,19 @@ impl<M: Machine> Machine for Sessions<M> {
             let response = self.apply_copy(index, command, effects).to_bytes();
             return Outcome::Done { index, response }.encode();
         }
-        let (owner, _) = owner::split(command);
+        let (owner, bare) = owner::split(command);
+        let alias = submission::alias_of(bare);
         let outcome = match Submission::decode(command) {
+            // Builds without aliases cannot decode the submission.
+            Ok(_) if alias.is_some() && !effects.has(Feature::KeyAliases) => {
+                Outcome::Refused(SessionError::Malformed)
+            }
             // Respond exactly like builds that do not support owners.
             Ok(_) if owner.is_some() && !effects.has(Feature::Permissions) => {
                 self.skip(index, command);
                 Outcome::Refused(SessionError::Malformed)
             }
-            Ok(submission) => self.submit(index, owner.unwrap_or(0), submission, effects),
+            Ok(submission) => self.submit(index, owner.unwrap_or(0), submission, alias, effects),
             Err(error) => Outcome::Refused(error),
         };
         outcome.encode()
@@ -286,7 +291,8 @@ impl<M: Machine> Machine for Sessions<M> {
             | Submission::Open { .. } => return None,
         };
         let is_kept = has_key && self.retained_bytes.is_some();
-        let key = is_kept.then(|| Growth::new(StatePart::IdempotencyKeys, KEY_BYTES));
+        let names = 1 + u64::from(submission::alias_of(owner::split(submission).1).is_some());
+        let key = is_kept.then(|| Growth::new(StatePart::IdempotencyKeys, names * KEY_BYTES));
         let all = self.inner.growth(&command).into_iter().chain(key);
         let growth = all.reduce(|inner, key| Growth::new(inner.part, inner.bytes + key.bytes));
         growth.filter(|_| !self.is_repeated(submission))

@@ -8,7 +8,8 @@
 //! is new.
 //!
 //! An idempotency key is a name without a start index. From feature level 5, such names have a cache
-//! of their own, from which they only [expire](super::retention).
+//! of their own, from which they only [expire](super::retention). A key with an alias is cached under
+//! both names.
 //!
 //! Pure and deterministic. Invariant: a name is applied at most once.
 

@@ -66,6 +66,8 @@ impl ResponseCache {
         if size <= INLINE_BYTES_MAX {
             return KeptResponse::Inline(response);
         }
+        // Each name of a key brings the same response.
+        self.evict(index);
         // The newest response is kept regardless of its size.
         self.shrink_to(bytes_max.saturating_sub(cost(&response)).max(bytes_max / 2));
         self.insert(index, response, is_pinned);

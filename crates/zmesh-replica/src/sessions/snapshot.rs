@@ -220,7 +220,9 @@ fn read_names(
         let id = CommandId { session: input.take_u64()?, serial: input.take_u64()? };
         let (index, began) = (input.take_u64()?, input.take_u64()?);
         let response = input.take_response(version)?;
-        let follows = index > last || (index == last && version == STANDBY);
+        // The names of one key share an index, as do the keys that a standby commits together.
+        let follows =
+            index > last || (index == last && (version == STANDBY || submission::is_keyed(began)));
         if !submission::is_name(id) || !follows || names.find(id, owner).is_some() {
             return Err(InvalidSnapshot::new("invalid command name"));
         }

@@ -3,10 +3,11 @@
 //!
 //! Pure.
 
+use bytes::Bytes;
 use uuid::Uuid;
 
 use super::sequence::SequenceNumber;
-use crate::replica::submission::CommandId;
+use crate::replica::submission::{self, CommandId, Submission};
 
 /// The id of one command, with the cluster that it belongs to.
 #[derive(Debug)]
@@ -19,6 +20,8 @@ pub(super) enum CommandIdentity {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CommandName {
     pub(super) id: CommandId,
+    /// The second name of an idempotency key.
+    pub(super) alias: Option<CommandId>,
     pub(super) cluster: Uuid,
     /// The start index: a log index that was applied before the command was first submitted.
     pub(super) began: u64,
@@ -58,6 +61,14 @@ impl CommandIdentity {
             Self::Name(name) => name.began,
             Self::Serial(number) => number.lowest(),
         }
+    }
+
+    /// Encodes the submission of a command with this id and a [low-water mark](Self::lowest).
+    pub(super) fn submission(&self, lowest: u64, command: &Bytes) -> Bytes {
+        if let Self::Name(CommandName { id, alias: Some(alias), .. }) = self {
+            return submission::encode_aliased([*id, *alias], lowest, command);
+        }
+        Submission::Numbered { id: self.id(), lowest, command: command.clone() }.encode()
     }
 
     /// Marks the outcome as known, so that the replicas may drop it.

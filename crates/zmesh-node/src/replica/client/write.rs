@@ -118,7 +118,10 @@ impl Client {
             match self.key {
                 Some(key) if Feature::NamedCommands.is_enabled_at(level) => {
                     let (id, began) = (submission::id_of_key(key), submission::began_of_key(key));
-                    return Ok(Some(CommandName { id, cluster: ours, began, is_early: false }));
+                    let alias = submission::alias_of_key(key)
+                        .filter(|_| Feature::KeyAliases.is_enabled_at(level));
+                    let name = CommandName { id, alias, cluster: ours, began, is_early: false };
+                    return Ok(Some(name));
                 }
                 Some(_) if self.node.is_stopped() => {
                     return Err(ClientError::Stopped { effect: Effect::None });
@@ -139,7 +142,7 @@ impl Client {
                 {
                     let (id, is_early) =
                         (self.generate_name(), !Feature::NamedCommands.is_enabled_at(level));
-                    let name = CommandName { id, cluster, began: applied, is_early };
+                    let name = CommandName { id, alias: None, cluster, began: applied, is_early };
                     let mut names = self.shared.names.lock();
                     let has_capacity = names.len() < self.names_max;
                     names.extend(has_capacity.then_some(name));
@@ -170,8 +173,8 @@ impl Client {
         let mut attempts =
             RetryState::numbered().of(Some(identity.cluster())).sending(command.len());
         loop {
-            let (lowest, command) = (identity.lowest(), command.clone());
-            let bytes = ack::prefix(acks, Submission::Numbered { id, lowest, command }.encode());
+            let lowest = identity.lowest();
+            let bytes = ack::prefix(acks, identity.submission(lowest, command));
             let answer = self.repeat(OperationKind::Command, bytes, deadline, &mut attempts).await;
             let error = match answer {
                 Err(ClientError::OtherCluster { was, is }) if attempts.is_uncertain() => {

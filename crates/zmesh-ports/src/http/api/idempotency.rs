@@ -1,12 +1,14 @@
 //! `Idempotency-Key`: a retried write is applied once, whichever node receives it.
 //!
-//! Replicas identify a write by a hash of the key and the client's token. They distinguish a retry
-//! from a different write by a hash of the request's content.
+//! Replicas identify a write by a hash of the key and the client's identity, so a retry may come with
+//! another token. Gateways of earlier releases hash the token instead, so the write has that name
+//! too. A hash of the request's content distinguishes a retry from a different write.
 //!
 //! Pure.
 
 use hyper::header::{CONTENT_TYPE, HeaderName, IF_MATCH, IF_NONE_MATCH};
 use ring::digest::{Context, SHA256};
+use zmesh_protocol::replica::submission::with_alias;
 
 use crate::error::Effect;
 use crate::http::mesh::Mesh;
@@ -32,13 +34,20 @@ pub(super) fn key(request: &Request) -> Result<Option<IdempotencyKey>, HttpProbl
     let (method, uri) = (request.method.as_str().as_bytes(), request.uri.path_and_query());
     let uri = uri.map_or(&b""[..], |uri| uri.as_str().as_bytes());
     let [if_match, if_none_match, kind] = [IF_MATCH, IF_NONE_MATCH, CONTENT_TYPE].map(header);
-    let name = hash(&[request.credentials.token(), key]);
     // The trace context is left out, because a retry is a new span. Without message headers, the
     // hash is the one that released gateways compute.
     let own = request.message_headers()?;
     let parts = [method, uri, if_match, if_none_match, kind, &request.body, own.as_bytes()];
     let content = hash(&parts[..parts.len() - usize::from(own.is_empty())]);
-    Ok(Some(IdempotencyKey::new(u128::from_le_bytes(name), u64::from_le_bytes(content))))
+    let (token, identity) = (request.credentials.token(), request.credentials.identity().name());
+    let name = |parts: &[&[u8]]| u128::from_le_bytes(hash(parts));
+    let of_token = IdempotencyKey::new(name(&[token, key]), u64::from_le_bytes(content));
+    // The clients without a token are one identity.
+    Ok(Some(if token.is_empty() {
+        of_token
+    } else {
+        with_alias(of_token, name(&[b"identity", identity.as_str().as_bytes(), key]))
+    }))
 }
 
 /// Returns a store handle that applies the request's idempotency key.

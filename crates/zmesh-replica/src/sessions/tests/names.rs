@@ -145,3 +145,15 @@ fn names_survive_snapshots() {
         assert!(world.sessions.restore(&mut &bytes[..at]).is_err(), "cut at {at}");
     }
 }
+
+#[test]
+fn alias_is_malformed_below_its_feature_level_and_if_it_is_the_name() {
+    let began = submission::began_of_key(IdempotencyKey::new(1, 0));
+    let level = Feature::KeyAliases.level();
+    for (level, names) in [(level - 1, [1, 2]), (level, [1, 1])] {
+        let mut world = World::of_level(level);
+        let submission = submission::encode_aliased(names.map(submission::named_id), began, &[5]);
+        assert_eq!(world.apply(&submission), Outcome::Refused(SessionError::Malformed));
+        assert_eq!(world.sessions, World::of_level(level).sessions);
+    }
+}

@@ -67,6 +67,15 @@ impl Replicated {
         self.apply(&numbered(session, serial, submission::began_of_key(key), &[kib]))
     }
 
+    fn aliased(&mut self, name: u128, alias: u128, kib: u8) -> Outcome {
+        let began = submission::began_of_key(IdempotencyKey::new(name, 0));
+        self.apply(&submission::encode_aliased(
+            [name, alias].map(submission::named_id),
+            began,
+            &[kib],
+        ))
+    }
+
     /// Applies what a leader with little memory would propose.
     fn expire(&mut self, expired: u64, is_memory_short: bool) {
         let mut horizon = Horizon::default();
@@ -184,4 +193,27 @@ fn earlier_levels_refuse_the_decision_like_earlier_releases() {
     world.level = Feature::RetryRetention.level() - 1;
     let refusal = world.apply(&Retain { bytes: 1, settled: 0, expired: 0 }.encode());
     assert_eq!(refusal, Outcome::Refused(SessionError::Malformed));
+}
+
+/// The name is that of a token, which is all that a released gateway sends. The alias is the identity's.
+#[test]
+fn key_with_an_alias_repeats_a_command_that_had_either_name() {
+    for is_retained_first in [true, false] {
+        let mut replica = Replicated::new();
+        if is_retained_first {
+            replica.expire(0, false);
+        }
+        let (released, current) = (replica.keyed(1, 1), replica.aliased(2, 20, 1));
+        replica.expire(0, false);
+        let (image, mut restored) = (image_bytes(replica.sessions.snapshot()), Replicated::new());
+        restored.sessions.restore(&mut &image[..]).unwrap();
+        assert_eq!(restored.sessions, replica.sessions);
+        assert_eq!(restored.sessions.responses.bytes(), replica.sessions.responses.bytes());
+
+        assert_eq!(replica.aliased(1, 10, 1), released);
+        assert_eq!([replica.keyed(2, 1), replica.aliased(3, 20, 1)], [current.clone(), current]);
+        assert_eq!(replica.sessions.inner().0, 2);
+        replica.expire(replica.index, true);
+        assert_eq!((replica.sessions.keys.len(), replica.sessions.responses.bytes()), (0, 0));
+    }
 }
