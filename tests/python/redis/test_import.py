@@ -7,7 +7,7 @@ import random
 import socket
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
@@ -162,6 +162,40 @@ def test_import_copies_every_type_and_large_collections(
     source.mset({f"page:{at}": at for at in range(600)})
     assert imported(*urls) == {"copied": source.dbsize(), "equal": source.dbsize()}
     assert_same(source, one)
+
+
+@pytest.mark.parametrize("job", [lambda at: b"%0400d" % at, lambda at: random.Random(at).randbytes(400)])
+def test_import_copies_any_key_that_fits_a_small_store(
+    source: Redis, urls: tuple[str, str], tmp_path: Path, job: Callable[[int], bytes]
+) -> None:
+    for start in range(0, 100_000, 1_000):
+        source.rpush("jobs", *map(job, range(start, start + 1_000)))
+    with Cluster(tmp_path, ["n1"], "--memory-max=512MiB") as cluster:
+        small = urls[0], f"redis://127.0.0.1:{cluster.ports['n1']}"
+        assert imported(*small) == {"copied": 1, "equal": 1}
+        assert imported(*small) == {"existing": 1, "equal": 1}
+        source.lset("jobs", 77_777, "changed")
+        source.set("refused", random.Random(0).randbytes(40 << 20))
+        assert imported(*small, code=1) == {"existing": 1, "failed": 1, "different": 1}
+
+
+def test_large_stream_keeps_the_pending_entries_that_were_deleted(
+    source: Redis, one: Redis, urls: tuple[str, str]
+) -> None:
+    fill_stream(source, "stream", [random.Random(seed).randbytes(5_000).hex() for seed in range(1_800)])
+    source.xdel("stream", "1-1")
+    assert imported(*urls) == {"copied": 1, "equal": 1}
+    assert pending(one, b"stream", b"group") == pending(source, b"stream", b"group")
+
+
+def test_import_names_the_settings_that_it_does_not_copy(source: Redis, urls: tuple[str, str]) -> None:
+    source.function_load("#!lua name=mine\nredis.register_function('f', function() return 1 end)")
+    source.config_set("notify-keyspace-events", "Ex")
+    try:
+        assert imported(*urls) == {"omitted_settings": ["functions", "notify-keyspace-events"]}
+    finally:
+        source.function_flush()
+        source.config_set("notify-keyspace-events", "")
 
 
 def test_import_follows_the_databases_of_the_urls(urls: tuple[str, str]) -> None:

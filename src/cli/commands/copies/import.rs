@@ -1,19 +1,22 @@
 //! `zmesh import`: copies the keys of a running Redis to a Redis port, and compares the result.
 //!
-//! Each key is one `DUMP` and one `RESTORE`, so it arrives whole or not at all. The source is only
-//! read. The comparison uses ordinary commands, so that it shows what an application will see.
+//! Each key is one `DUMP` and one `RESTORE`, or is copied in [`parts`] if it is too large for that. So
+//! it arrives whole or not at all. The source is only read. The comparison uses ordinary commands, so
+//! that it shows what an application will see.
 
 mod contents;
+mod pages;
+mod parts;
 mod server;
 
 use std::collections::BTreeSet;
 use std::io::Write;
 
-use redis::{Value, cmd};
+use redis::{Cmd, Value, cmd};
 use serde::Serialize;
 use zmesh::config::Period;
 
-use self::server::{RedisServer, SourceKey};
+use self::server::{KeyError, RedisServer, SourceKey};
 use crate::cli::Context;
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::output::progress::ProgressMeter;
@@ -22,6 +25,11 @@ use crate::cli::output::terminal;
 /// How many keys are read at a time, and their size unless there is only one.
 const PAGE_KEYS: usize = 500;
 const PAGE_BYTES: u64 = 8 << 20;
+/// The largest payload that is restored among others, and the largest that is restored at all.
+const PIPELINED_BYTES_MAX: usize = 512 << 10;
+const RESTORED_BYTES_MAX: usize = 8 << 20;
+/// The first bytes of the payloads of hashes whose fields have no TTL.
+const PLAIN_HASHES: [u8; 4] = [4, 9, 13, 16];
 /// The databases of the target.
 const DATABASES: i64 = 16;
 
@@ -59,6 +67,16 @@ struct ImportCounts {
     only_in_target: u64,
     /// The databases with keys that the source's URL leaves out.
     omitted_databases: Vec<i64>,
+    /// What else the source has, and the target lacks: `functions` or `notify-keyspace-events`.
+    omitted_settings: Vec<&'static str>,
+}
+
+/// A key with its `DUMP` and its `PTTL`.
+struct DumpedKey<'a> {
+    key: &'a SourceKey,
+    payload: &'a [u8],
+    ttl: i64,
+    replaces: bool,
 }
 
 struct RedisImport {
@@ -83,7 +101,8 @@ pub(crate) fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let pairs = pairs(&filled, source.database, target.database)?;
     let omitted_databases =
         filled.into_iter().filter(|it| pairs.iter().all(|p| p.0 != *it)).collect();
-    let counts = ImportCounts { omitted_databases, ..ImportCounts::default() };
+    let omitted_settings = omitted_settings(&mut source, &mut target)?;
+    let counts = ImportCounts { omitted_databases, omitted_settings, ..ImportCounts::default() };
     let mut import =
         RedisImport { source, target, counts, progress: ProgressMeter::new(context.out) };
     for (from, to) in pairs {
@@ -175,40 +194,120 @@ impl RedisImport {
         failed: &mut BTreeSet<Vec<u8>>,
     ) -> Result<(), Failure> {
         let reads = keys.iter().flat_map(|key| ["DUMP", "PTTL"].map(|it| key.command(it, &[])));
-        let (dumps, mut writes, mut sent) = (self.source.pipeline(reads)?, Vec::new(), Vec::new());
-        let mut errors = Vec::new();
+        let (dumps, mut all) = (self.source.pipeline(reads)?, Vec::new());
+        let mut results = Vec::new();
         for (key, replies) in keys.iter().zip(dumps.as_chunks().0) {
             match replies {
                 // It has expired, or was deleted.
                 [Value::Nil, _] | [_, Value::Int(-2)] => {}
                 [Value::BulkString(payload), Value::Int(ttl)] => {
-                    let mut restore = key.command("RESTORE", &[]);
-                    restore.arg(if *ttl < 0 { 0 } else { *ttl.max(&1) }).arg(payload);
-                    restore.arg(replaces.then_some("REPLACE"));
-                    writes.push(restore);
-                    sent.push(key);
+                    all.push(DumpedKey { key, payload, ttl: *ttl, replaces });
                 }
                 other => {
-                    errors.push((key, other.iter().find_map(server::error).unwrap_or_default()))
+                    let error = other.iter().find_map(server::error).unwrap_or_default();
+                    results.push((key, Err(KeyError::Refused(error))));
                 }
             }
         }
-        drop(dumps);
-        for (key, reply) in sent.into_iter().zip(self.target.pipeline(writes)?) {
-            match server::error(&reply) {
-                None => self.counts.copied += 1,
-                Some(error) if error.starts_with("BUSYKEY") => self.counts.existing += 1,
-                Some(error) => errors.push((key, error)),
-            }
+        let (small, large): (Vec<_>, Vec<_>) =
+            all.into_iter().partition(|it| it.payload.len() <= PIPELINED_BYTES_MAX);
+        let replies = self.target.pipeline(small.iter().map(DumpedKey::restore))?;
+        for (dumped, reply) in small.iter().zip(replies) {
+            results.push((dumped.key, self.conclude(dumped, server::error(&reply))));
         }
-        for (key, error) in errors {
-            self.counts.failed += 1;
-            let is = if error.starts_with("UNCERTAIN") { "may not be" } else { "not" };
-            warn_about(database, key, &format!("{is} copied: {error}"));
-            failed.insert(key.name.clone());
+        results.extend(large.iter().map(|dumped| (dumped.key, self.copy_large(dumped))));
+        for (key, result) in results {
+            match result {
+                Ok(true) => self.counts.copied += 1,
+                Ok(false) => self.counts.existing += 1,
+                Err(KeyError::Failed(failure)) => return Err(failure),
+                Err(KeyError::Refused(error)) => {
+                    self.counts.failed += 1;
+                    let is = if error.starts_with("UNCERTAIN") { "may not be" } else { "not" };
+                    warn_about(database, key, &format!("{is} copied: {error}"));
+                    failed.insert(key.name.clone());
+                }
+            }
         }
         Ok(())
     }
+
+    /// Sends a key alone, because the port closes the connection if it is too large.
+    fn copy_large(&mut self, dumped: &DumpedKey<'_>) -> Result<bool, KeyError> {
+        if dumped.payload.len() > RESTORED_BYTES_MAX {
+            return self.copy_in_parts(dumped);
+        }
+        let error = match self.target.ask(dumped.restore()) {
+            Err(KeyError::Refused(error)) => error,
+            other => return other.map(|_| true),
+        };
+        self.target.reconnect()?;
+        self.conclude(dumped, Some(error))
+    }
+
+    /// Continues after the reply to `RESTORE`. Returns false if the target had the key.
+    fn conclude(
+        &mut self,
+        dumped: &DumpedKey<'_>,
+        error: Option<String>,
+    ) -> Result<bool, KeyError> {
+        match error {
+            None => Ok(true),
+            Some(error) if error.starts_with("BUSYKEY") => Ok(false),
+            // A small payload may expand beyond the limits of a command.
+            Some(error) if error.starts_with("ERR") && dumped.has_parts() => {
+                self.copy_in_parts(dumped)
+            }
+            Some(error) => Err(KeyError::Refused(error)),
+        }
+    }
+
+    fn copy_in_parts(&mut self, dumped: &DumpedKey<'_>) -> Result<bool, KeyError> {
+        if !dumped.has_parts() {
+            let reason = "the target has no module types, and no hash fields that expire";
+            return Err(KeyError::Refused(reason.to_owned()));
+        }
+        parts::copy(&mut self.source, &mut self.target, dumped.key, dumped.replaces)
+    }
+}
+
+impl DumpedKey<'_> {
+    fn restore(&self) -> Cmd {
+        let mut restore = self.key.command("RESTORE", &[]);
+        restore.arg(if self.ttl < 0 { 0 } else { self.ttl.max(1) }).arg(self.payload);
+        restore.arg(self.replaces.then_some("REPLACE"));
+        restore
+    }
+
+    /// Whether ordinary commands can rebuild it without a loss.
+    fn has_parts(&self) -> bool {
+        match self.key.kind.as_str() {
+            "hash" => self.payload.first().is_some_and(|kind| PLAIN_HASHES.contains(kind)),
+            "list" | "set" | "stream" | "string" | "zset" => true,
+            _ => false,
+        }
+    }
+}
+
+/// Warns of what the source has apart from its keys, and returns the names of that.
+fn omitted_settings(
+    source: &mut RedisServer,
+    target: &mut RedisServer,
+) -> Result<Vec<&'static str>, Failure> {
+    const EVENTS: &str = "notify-keyspace-events";
+    let mut omitted = Vec::new();
+    if !source.words(&["FUNCTION", "LIST"])?.is_empty() {
+        warn("the source has functions, which zmesh does not support: they are not copied");
+        omitted.push("functions");
+    }
+    let [wanted, present] = [source, target].map(|it| it.words(&["CONFIG", "GET", EVENTS]));
+    let (wanted, present) = (wanted?.pop().unwrap_or_default(), present?.pop().unwrap_or_default());
+    if !wanted.iter().all(|flag| present.contains(flag)) {
+        let flags = String::from_utf8_lossy(&wanted);
+        warn(&format!("{EVENTS} is not copied: run CONFIG SET {EVENTS} {flags} in the target"));
+        omitted.push(EVENTS);
+    }
+    Ok(omitted)
 }
 
 fn report(counts: &ImportCounts, args: &Args, context: &Context) -> Result<(), Failure> {

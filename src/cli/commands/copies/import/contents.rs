@@ -2,11 +2,14 @@
 
 use redis::{Cmd, FromRedisValue, Value};
 
-use super::server::{self, RedisServer, SourceKey};
+use super::pages;
+use super::server::{self, KeyError, RedisServer, SourceKey, items, words_of};
 use crate::cli::output::failure::Failure;
 
 /// By how much two TTLs may differ, in milliseconds, since a key takes time to arrive.
 const TTL_TOLERANCE: u64 = 60_000;
+/// The size up to which a key is read in one reply.
+const WHOLE_BYTES_MAX: u64 = 1 << 20;
 /// What `PTTL` returns for a missing key.
 const MISSING: i64 = -2;
 /// The fields of a stream and of its consumer groups that depend on neither the time nor the version.
@@ -53,43 +56,63 @@ pub(super) fn compare(
 }
 
 fn read(server: &mut RedisServer, keys: &[SourceKey]) -> Result<Vec<KeyContents>, Failure> {
-    let mut replies = server.pipeline(keys.iter().flat_map(commands))?.into_iter();
-    let mut all = Vec::new();
+    let reads =
+        keys.iter().flat_map(|key| whole(key).into_iter().chain([key.command("PTTL", &[])]));
+    let (mut replies, mut all) = (server.pipeline(reads)?.into_iter(), Vec::new());
     for key in keys {
-        let mut own = Vec::from_iter(replies.by_ref().take(commands(key).len()));
-        let ttl = own.pop().and_then(|ttl| i64::from_redis_value(ttl).ok()).unwrap_or(-1);
-        if let Some(error) = own.iter().find_map(server::error) {
-            all.push((ttl, Err(error)));
-            continue;
+        // The size is only an estimate, so a reply may still be refused.
+        let reply =
+            whole(key).and_then(|_| replies.next()).filter(|it| server::error(it).is_none());
+        let mut ttl = replies.next();
+        let is_paged = reply.is_none();
+        let contents = match contents(server, key, reply) {
+            Err(KeyError::Failed(failure)) => return Err(failure),
+            Err(KeyError::Refused(error)) => Err(error),
+            Ok(contents) => Ok(contents),
+        };
+        // The TTL is read last, because it shows whether the key has expired meanwhile.
+        if is_paged {
+            ttl = server.pipeline([key.command("PTTL", &[])])?.pop();
         }
-        let descriptions = own.split_off(own.len().min(1));
-        let mut elements = canonical(&key.kind, own);
-        elements.extend(stream_state(server, key, descriptions)?);
-        all.push((ttl, Ok(elements)));
+        all.push((ttl.and_then(|ttl| i64::from_redis_value(ttl).ok()).unwrap_or(-1), contents));
     }
     Ok(all)
 }
 
-/// The commands that read a key. The last is `PTTL`, which shows whether it has expired meanwhile.
-fn commands(key: &SourceKey) -> Vec<Cmd> {
-    let reads: &[(&str, &[&str])] = match key.kind.as_str() {
-        "hash" => &[("HGETALL", &[])],
-        "list" => &[("LRANGE", &["0", "-1"])],
-        "set" => &[("SMEMBERS", &[])],
-        "stream" => &[("XRANGE", &["-", "+"]), ("XINFO STREAM", &[]), ("XINFO GROUPS", &[])],
-        "zset" => &[("ZRANGE", &["0", "-1", "WITHSCORES"])],
-        _ => &[("GET", &[])],
+/// The command that reads a key in one reply, if the key is small and no stream.
+fn whole(key: &SourceKey) -> Option<Cmd> {
+    let (name, rest): (_, &[&str]) = match key.kind.as_str() {
+        "hash" => ("HGETALL", &[]),
+        "list" => ("LRANGE", &["0", "-1"]),
+        "set" => ("SMEMBERS", &[]),
+        "stream" => return None,
+        "zset" => ("ZRANGE", &["0", "-1", "WITHSCORES"]),
+        _ => ("GET", &[]),
     };
-    let reads = reads.iter().map(|(name, rest)| key.command(name, rest));
-    reads.chain([key.command("PTTL", &[])]).collect()
+    (key.bytes <= WHOLE_BYTES_MAX).then(|| key.command(name, rest))
+}
+
+/// The canonical form of a key, which is read in pages unless there is a `reply` with all of it.
+fn contents(
+    server: &mut RedisServer,
+    key: &SourceKey,
+    reply: Option<Value>,
+) -> Result<Vec<Vec<Vec<u8>>>, KeyError> {
+    let replies = reply.map_or_else(|| pages::elements(server, key), |reply| Ok(vec![reply]))?;
+    let mut elements = canonical(&key.kind, replies);
+    if key.kind == "stream" {
+        elements.extend(stream_state(server, key)?);
+    }
+    Ok(elements)
 }
 
 fn canonical(kind: &str, replies: Vec<Value>) -> Vec<Vec<Vec<u8>>> {
     let words = words_of(Value::Array(replies));
     let width = if matches!(kind, "hash" | "zset") { 2 } else { 1 };
     let mut elements = Vec::from_iter(words.chunks(width).map(<[_]>::to_vec));
-    if matches!(kind, "hash" | "set") {
+    if matches!(kind, "hash" | "set" | "zset") {
         elements.sort_unstable();
+        elements.dedup();
     }
     for score in elements.iter_mut().filter(|_| kind == "zset").filter_map(|it| it.get_mut(1)) {
         // Servers print a number with different digits, and the addition turns -0 into 0.
@@ -100,36 +123,21 @@ fn canonical(kind: &str, replies: Vec<Value>) -> Vec<Vec<Vec<u8>>> {
     elements
 }
 
-/// The last id of a stream, its consumer groups and their pending entries, given its `XINFO`.
-fn stream_state(
-    server: &mut RedisServer,
-    key: &SourceKey,
-    mut descriptions: Vec<Value>,
-) -> Result<Vec<Vec<Vec<u8>>>, Failure> {
-    let items = |reply: Value| reply.into_sequence().unwrap_or_default();
+/// The last id of a stream, its consumer groups and their pending entries.
+fn stream_state(server: &mut RedisServer, key: &SourceKey) -> Result<Vec<Vec<Vec<u8>>>, KeyError> {
+    let mut descriptions =
+        server.ask_all(["XINFO STREAM", "XINFO GROUPS"].map(|it| key.command(it, &[])))?;
     let groups = descriptions.pop().map(items).unwrap_or_default();
     let fields = Vec::from_iter(descriptions.into_iter().chain(groups).flat_map(items));
     let mut state = Vec::from_iter(fields.chunks(2).map(|it| words_of(Value::Array(it.to_vec()))));
     state.retain(|it| it.len() == 2 && STREAM_FIELDS.iter().any(|name| name.as_bytes() == it[0]));
-    let reads = state.iter().filter(|field| field[0] == b"name").map(|group| {
-        let mut command = key.command("XPENDING", &[]);
-        command.arg(&group[1]).arg("-").arg("+").arg(i32::MAX);
-        command
-    });
-    for entry in server.pipeline(reads)?.into_iter().flat_map(items) {
-        // Its third field is the time since its delivery.
-        let fields = words_of(entry).into_iter().enumerate().filter(|(at, _)| *at != 2);
-        state.push(fields.map(|(_, field)| field).collect());
+    let names = Vec::from_iter(state.iter().filter(|it| it[0] == b"name").map(|it| it[1].clone()));
+    for group in names {
+        for entry in pages::pending(server, key, &group)? {
+            // Its third field is the time since its delivery.
+            let fields = words_of(entry).into_iter().enumerate().filter(|(at, _)| *at != 2);
+            state.push(fields.map(|(_, field)| field).collect());
+        }
     }
     Ok(state)
-}
-
-fn words_of(reply: Value) -> Vec<Vec<u8>> {
-    if let Value::Array(all) = reply {
-        all.into_iter().flat_map(words_of).collect()
-    } else if let Value::BulkString(bytes) = reply {
-        vec![bytes]
-    } else {
-        vec![format!("{reply:?}").into_bytes()]
-    }
 }
