@@ -261,6 +261,28 @@ tests:
               next: "Replace it with zmesh access rotate --overlap, or revoke it if it is no longer used."
   - interval: 1m
     input_series:
+      - {series: 'zmesh_token_addresses{job="zmesh", instance="a", identity="orders"}', values: '1x3 0x6'}
+      - {series: 'zmesh_certificate_expiry_seconds{job="zmesh", instance="a", port="redis"}', values: '604800x3 90x3 7776000x3'}
+    alert_rule_test:
+      - {eval_time: 3m, alertname: ZmeshTokenWithoutAddress, exp_alerts: []}
+      - eval_time: 6m
+        alertname: ZmeshTokenWithoutAddress
+        exp_alerts:
+          - exp_labels: {severity: warning, job: zmesh, identity: orders}
+            exp_annotations:
+              summary: "A join token of orders has the address of no member"
+              next: "Its programs cannot start. Replace it with zmesh access rotate --overlap, or set ZMESH_CONNECT."
+      - {eval_time: 3m, alertname: ZmeshCertificateExpires, exp_alerts: []}
+      - eval_time: 6m
+        alertname: ZmeshCertificateExpires
+        exp_alerts:
+          - exp_labels: {severity: warning, job: zmesh, instance: a, port: redis}
+            exp_annotations:
+              summary: "The certificate of the redis port of a expires in 1m 30s"
+              next: "Replace its files. The port loads them without a restart."
+      - {eval_time: 10m, alertname: ZmeshCertificateExpires, exp_alerts: []}
+  - interval: 1m
+    input_series:
       - {series: 'zmesh_redis_limited_total{job="zmesh", instance="a"}', values: '0x20 1x20 1+1x5'}
     alert_rule_test:
       - {eval_time: 30m, alertname: ZmeshRedisLimit, exp_alerts: []}

@@ -189,3 +189,15 @@ groups:
         annotations:
           summary: "The {{ $labels.kind }} of {{ $labels.identity }} expires in {{ $value | humanizeDuration }}"
           next: "Replace it with zmesh access rotate --overlap, or revoke it if it is no longer used."
+      - alert: ZmeshTokenWithoutAddress
+        expr: min by (job, identity) (zmesh_token_addresses) == 0
+        labels: {severity: warning}
+        annotations:
+          summary: "A join token of {{ $labels.identity }} has the address of no member"
+          next: "Its programs cannot start. Replace it with zmesh access rotate --overlap, or set ZMESH_CONNECT."
+      - alert: ZmeshCertificateExpires
+        expr: zmesh_certificate_expiry_seconds < 7 * 24 * 3600
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate of the {{ $labels.port }} port of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          next: "Replace its files. The port loads them without a restart."

@@ -93,6 +93,8 @@ pub fn read_join_token(file: &Path) -> Result<Token, String> {
         return Err("expected the name of a file, but found a join token".to_owned());
     }
     let text = keys::read_secret_text(file).map_err(|error| error.to_string())?;
+    // `zmesh access rotate` prints the identity's bearer token on the next line.
+    let text = text.split_once("\nzmt_").map_or(&text[..], |(join_token, _)| join_token);
     text.parse::<Token>().map_err(|error| format!("{}: {error}", file.display()))
 }
 

@@ -176,19 +176,32 @@ async fn a_site_behind_a_hub_follows_it_but_a_client_hub_admits_nobody() {
 }
 
 #[tokio::test]
-async fn a_token_expires_on_every_node_without_a_change() {
-    let cluster = TestCluster::start(1).await.unwrap();
-    let wall = zmesh::Wall::set_by_hand(Duration::from_secs(1_000));
-    let node = Node::builder("port").wall(wall.clone()).connect(cluster.node(0).address().unwrap());
-    let (node, access) = (node.start().unwrap(), cluster.client().access().with_timeout(DEADLINE));
-    let until_later: SystemTime = UNIX_EPOCH + Duration::from_secs(1 << 33);
-    change(cluster.client(), [add("app", Role::Client, 2)]).await;
-    let token = access.issue_token("app".parse().unwrap(), Some(until_later)).await.unwrap();
-    applies(&node, 2).await;
-    let owner = || node.access().policy().identify_token(token.as_bytes());
-    assert_eq!(owner(), "app:client".parse().ok());
-    wall.jump(1_000 << 33);
-    until("the expiry", async || owner().is_none().then_some(())).await;
+async fn a_token_follows_the_clock_of_the_cluster_on_every_node_and_in_both_directions() {
+    const DAY_MS: i64 = 86_400_000;
+    let (dir, start) = (tempfile::tempdir().unwrap(), Duration::from_secs(1 << 31));
+    let [wall, wrong] = [start, 2 * start].map(zmesh::Wall::set_by_hand);
+    let member = listening("n1").wall(wall.clone()).start().unwrap();
+    let settings = ReplicaSettings::new(dir.path(), vec![member.id().clone()]);
+    let host = Host::start(&member, &settings, 1).unwrap();
+    host.store().ready(DEADLINE).await.unwrap();
+    let port = Node::builder("port").wall(wrong).connect(member.address().unwrap());
+    let (port, access) = (port.start().unwrap(), member.access().with_timeout(DEADLINE));
+    change(&member, [add("app", Role::Client, 2)]).await;
+    let tomorrow: SystemTime = UNIX_EPOCH + start + Duration::from_secs(86_400);
+    let token = access.issue_token("app".parse().unwrap(), Some(tomorrow)).await.unwrap();
+    let becomes = async |is_valid: bool| {
+        let agrees = |node: &Node| {
+            node.access().policy().identify_token(token.as_bytes()).is_some() == is_valid
+        };
+        until("both nodes agree", async || (agrees(&member) && agrees(&port)).then_some(())).await;
+    };
+    becomes(true).await;
+
+    wall.jump(2 * DAY_MS);
+    becomes(false).await;
+    applies(&port, change(&member, [grant("app read k")]).await).await;
+    wall.jump(-2 * DAY_MS);
+    becomes(true).await;
 }
 
 #[tokio::test]

@@ -19,6 +19,7 @@ pub use crate::redis_clients::RedisClientsRequest;
 pub use crate::replica::caller::{has_caller_left, until_caller_gives_up};
 #[cfg(feature = "replica")]
 pub use crate::replica::leader_task::{Leader, LeaderTask, TaskError, spawn_leader_task};
+pub use crate::status::certificates::report_certificate;
 #[cfg(feature = "replica")]
 pub use crate::status::replicas::redis_limited;
 
@@ -88,6 +89,11 @@ pub async fn require(
 /// As [`Access::read`].
 pub async fn stored_policy(access: &Access) -> Result<StoredPolicy, crate::kv::Error> {
     access.read_stored().await
+}
+
+/// The cluster's time, or the node's if no member reports it.
+pub async fn cluster_time(access: &Access) -> std::time::SystemTime {
+    access.read_clock().await
 }
 
 /// Whether the store keeps a ledger of credentials.

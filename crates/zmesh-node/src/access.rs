@@ -10,7 +10,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use zmesh_protocol::access::addresses::MemberAddress;
+pub use zmesh_protocol::access::addresses::StaleToken;
 use zmesh_protocol::access::amendment::{Amendment, LedgerStep};
+use zmesh_protocol::access::expiry::is_replaced;
 use zmesh_protocol::access::ledger::StoredPolicy;
 pub use zmesh_protocol::access::{
     AUDIT_TOPIC, Account, ByteQuota, Cause, Change, Decision, Definition, Denied,
@@ -21,11 +24,13 @@ pub use zmesh_protocol::access::{
 use crate::codec::Feature;
 use crate::id::NodeId;
 use crate::keys::PublicKey;
-use crate::kv::command::policy::PolicyCommand;
+use crate::kv::command::policy::{PolicyCommand, PolicyTable};
 use crate::kv::{self, Kv};
 use crate::node::{Builder, Node, RegisterError};
 
 mod audit;
+mod clock;
+pub(crate) mod contacts;
 mod copy;
 mod error;
 mod follower;
@@ -128,9 +133,22 @@ impl Access {
         self.node.guard().policy()
     }
 
-    /// Up to 100 credentials in that policy that expire within a week, soonest first.
+    /// Up to 100 credentials in that policy that expire within a week, soonest first. Tokens that a
+    /// rotation has replaced are left out.
     pub fn expiring(&self) -> Vec<ExpiringCredential> {
-        self.policy().expiring(self.now()).into_iter().take(EXPIRING_MAX).collect()
+        let (policy, member) = (self.policy(), PolicyFollower::of(&self.node).member());
+        let ledger = member.as_ref().map(|member| &member.table.ledger);
+        let all = policy.expiring(self.now()).into_iter();
+        all.filter(|it| !is_replaced(it, policy.definition(), ledger)).take(EXPIRING_MAX).collect()
+    }
+
+    /// On a member: up to 100 join tokens that have the addresses of too few of these members.
+    #[cfg_attr(not(feature = "replica"), allow(dead_code, reason = "only replicas use it"))]
+    pub(crate) fn stale_tokens(&self, members: &[MemberAddress]) -> Vec<StaleToken> {
+        let Some(member) = PolicyFollower::of(&self.node).member() else { return Vec::new() };
+        let PolicyTable { definition, ledger, addresses, .. } = &*member.table;
+        let stale = addresses.stale((definition, ledger), members, self.now());
+        stale.into_iter().take(EXPIRING_MAX).collect()
     }
 
     /// Follows the policy. It also changes, with the same revision, when a credential expires.
@@ -224,7 +242,7 @@ impl Access {
 
     /// The oldest key of the cluster, if this node is a member.
     pub(crate) fn cluster_key(&self) -> Option<PublicKey> {
-        PolicyFollower::of(&self.node).member()?.cluster_key
+        Some(PolicyFollower::of(&self.node).member()?.table.ledger.cluster_keys.first()?.public)
     }
 
     pub(crate) const fn node(&self) -> &Node {
@@ -237,6 +255,12 @@ impl Access {
 
     pub(crate) fn now(&self) -> SystemTime {
         follower::now(&self.node)
+    }
+
+    /// Like [`now`](Self::now), after asking a member if this node has not done so lately.
+    pub(crate) async fn read_clock(&self) -> SystemTime {
+        PolicyFollower::of(&self.node).read_clock(&self.node, self.timeout / 4).await;
+        self.now()
     }
 
     /// Generates a bearer token for an identity. The store keeps only its hash, so it cannot be

@@ -7,7 +7,7 @@
 
 // Shell: talks to the store.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use zmesh_protocol::access::amendment::LedgerStep;
 use zmesh_protocol::access::ledger::{ClusterKey, StoredPolicy, key_holders};
@@ -16,11 +16,11 @@ use zmesh_protocol::access::{Change, JoinToken};
 pub use zmesh_protocol::join::{Admission, Contact};
 pub use zmesh_protocol::join::{InvalidToken, Token};
 
+use crate::access::contacts::linked_members;
 use crate::access::{self, Access};
 use crate::codec::Feature;
 use crate::id::NodeId;
 use crate::keys::{InvalidKey, KeyPair, Role, Secret};
-use crate::log::GROUPS_LABEL;
 use crate::node::Node;
 
 mod applicant;
@@ -83,7 +83,9 @@ pub async fn issue(
     // Without keys, the draft fails with the better reason.
     let has_ledger = node.keys().is_some() && access.has(Feature::FinalRevocations).await?;
     let stored = if has_ledger { Some(access.read_stored().await?) } else { None };
-    let TokenDraft { issued, steps, changes } = TokenDraft::new(&access, terms, stored.as_ref())?;
+    let now = access.read_clock().await;
+    let TokenDraft { issued, steps, changes } =
+        TokenDraft::new(&access, terms, stored.as_ref(), now)?;
     access.amend(steps, changes).await?;
     Ok(issued)
 }
@@ -101,6 +103,7 @@ impl TokenDraft {
         access: &Access,
         terms: &Terms,
         stored: Option<&StoredPolicy>,
+        now: SystemTime,
     ) -> Result<Self, access::Error> {
         let (node, members) = (access.node(), members(access.node()));
         let Some(key) = node.keys().map(KeyPair::public).filter(|_| !members.is_empty()) else {
@@ -110,7 +113,7 @@ impl TokenDraft {
         let no_randomness = |error: InvalidKey| access::Error::NoRandomness(error.to_string());
         let mut record = JoinToken::new(key, terms.role);
         record.name.clone_from(&terms.name);
-        record.until = terms.ttl.and_then(|ttl| access.now().checked_add(ttl));
+        record.until = terms.ttl.and_then(|ttl| now.checked_add(ttl));
         (record.single_use, record.discoverable) = (terms.single_use, terms.discoverable);
         let secret = Secret::generate().map_err(no_randomness)?;
         let (mut token, record) = Token::issue(secret, &node.status().cluster, record);
@@ -142,22 +145,5 @@ impl TokenDraft {
 /// The members with keys among `node` and the nodes that it is linked to, sorted by name.
 #[doc(hidden)]
 pub fn members(node: &Node) -> Vec<Contact> {
-    let linked = linked_members(node).into_iter().filter_map(|name| node.peer(name.as_str()));
-    let is_member = node.labels().contains_key(GROUPS_LABEL);
-    let own = is_member.then(|| (node.id().clone(), node.address().cloned()));
-    let all = linked.map(|peer| (peer.node, peer.address)).chain(own);
-    let members = all.filter_map(|(node, address)| {
-        Some(Contact { node, address: address.filter(|it| it.key().is_some())? })
-    });
-    let mut members: Vec<_> = members.collect();
-    members.sort();
-    members
-}
-
-fn linked_members(node: &Node) -> Vec<NodeId> {
-    let mut names = Vec::new();
-    node.for_each_peer(|name, labels| {
-        names.extend(labels.contains_key(GROUPS_LABEL).then(|| name.clone()));
-    });
-    names
+    access::contacts::members(node)
 }

@@ -137,7 +137,7 @@ struct Handle {
     keys: Option<KeyPair>,
     finished: watch::Receiver<bool>,
     /// The per-node state of the `access`, `site`, `publish`, `call` and `replica` modules.
-    attached: Arc<[OnceLock<Arc<dyn AnyType + Send + Sync>>; 6]>,
+    attached: Arc<[OnceLock<Arc<dyn AnyType + Send + Sync>>; 7]>,
     /// The twin of this handle that does not keep the node running; `None` in that twin.
     weak: Option<Arc<Self>>,
 }

@@ -23,12 +23,14 @@ use crate::site::Sites;
 use crate::transport::{Address, Kind};
 
 mod answer;
+pub(crate) mod certificates;
 mod policy;
 #[cfg(feature = "replica")]
 pub(crate) mod replicas;
 mod resources;
 
 pub(crate) use answer::serve_default;
+pub use certificates::CertificateStatus;
 pub use policy::PolicyStatus;
 #[cfg(feature = "replica")]
 pub use replicas::serve;
@@ -151,6 +153,12 @@ pub struct Overview {
     /// On a member: up to 100 credentials that expire within a week, soonest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub expiring_credentials: Vec<crate::access::ExpiringCredential>,
+    /// On a member: up to 100 join tokens that have the address of no member, or of only one of several.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stale_tokens: Vec<crate::access::StaleToken>,
+    /// The TLS certificates of the node's ports.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub certificates: Vec<CertificateStatus>,
     /// On a member: the other members to which it has no link.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unlinked_members: Vec<NodeId>,

@@ -6,12 +6,13 @@
 //! Pure: time and randomness are passed in. Invariant: rules only allow, so adding a rule never
 //! takes a right away.
 
+pub mod addresses;
 pub mod amendment;
 mod change;
 mod compare;
 mod definition;
 mod denied;
-mod expiry;
+pub mod expiry;
 mod identity;
 pub mod ledger;
 pub mod lockout;

@@ -335,6 +335,7 @@ impl<M: Machine + Send + 'static, N: NodeAccess> ReplicaDriver<'_, M, N> {
         if self.cached_status.1 <= now {
             self.cached_status = (self.status(), now + STATUS_INTERVAL);
             *self.shared.clock_skew.lock() = self.core.clock_skew();
+            *self.shared.cluster_time.lock() = self.core.cluster_time(now).map(|it| (now, it));
             self.core.observe_plans(|member| self.mesh.plan_of(member));
             self.core.prefer_as_leader(&self.mesh.preferred_leaders());
             self.core.spread_leaders(|voters| self.mesh.leader_candidates(voters));

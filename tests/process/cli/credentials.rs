@@ -137,10 +137,7 @@ async fn rotation_keeps_the_rules_and_ends_old_credentials_after_the_overlap() {
     let with_key_file = format!("{first} --key-file old.key");
     assert!(machines.works(&first) && machines.works(&second) && machines.works(&with_key_file));
     let status = machines.ok("status");
-    assert!(
-        status.contains("the join token") && status.contains("of orders expires in 59m"),
-        "{status}"
-    );
+    assert!(!status.contains("expires"), "a replaced token needs no rotation: {status}");
 
     let third = rotate("--overlap 1s");
     for old in [first, second, with_key_file] {
@@ -183,12 +180,55 @@ async fn typos_and_the_last_administrator_are_refused_unless_forced() {
 async fn administrator_replaces_its_own_token() {
     let mut machines = one_member().await;
     let old = fs::read_to_string(machines.dir.path().join("a/admin.token")).unwrap();
+    // A bearer token for the console neither stands in for the key, nor limits its successor.
+    machines.ok("access token issue operator --ttl 1d");
     let new = machines.ok("access rotate operator --timeout 3s");
+    assert_eq!(Vec::from_iter(new.lines().map(|token| &token[..4])), ["zmj_", "zmt_"]);
     machines.stops_working(old.trim()).await;
     machines.write("a/admin.token", &new);
     let of_peer = machines.ok("token create --role peer");
     machines.join("b", &of_peer, "");
     machines.voters(2).await;
+}
+
+#[tokio::test]
+async fn token_is_reported_while_the_members_leave_its_addresses() {
+    let mut machines = Machines::new();
+    let of_peer = machines.init();
+    machines.ok("token create --name orders --ttl 90d");
+    machines.ok("kv set colour green");
+    let reports = async |machines: &Machines, members: &str| {
+        let remark = format!("of orders has the address of {members}");
+        until(&remark, async || machines.run("status").stdout.contains(&remark).then_some(()))
+            .await;
+    };
+    ["b", "c"].into_iter().for_each(|name| machines.join(name, &of_peer, ""));
+    machines.voters(3).await;
+    reports(&machines, "only one member").await;
+    let admin = || zmesh::env::read_join_token(&machines.dir.path().join("a/admin.token")).unwrap();
+    until("admin.token has all", async || (admin().members().len() == 3).then_some(())).await;
+    machines.ok("member remove a");
+    machines.kill("a");
+    reports(&machines, "no member").await;
+
+    assert!(machines.works(&machines.ok("access rotate orders --overlap 1h")));
+    let is_quiet = async || (!machines.ok("status").contains("of orders")).then_some(());
+    until("the end of the warning", is_quiet).await;
+}
+
+#[tokio::test]
+async fn rules_file_changes_only_what_it_mentions() {
+    let machines = one_member().await;
+    machines.ok("access add orders");
+    machines.ok("access quota --identity orders --rate 100");
+    let apply = |text: &str| {
+        machines.write("rules.json", text);
+        machines.run("access apply rules.json")
+    };
+    let granted = apply("# The shop\n{\"rules\": [\"orders read,write o/\"]}").stdout;
+    assert!(granted.starts_with("grant orders read o/*\ngrant orders write o/*\nOK"), "{granted}");
+    assert_eq!(apply("{}").exit, 2);
+    assert!(apply(r#"{"enforced": true}"#).stdout.starts_with("enforce on\nOK"));
 }
 
 #[tokio::test]

@@ -3,7 +3,7 @@
 //! Members, hubs and gateways announce the version that they apply in a label, and return their
 //! copy for the request `_access.policy`. So a change is pushed, and a mesh without a policy sends
 //! nothing. The start of a program travels as a [patch](super::patches), and only to the nodes that
-//! may meet it.
+//! may meet it. Credentials expire by the [cluster's time](super::clock).
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -15,9 +15,11 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use zmesh_base::backoff::ExponentialBackoff;
 use zmesh_base::watch;
+use zmesh_protocol::access::expiry::nearest_expiries;
 use zmesh_protocol::access::revocation::revived;
 use zmesh_protocol::access::{Definition, Policy};
 
+use super::clock::{RemoteClock, is_near};
 use super::copy::{self, PolicyCopy};
 use super::patches::RecentPatches;
 use super::selector::{PolicySelector, PolicySource, PolicyStep, PolicyVersion, SourceKind};
@@ -25,6 +27,7 @@ use crate::error::ErrorCode;
 use crate::id::NodeId;
 use crate::keys::{KeyPair, PublicKey, Role};
 use crate::kv::Kv;
+use crate::kv::command::policy::PolicyTable;
 use crate::log::Log;
 use crate::node::{
     Event, Events, HUB_POLICY_LABEL, HandlerError, Node, POLICY_LABEL as LABEL, RegisterError,
@@ -35,6 +38,8 @@ use crate::protocol::system::{LABELS_MAX, Labels};
 const SUBJECT: &str = "_access.policy";
 /// The request for the identity that the receiver takes the sender for.
 const IDENTITY_SUBJECT: &str = "_access.identity";
+/// The request for the cluster's time.
+const TIME_SUBJECT: &str = "_access.time";
 /// The label of the members of a store that has formed.
 const MEMBER_LABEL: &str = "_kv.cluster";
 
@@ -43,7 +48,7 @@ const TIMEOUT: ExponentialBackoff = ExponentialBackoff::from_millis(400, 10_000)
 /// The delays after a failed request, and after a question to the leader.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 const CONFIRM_DELAY: Duration = Duration::from_secs(1);
-/// How often the wall clock is read while a credential is going to expire. The clock may jump.
+/// How often the time is read while a credential has an expiry. The clocks may jump.
 const EXPIRY_POLL: Duration = Duration::from_secs(1);
 
 /// The state of one node.
@@ -54,6 +59,7 @@ pub(super) struct PolicyFollower {
     copy: watch::Sender<Option<PolicyCopy>>,
     patches: Mutex<RecentPatches>,
     member: Mutex<Option<LocalReplicas>>,
+    clock: Mutex<RemoteClock>,
     /// The revision at which a member was last asked for this node's identity.
     identified: AtomicU64,
     /// The credentials that an earlier copy had revoked, and a later one has. The store has then been
@@ -70,8 +76,8 @@ pub(super) struct LocalReplicas {
     pub(super) log: Option<Log>,
     /// The policy that the store's replica has applied.
     pub(super) applied: Option<PolicyCopy>,
-    /// The oldest key of the cluster in that policy.
-    pub(super) cluster_key: Option<PublicKey>,
+    /// That policy, with what only the store knows.
+    pub(super) table: Arc<PolicyTable>,
 }
 
 impl PolicyFollower {
@@ -88,6 +94,13 @@ impl PolicyFollower {
         node.on_system(IDENTITY_SUBJECT, Role::Client).ordered().request_raw(|call| {
             let identity = call.peer.identity().map(ToString::to_string);
             std::future::ready(Ok(Bytes::from(identity.unwrap_or_default())))
+        })?;
+        node.on_system(TIME_SUBJECT, Role::Client).ordered().request_raw(|call| {
+            let node = call.peer.node();
+            let time = Self::of(&node).cluster_time(&node);
+            let since = time.and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+            let none = || HandlerError::new(ErrorCode::NotFound, "the cluster's time is unknown");
+            std::future::ready(since.map(|it| it.as_millis().to_string().into()).ok_or_else(none))
         })?;
         node.spawn_task(Arc::clone(&follower).follow(node.weak(), node.events()));
         Ok(follower)
@@ -147,6 +160,44 @@ impl PolicyFollower {
         let sources = self.survey(node).sources.into_iter();
         let same = sources.filter(|it| it.version.is_some_and(|it| it.cluster == version.cluster));
         same.min_by_key(|source| source.kind == SourceKind::Gateway).map(|source| source.node)
+    }
+
+    /// Asks a source for the cluster's time, if that is due and this node has no replica that knows it.
+    pub(super) async fn read_clock(&self, node: &Node, timeout: Duration) {
+        if self.replica_time().is_some()
+            || !self.clock.lock().is_due(node.clock().now(), wall(node))
+        {
+            return;
+        }
+        let mut sources = self.survey(node).sources;
+        sources.retain(|it| it.kind != SourceKind::Own);
+        sources.sort_by_key(|it| !it.kind.is_of_store());
+        if sources.is_empty() {
+            return;
+        }
+        let turn = self.clock.lock().ask(node.clock().now()) as usize % sources.len();
+        let asked = node.system_request(&sources[turn].node, TIME_SUBJECT, Bytes::new());
+        if let Ok(answer) = asked.timeout(timeout.min(CONFIRM_DELAY)).await
+            && let Some(unix_ms) = std::str::from_utf8(&answer).ok().and_then(|it| it.parse().ok())
+            && let Some(time) = UNIX_EPOCH.checked_add(Duration::from_millis(unix_ms))
+        {
+            self.clock.lock().answered(node.clock().now(), time);
+        }
+    }
+
+    fn replica_time(&self) -> Option<SystemTime> {
+        self.member.lock().as_ref()?.store.cluster_time()
+    }
+
+    fn cluster_time(&self, node: &Node) -> Option<SystemTime> {
+        self.replica_time().or_else(|| self.clock.lock().time(node.clock().now()))
+    }
+
+    /// The cluster's time. The wall clock stands in while that is unknown, and is more precise while
+    /// they agree.
+    fn now(&self, node: &Node) -> SystemTime {
+        let wall = wall(node);
+        self.cluster_time(node).filter(|time| !is_near(*time, wall)).unwrap_or(wall)
     }
 
     async fn follow(self: Arc<Self>, node: Node, mut events: Events) {
@@ -290,15 +341,21 @@ impl PolicyFollower {
         }
     }
 
-    /// Waits until a credential expires, and withdraws it.
+    /// Waits until the time passes the expiry of a credential in either direction, and applies that.
     async fn expire(&self, node: &Node) {
-        let Some(expiry) = node.guard().policy().next_expiry() else {
+        let (last, next) = nearest_expiries(&node.guard().policy());
+        if last.or(next).is_none() {
             return std::future::pending().await;
-        };
-        while let Some(left) = expiry.duration_since(now(node)).ok().filter(|it| !it.is_zero()) {
+        }
+        loop {
+            self.read_clock(node, CONFIRM_DELAY).await;
+            let now = self.now(node);
+            let left = next.map_or(EXPIRY_POLL, |it| it.duration_since(now).unwrap_or_default());
+            if left.is_zero() || last.is_some_and(|last| now < last) {
+                return self.install(node, &self.selector.lock());
+            }
             tokio::time::sleep(left.min(EXPIRY_POLL)).await;
         }
-        self.install(node, &self.selector.lock());
     }
 
     fn hold(&self, node: &Node, selector: &mut PolicySelector, copy: PolicyCopy) {
@@ -325,7 +382,7 @@ impl PolicyFollower {
     fn install(&self, node: &Node, selector: &PolicySelector) {
         let definition = self.copy.borrow().as_ref().map(|copy| Arc::clone(&copy.definition));
         let policy = Arc::new(match definition {
-            Some(definition) => Policy::new(definition, now(node)),
+            Some(definition) => Policy::new(definition, self.now(node)),
             None if selector.is_pending() => Policy::pending(),
             None => Policy::default(),
         });
@@ -418,6 +475,11 @@ async fn news(events: &mut Events, has_copy: bool) {
     }
 }
 
+/// The time by which credentials expire.
 pub(super) fn now(node: &Node) -> SystemTime {
+    PolicyFollower::of(node).now(node)
+}
+
+fn wall(node: &Node) -> SystemTime {
     UNIX_EPOCH + Duration::from_millis(node.wall().unix_ms())
 }

@@ -1,11 +1,12 @@
 //! Shell: What a member of the store does for the policy: it offers its replica's policy to its own
 //! node, and holds the cluster's keys. While it leads, it refuses changes that would lock the cluster
-//! out, removes unused keys, and moves the journal of changes to the audit topic.
+//! out, removes unused keys and expired tokens, and moves the journal of changes to the audit topic.
 
 mod cluster_keys;
 mod gate;
 mod journal;
 pub(super) mod sessions;
+mod tokens;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,7 +51,9 @@ impl Membership {
             store.set_gate(gate::PolicyGate::new(node, store, log));
         }
         let upkeep = sessions::CredentialUpkeep::new(node, tables.clone());
+        let tokens = tokens::TokenUpkeep::new(node, kv.clone(), tables.clone());
         let mut tasks = vec![
+            spawn_leader_task(store, move || tokens.clone()),
             spawn_leader_task(store, move || upkeep.clone()),
             node.spawn_task(cluster_keys::maintain(node.weak(), tables.clone())).abort_handle(),
             node.spawn_task(repeat_revocations(node.weak())).abort_handle(),
@@ -60,7 +63,7 @@ impl Membership {
             store: store.as_local(),
             log: log.clone(),
             applied: None,
-            cluster_key: None,
+            table: Arc::default(),
         };
         follower.update_member(|own| *own = Some(member));
         let audit = log.map(|log| ChangeAudit { kv, log, tables: tables.clone() });
@@ -105,7 +108,7 @@ async fn offer(
         follower.update_member(|own| {
             if let Some(own) = own {
                 own.applied = applied;
-                own.cluster_key = table.ledger.cluster_keys.first().map(|key| key.public);
+                own.table = table;
             }
         });
     }

@@ -1,6 +1,6 @@
 //! Shell: Replaces the credentials of an identity in one step.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use zmesh_protocol::access::amendment::LedgerStep;
 use zmesh_protocol::access::{Account, Change, Definition, JoinToken, Rejected};
@@ -10,7 +10,7 @@ use crate::access::{self, Access};
 use crate::id::NodeId;
 use crate::keys::{KeyPair, PublicKey, Role};
 
-/// The lifetime of new tokens if the old ones had any.
+/// The lifetime of new tokens if the old ones had one.
 const TTL: Duration = Duration::from_secs(90 * 24 * 3_600);
 
 /// How to [`rotate`] credentials.
@@ -20,8 +20,8 @@ pub struct Rotation {
     /// How long the old credentials keep working [default: not at all]. The caller's own work at
     /// least for the timeout of the operation.
     pub overlap: Duration,
-    /// The lifetime of the new tokens; `Some(None)` for no limit [default: 90 days if an old token
-    /// had a limit, and otherwise none].
+    /// The lifetime of the new tokens; `Some(None)` for no limit [default: for each kind of token,
+    /// 90 days if all old ones had a limit, and otherwise none].
     pub ttl: Option<Option<Duration>>,
     /// New keys for the identity.
     pub keys: Vec<PublicKey>,
@@ -33,15 +33,16 @@ pub struct Rotation {
 pub struct Rotated {
     /// The revision of the policy.
     pub revision: u64,
-    /// A join token and its record, if the identity had one or would have no other credential.
+    /// A join token and its record, if the identity had one, had keys and gets no new ones, or had
+    /// no credential.
     pub join_token: Option<(Token, JoinToken)>,
     /// A bearer token, if the identity had one.
     pub bearer_token: Option<String>,
 }
 
 /// Revokes all keys and tokens of a client or an administrator after an overlap, and issues new
-/// tokens of the same kinds. Its rules and quotas remain. Keys that an old join token admits during
-/// the overlap end with it.
+/// tokens of the same kinds. A join token replaces its keys, unless it gets new ones. Its rules and
+/// quotas remain. Keys that an old join token admits during the overlap end with it.
 ///
 /// # Errors
 ///
@@ -56,7 +57,7 @@ pub async fn rotate(
     name: &NodeId,
     rotation: &Rotation,
 ) -> Result<Rotated, access::Error> {
-    let (stored, now) = (access.read_stored().await?, access.now());
+    let (stored, now) = (access.read_stored().await?, access.read_clock().await);
     let (account, old_tokens) = credentials_of(&stored.definition, name)?;
     if let Some(key) = rotation.keys.iter().find(|key| account.keys.contains(key)) {
         return Err(
@@ -65,14 +66,14 @@ pub async fn rotate(
     }
     // The end of an earlier overlap is no lifetime.
     let ledger = &stored.ledger;
-    let expires = old_tokens.iter().any(|it| it.until.is_some() && !ledger.is_retiring(&it.key))
-        || account
-            .tokens
-            .iter()
-            .any(|(hash, it)| it.until.is_some() && !ledger.is_retiring_bearer(hash));
-    let ttl = rotation.ttl.unwrap_or_else(|| expires.then_some(TTL));
-    let has_other = !account.tokens.is_empty() || !rotation.keys.is_empty();
-    let joins = !old_tokens.is_empty() || !account.temporary_keys.is_empty() || !has_other;
+    let joining = old_tokens.iter().filter(|it| !ledger.is_retiring(&it.key));
+    let bearers = account.tokens.iter().filter(|(hash, _)| !ledger.is_retiring_bearer(hash));
+    let ttl = rotation.lifetime(joining.map(|it| it.until));
+    let bearer_ttl = rotation.lifetime(bearers.map(|(_, it)| it.until));
+    let needs_key = !account.keys.is_empty() || account.tokens.is_empty();
+    let joins = !old_tokens.is_empty()
+        || !account.temporary_keys.is_empty()
+        || (needs_key && rotation.keys.is_empty());
     let is_own = access.node().keys().map(KeyPair::public).is_some_and(|key| {
         account.keys.contains(&key) || old_tokens.iter().any(|token| token.guest == Some(key))
     });
@@ -85,15 +86,15 @@ pub async fn rotate(
     if joins {
         let (name, discoverable) = (Some(name.clone()), account.discoverable);
         let terms = Terms { name, discoverable, ..Terms::new(account.role, ttl) };
-        let draft = TokenDraft::new(access, &terms, Some(&stored))?;
+        let draft = TokenDraft::new(access, &terms, Some(&stored), now)?;
         steps.extend(draft.steps);
         changes.extend(draft.changes);
         join_token = Some(draft.issued);
     }
     let mut bearer_token = None;
     if !account.tokens.is_empty() {
-        let (token, change) =
-            access::draft_bearer(name.clone(), ttl.and_then(|ttl| now.checked_add(ttl)))?;
+        let until = bearer_ttl.and_then(|ttl| now.checked_add(ttl));
+        let (token, change) = access::draft_bearer(name.clone(), until)?;
         changes.push(change);
         bearer_token = Some(token);
     }
@@ -129,6 +130,14 @@ fn credentials_of<'a>(
         Role::Revoked => "is revoked: add it again, and then create a token",
     };
     Err(Rejected::Invalid(format!("{name} {reason}")))
+}
+
+impl Rotation {
+    /// The lifetime of a token that replaces some with these expiries.
+    fn lifetime(&self, old: impl Iterator<Item = Option<SystemTime>>) -> Option<Duration> {
+        let all_expire = old.map(|until| until.is_some()).min().unwrap_or(false);
+        self.ttl.unwrap_or_else(|| all_expire.then_some(TTL))
+    }
 }
 
 impl std::fmt::Debug for Rotated {

@@ -22,6 +22,7 @@ const PATTERN: &str = "_mesh.*";
 
 /// Registers the default `_mesh.status` handler on a new node.
 pub(crate) fn serve_default(node: &Node, transport: Kind) -> Result<(), RegisterError> {
+    node.attach(std::sync::Arc::new(super::certificates::PortCertificates::default()));
     let on = node.on_system(PATTERN, keys::Role::Client).concurrent(ANSWERS_MAX);
     on.request_raw(move |call| {
         let (node, subject) = (call.peer.node(), call.peer.subject());
@@ -56,6 +57,8 @@ impl Overview {
             failing_tasks: Vec::new(),
             resources: None,
             expiring_credentials: Vec::new(),
+            stale_tokens: Vec::new(),
+            certificates: super::CertificateStatus::of(node),
             unlinked_members: Vec::new(),
         };
         overview.count("handler", &node.handled());

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use zmesh_protocol::access::addresses::MemberAddress;
+
 use super::answer::{ANSWERS_MAX, encode};
 use super::{
     Build, FailingTask, Follower, Overview, ReplicaStatus, ResourceStatus, Running, SUBJECT,
@@ -76,6 +78,7 @@ impl Overview {
         if replica.is_some() {
             overview.resources = Some(resources(node, log).await);
             overview.expiring_credentials = node.access().expiring();
+            overview.stale_tokens = node.access().stale_tokens(&addresses(node, &overview.status));
             let links = overview.status.member_links().filter(|(_, is_linked)| !is_linked);
             overview.unlinked_members = links.map(|(member, _)| member.clone()).collect();
         }
@@ -88,6 +91,14 @@ impl Overview {
         }
         overview
     }
+}
+
+/// The members of the store, with the addresses of those that are up.
+fn addresses(node: &Node, status: &Status) -> Vec<MemberAddress> {
+    let up = crate::access::contacts::members(node);
+    let address = |name: &NodeId| Some(up.iter().find(|it| it.node == *name)?.address.clone());
+    let members = status.running().into_iter().flat_map(|it| it.voters.iter().chain(&it.learners));
+    members.map(|name| (name.clone(), address(name))).collect()
 }
 
 async fn resources(node: &Node, log: &[replica::Replica]) -> ResourceStatus {

@@ -24,7 +24,7 @@ use crate::port::credentials::{is_visible, rights_of};
 use crate::port::traffic::Traffic as Connections;
 use crate::replica::Role;
 use crate::service::Service;
-use crate::status::{Running, Status};
+use crate::status::{Overview, Running, Status};
 use crate::wal::{Disk, RealDisk};
 
 use super::consumers::{Consumers, GroupSource};
@@ -44,7 +44,7 @@ struct Numbers {
 
 /// Renders the node's metrics without querying other nodes.
 pub(super) async fn metrics(mesh: &Mesh, traffic: &RouteMetrics, format: Format) -> String {
-    let status = mesh.status().await;
+    let Overview { status, stale_tokens, certificates, .. } = mesh.overview().await;
     let store = mesh.local_usage().await;
     let (mut clock_skew_ms, mut mirrors, mut log_leaders) = (None, Vec::new(), Vec::new());
     let services = mesh.host.iter().flat_map(Host::services);
@@ -74,6 +74,8 @@ pub(super) async fn metrics(mesh: &Mesh, traffic: &RouteMetrics, format: Format)
     messaging::publications(&mesh.node, &mut text);
     messaging::sites(&mesh.node, &mut text);
     access::access(&mesh.node, &mut text);
+    access::stale_tokens(&stale_tokens, &mut text);
+    access::certificates(&certificates, &mut text);
     numbers.replicas(&mut text);
     numbers.store(&mut text);
     numbers.consumers(&mut text);

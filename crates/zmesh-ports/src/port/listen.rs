@@ -14,6 +14,7 @@ use tokio::net::TcpStream;
 use tokio::sync::{oneshot, watch};
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{sleep, timeout};
+use zmesh_node::__private::report_certificate;
 
 use super::caller::{Caller, Gate};
 use super::credentials::Issuer;
@@ -81,6 +82,7 @@ impl Listening {
     ) -> Result<Self, ListenError> {
         let certificate = Certificate::open(security, P::TLS_PROTOCOLS);
         let certificate = certificate.map_err(ListenError::Certificate)?.map(Arc::new);
+        certificate.iter().for_each(|it| report_certificate(node, P::NAME, &it.expiry));
         let tokens = security.token_file.clone().map(|path| {
             Tokens::open(&path, node.clock()).map_err(|error| ListenError::Tokens(path, error))
         });

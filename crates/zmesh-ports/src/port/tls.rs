@@ -8,6 +8,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -32,6 +33,8 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct Certificate {
     files: Files,
     state: Mutex<State>,
+    /// When the current one expires, in seconds since the Unix epoch; 0 if that is unknown.
+    pub(super) expiry: Arc<AtomicU64>,
 }
 
 struct Files {
@@ -51,7 +54,7 @@ struct State {
 
 struct Loaded {
     acceptor: TlsAcceptor,
-    /// The end of the certificate's validity, until it has been reported.
+    /// The first expiry in the chain, until it has been reported.
     expiry: Option<UnixTime>,
 }
 
@@ -76,8 +79,9 @@ impl Certificate {
         let files = Files { chain, key, client_ca, protocols };
         let contents = files.read().map_err(io::Error::other)?;
         let current = files.parse(&contents).map_err(io::Error::other)?;
+        let expiry = Arc::new(AtomicU64::new(current.expiry.map_or(0, |it| it.as_secs())));
         let state = State { current, last: Ok(contents), is_handled: true };
-        Ok(Some(Self { files, state: Mutex::new(state) }))
+        Ok(Some(Self { files, state: Mutex::new(state), expiry }))
     }
 
     /// Returns an acceptor for the latest valid certificate.
@@ -121,7 +125,10 @@ impl Certificate {
             return None;
         }
         let loaded = read.and_then(|contents| self.files.parse(&contents));
-        Some(loaded.map(|loaded| state.current = loaded))
+        Some(loaded.map(|loaded| {
+            self.expiry.store(loaded.expiry.map_or(0, |it| it.as_secs()), Ordering::Relaxed);
+            state.current = loaded;
+        }))
     }
 }
 
@@ -134,7 +141,7 @@ impl Files {
 
     fn parse(&self, contents: &TlsContents) -> Result<Loaded, String> {
         let chain = certificates(&self.chain, &contents.chain)?;
-        let expiry = chain.first().and_then(expiry);
+        let expiry = chain.iter().filter_map(expiry).min();
         let key = PrivateKeyDer::from_pem_slice(&contents.key);
         let key = key.map_err(|error| file_error(&self.key, &error))?;
         #[expect(deprecated, reason = "mesh links are not post-quantum secure either")]

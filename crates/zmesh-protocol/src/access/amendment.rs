@@ -65,14 +65,31 @@ impl StoredPolicy {
     ///
     /// [`Rejected`]: a part of it is not possible.
     pub fn amended(&self, amendment: &Amendment, now: SystemTime) -> Result<Self, Rejected> {
+        self.amended_keeping(amendment, now, now)
+    }
+
+    /// Like [`amended`](Self::amended), but keeps the tokens that have expired after `horizon`, since
+    /// the clocks may be wrong. A policy that is half full keeps none.
+    ///
+    /// # Errors
+    ///
+    /// As `amended`.
+    pub fn amended_keeping(
+        &self,
+        amendment: &Amendment,
+        now: SystemTime,
+        horizon: SystemTime,
+    ) -> Result<Self, Rejected> {
         let (Amendment { steps, changes, .. }, before) = (amendment, &self.definition);
+        let keeps = horizon < now && !(self.has_expired_tokens(now) && self.is_crowded());
+        let horizon = if keeps { horizon } else { now };
         let mut next = self.clone();
-        next.withdraw(now);
+        next.withdraw(now, horizon);
         steps.iter().try_for_each(|step| next.take(step, now))?;
-        changes.iter().try_for_each(|change| next.apply(change, now))?;
+        changes.iter().try_for_each(|change| next.apply(change, now, horizon))?;
         keep_tokens_open(before, &mut next.definition, now);
-        next.withdraw(now);
-        next.record_revocations(before, now);
+        next.withdraw(now, horizon);
+        next.record_revocations(before, now, horizon);
         next.prune();
         let Self { definition, ledger } = &mut next;
         if definition != before {
@@ -112,7 +129,12 @@ impl StoredPolicy {
         Ok(())
     }
 
-    fn apply(&mut self, change: &Change, now: SystemTime) -> Result<(), Rejected> {
+    fn apply(
+        &mut self,
+        change: &Change,
+        now: SystemTime,
+        horizon: SystemTime,
+    ) -> Result<(), Rejected> {
         self.refuse_revoked(change)?;
         let Self { definition, ledger } = self;
         if let Change::Replace(other) = change {
@@ -140,7 +162,7 @@ impl StoredPolicy {
                 it.discoverable = true;
             });
         } else if let Change::RevokeIdentity(_) = change {
-            self.withdraw(now);
+            self.withdraw(now, horizon);
         }
         Ok(())
     }

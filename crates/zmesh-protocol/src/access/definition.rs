@@ -246,6 +246,11 @@ impl JoinToken {
         has_expired(self.until, now)
     }
 
+    /// Whether its holders present it at each start, unlike a peer or the holder of a single-use token.
+    pub(super) fn is_needed_again(&self) -> bool {
+        self.role != Role::Peer && !self.single_use
+    }
+
     /// Whether it gives its holder this name.
     pub(super) fn is_for(&self, name: &NodeId) -> bool {
         self.name.as_ref() == Some(name) || self.program().0 == *name

@@ -7,12 +7,13 @@ use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
 
+use super::definition::Definition;
+use super::ledger::CredentialLedger;
 use super::policy::Policy;
 use crate::id::NodeId;
-use crate::keys::Role;
 
-/// How long before its expiry a credential is reported.
-const NOTICE: Duration = Duration::from_secs(7 * 24 * 3_600);
+/// How long before its expiry a credential or a certificate is reported.
+pub const NOTICE: Duration = Duration::from_secs(7 * 24 * 3_600);
 
 /// A token or an identity that expires within a week.
 #[derive(Clone, Debug, Deserialize, Eq, Ord, PartialEq, PartialOrd, Serialize)]
@@ -40,7 +41,7 @@ impl Policy {
                 all.push(ExpiringCredential { seconds, identity, kind, id });
             }
         };
-        for token in self.join_tokens().filter(|it| it.role != Role::Peer && !it.single_use) {
+        for token in self.join_tokens().filter(|it| it.is_needed_again()) {
             add(&token.program().0, "join token", Some(token.id()), token.until);
         }
         for (name, account) in &self.definition().identities {
@@ -54,12 +55,47 @@ impl Policy {
     }
 }
 
+/// Whether a credential is a token in the overlap of a rotation. Only members have the ledger. Other
+/// nodes assume so if its identity has a token of the same kind that lasts longer.
+pub fn is_replaced(
+    credential: &ExpiringCredential,
+    definition: &Definition,
+    ledger: Option<&CredentialLedger>,
+) -> bool {
+    let ExpiringCredential { identity, id: Some(id), .. } = credential else { return false };
+    let joining = definition.join_tokens.iter().filter(|it| it.program().0 == *identity);
+    let joining = joining.map(|it| (it.id(), it.until, ledger.map(|all| all.is_retiring(&it.key))));
+    let bearers = definition.identities.get(identity).into_iter().flat_map(|it| &it.tokens);
+    let bearers = bearers
+        .map(|(hash, it)| (hash.id(), it.until, ledger.map(|all| all.is_retiring_bearer(hash))));
+    [Vec::from_iter(joining), Vec::from_iter(bearers)].iter().any(|kind| {
+        kind.iter().filter(|token| token.0 == *id).any(|(_, until, is_retiring)| {
+            is_retiring.unwrap_or_else(|| kind.iter().any(|it| it.1.is_none() || it.1 > *until))
+        })
+    })
+}
+
+/// The last expiry that a policy has applied, and the next. It is outdated at any time that is not
+/// between them.
+pub fn nearest_expiries(policy: &Policy) -> (Option<SystemTime>, Option<SystemTime>) {
+    let (definition, now) = (policy.definition(), policy.now);
+    let accounts = definition.identities.values();
+    let times = accounts.flat_map(|it| it.tokens.values().map(|it| it.until).chain([it.until]));
+    let times = times.chain(definition.join_tokens.iter().map(|token| token.until)).flatten();
+    (times.clone().filter(|until| *until <= now).max(), times.filter(|until| *until > now).min())
+}
+
 impl ExpiringCredential {
     /// The time that is left, as rounded text such as `6days 3h`.
     pub fn time_left(&self) -> String {
-        let unit = [3_600, 60].into_iter().find(|unit| self.seconds >= *unit).unwrap_or(1);
-        humantime::format_duration(Duration::from_secs(self.seconds / unit * unit)).to_string()
+        rounded(self.seconds)
     }
+}
+
+/// A number of seconds as rounded text.
+pub fn rounded(seconds: u64) -> String {
+    let unit = [3_600, 60].into_iter().find(|unit| seconds >= *unit).unwrap_or(1);
+    humantime::format_duration(Duration::from_secs(seconds / unit * unit)).to_string()
 }
 
 impl fmt::Display for ExpiringCredential {

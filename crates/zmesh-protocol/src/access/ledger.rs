@@ -79,7 +79,7 @@ impl StoredPolicy {
     /// admitted again, or if the policy is filling up.
     pub fn idle_limits(&self, now: SystemTime) -> Vec<(PublicKey, Duration)> {
         let Self { definition, ledger } = self;
-        let is_crowded = definition.encode().len() > POLICY_BYTES_MAX / 2;
+        let is_crowded = self.is_crowded();
         let valid = || definition.join_tokens.iter().filter(|it| !it.has_expired(now));
         let ids = BTreeSet::from_iter(valid().map(|it| CredentialId::from(&it.key)));
         let names = BTreeSet::from_iter(valid().map(|it| it.program().0));
@@ -96,6 +96,11 @@ impl StoredPolicy {
             }));
         }
         all
+    }
+
+    /// Whether the definition has half of its maximum size.
+    pub(super) fn is_crowded(&self) -> bool {
+        self.definition.encode().len() > POLICY_BYTES_MAX / 2
     }
 }
 

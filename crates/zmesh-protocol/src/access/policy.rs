@@ -10,6 +10,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::definition::{Definition, JoinToken, has_expired};
 use super::denied::{Cause, Denied};
+use super::expiry::nearest_expiries;
 use super::identity::{Identity, Who};
 use super::prefixes::Prefixes;
 use super::quota::{ByteQuota, Quota, Scope};
@@ -26,7 +27,7 @@ pub struct Policy {
     definition: Arc<Definition>,
     is_pending: bool,
     /// The time at which expiry was evaluated.
-    now: SystemTime,
+    pub(super) now: SystemTime,
     keys: BTreeMap<PublicKey, Identity>,
     tokens: BTreeMap<TokenHash, Identity>,
     /// The names and the prefixes that rules or quotas mention. An identity has the grants of the
@@ -108,10 +109,7 @@ impl Policy {
 
     /// When the next identity or token expires.
     pub fn next_expiry(&self) -> Option<SystemTime> {
-        let accounts = self.definition.identities.values();
-        let times = accounts.flat_map(|it| it.tokens.values().map(|it| it.until).chain([it.until]));
-        let times = times.chain(self.definition.join_tokens.iter().map(|token| token.until));
-        times.flatten().filter(|until| *until > self.now).min()
+        nearest_expiries(self).1
     }
 
     /// The identity with this name. Its role is [`Role::Revoked`] if it has expired.

@@ -23,8 +23,15 @@ const TOKEN_ANNOUNCED: Duration = Duration::from_secs(7 * 24 * 3_600);
 const SESSION_ANNOUNCED: Duration = Duration::from_secs(3_600);
 
 impl StoredPolicy {
-    /// Removes the credentials that are revoked or have expired, or whose identity is revoked.
-    pub(super) fn withdraw(&mut self, now: SystemTime) {
+    /// Whether it has a token, or the revocation of one, that has expired.
+    pub fn has_expired_tokens(&self, now: SystemTime) -> bool {
+        let tokens = tokens(&self.definition);
+        tokens.values().chain(self.ledger.revoked.values()).any(|until| *until <= millis(now))
+    }
+
+    /// Removes the credentials that are revoked, or whose identity is, and the tokens that had expired
+    /// at `horizon`.
+    pub(super) fn withdraw(&mut self, now: SystemTime, horizon: SystemTime) {
         let Self { definition, ledger } = self;
         let Definition { identities, revoked_keys, join_tokens, .. } = definition;
         let is_due =
@@ -35,8 +42,10 @@ impl StoredPolicy {
             account.keys.retain(|key| !is_revoked && !is_due(key));
             account.temporary_keys.retain(|key| account.keys.contains(key));
             account.tokens.retain(|hash, token| {
-                let is_kept =
-                    |key| !revoked_keys.contains(&key) && ledger.keeps(&key, &mut token.until, now);
+                let is_kept = |key| {
+                    !revoked_keys.contains(&key)
+                        && ledger.keeps(&key, &mut token.until, now, horizon)
+                };
                 !is_revoked && as_key(hash).is_none_or(is_kept)
             });
         }
@@ -44,16 +53,22 @@ impl StoredPolicy {
             let mut names = token.name.iter().cloned().chain([token.program().0]);
             !names.any(|name| identities.get(&name).is_some_and(|it| it.role == Role::Revoked))
                 && !token.guest.iter().chain([&token.key]).any(|key| revoked_keys.contains(key))
-                && ledger.keeps(&token.key, &mut token.until, now)
+                && ledger.keeps(&token.key, &mut token.until, now, horizon)
         });
     }
 
-    /// Records what has been revoked since `before`, and forgets what has expired.
-    pub(super) fn record_revocations(&mut self, before: &Definition, now: SystemTime) {
+    /// Records what has been revoked since `before`, and forgets the tokens that had expired at
+    /// `horizon`.
+    pub(super) fn record_revocations(
+        &mut self,
+        before: &Definition,
+        now: SystemTime,
+        horizon: SystemTime,
+    ) {
         let Self { definition, ledger } = self;
         let (present, now_ms) = (tokens(definition), millis(now));
         for (key, until) in tokens(before) {
-            if !present.contains_key(&key) && until > now_ms {
+            if !present.contains_key(&key) && until > millis(horizon) {
                 ledger.revoked.entry((&key).into()).or_insert(until);
                 ledger.announced.insert(key, until.min(millis(now + TOKEN_ANNOUNCED)));
                 definition.revoked_keys.insert(key);
@@ -73,7 +88,7 @@ impl StoredPolicy {
             .revoked_keys
             .retain(|key| ledger.announced.get(key).is_none_or(|until| *until > now_ms));
         ledger.announced.retain(|_, until| *until > now_ms);
-        ledger.revoked.retain(|_, until| *until > now_ms);
+        ledger.revoked.retain(|_, until| *until > millis(horizon));
         ledger.retiring.retain(|_, at| *at > now_ms);
     }
 
@@ -145,14 +160,21 @@ impl CredentialLedger {
         as_key(hash).is_some_and(|key| self.is_retiring(&key))
     }
 
-    /// Whether a token is still valid. One that is being replaced expires with the overlap.
-    fn keeps(&self, key: &PublicKey, until: &mut Option<SystemTime>, now: SystemTime) -> bool {
+    /// Whether a token stays in the policy. One that is being replaced expires with the overlap.
+    fn keeps(
+        &self,
+        key: &PublicKey,
+        until: &mut Option<SystemTime>,
+        now: SystemTime,
+        horizon: SystemTime,
+    ) -> bool {
         match self.retiring.get(&key.into()).map(|at| time_of(*at)) {
+            Some(at) if at <= now => return false,
             Some(at) => *until = Some(until.map_or(at, |until| until.min(at))),
             None if self.revoked.contains_key(&key.into()) => return false,
             None => {}
         }
-        !has_expired(*until, now)
+        !has_expired(*until, horizon)
     }
 
     /// Adds the revocations of `other`. Where only one of the two has an overlap left, it ends.

@@ -160,6 +160,11 @@ impl ClusterClock {
         Some(reading(now, offset))
     }
 
+    /// The cluster's time. Unlike log time, it follows the clocks when they are set back.
+    pub(super) fn median(&self, now: Time) -> Option<u64> {
+        Some(reading(now, self.estimate?.offset))
+    }
+
     /// The local wall clock.
     pub(super) fn wall(&self, now: Time) -> Option<u64> {
         Some(reading(now, self.own?))

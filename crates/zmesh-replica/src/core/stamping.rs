@@ -92,6 +92,11 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.stamping.clock.skew().filter(|_| self.has_clock())
     }
 
+    /// The cluster's time, in milliseconds since the Unix epoch.
+    pub(crate) fn cluster_time(&self, now: Time) -> Option<u64> {
+        self.stamping.clock.median(now).filter(|_| self.has_clock())
+    }
+
     pub(super) fn has_clock(&self) -> bool {
         self.stamping.clock.wall(self.now).is_some() && Feature::LogTime.is_enabled_at(self.level())
     }

@@ -116,6 +116,8 @@ pub struct DriverHandle {
     pub agreed: AtomicU32,
     /// How far the wall clock is ahead of the other voters' clocks, in milliseconds.
     pub clock_skew: Mutex<Option<i64>>,
+    /// A recent moment, and the cluster's time then, in milliseconds since the Unix epoch.
+    pub cluster_time: Mutex<Option<(Time, u64)>>,
     /// What the members' disks ask of a leader.
     pub shortage: Mutex<DiskShortage>,
     /// The applied index that was last announced.
@@ -194,6 +196,7 @@ impl DriverHandle {
             progress: Mutex::new(ReplicaPhase::Forming(missing)),
             agreed: AtomicU32::new(0),
             clock_skew: Mutex::new(None),
+            cluster_time: Mutex::new(None),
             shortage: Mutex::default(),
             applied: AtomicU64::new(0),
             raft_id: OnceLock::new(),

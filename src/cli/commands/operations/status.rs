@@ -1,6 +1,7 @@
 //! `zmesh status`: shows the status of one node or all nodes.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde::Serialize;
@@ -64,6 +65,8 @@ pub(crate) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             failing_tasks,
             resources,
             expiring_credentials,
+            stale_tokens,
+            certificates,
             unlinked_members,
             ..
         } = overview;
@@ -82,6 +85,8 @@ pub(crate) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             failing_tasks,
             resources,
             expiring_credentials,
+            stale_tokens,
+            certificates,
             unlinked_members,
         }
     });
@@ -161,7 +166,21 @@ fn policy_remarks(rows: &[Row]) -> Vec<String> {
     });
     let expiring = rows.iter().map(|row| &row.expiring_credentials).max_by_key(|all| all.len());
     let expiring = expiring.into_iter().flatten().map(ToString::to_string);
-    each.chain(outdated).chain(expiring).collect()
+    let stale = BTreeSet::from_iter(rows.iter().flat_map(|row| &row.stale_tokens));
+    let stale = stale.into_iter().map(ToString::to_string);
+    let certificates = rows.iter().flat_map(certificate_remarks);
+    each.chain(outdated).chain(expiring).chain(stale).chain(certificates).collect()
+}
+
+fn certificate_remarks(row: &Row) -> impl Iterator<Item = String> {
+    row.certificates.iter().filter(|it| it.is_expiring()).map(|it| {
+        let ends = if it.seconds < 0 {
+            "has expired".into()
+        } else {
+            format!("expires in {}", it.time_left())
+        };
+        format!("the certificate of the {} port of {} {ends}", it.port, row.status.node)
+    })
 }
 
 /// Returns a node's missing links, its links to other sites and its publish/subscribe totals, if it has any.
@@ -355,6 +374,10 @@ struct Row {
     resources: Option<status::ResourceStatus>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     expiring_credentials: Vec<zmesh::access::ExpiringCredential>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    stale_tokens: Vec<zmesh::access::StaleToken>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    certificates: Vec<status::CertificateStatus>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     unlinked_members: Vec<NodeId>,
 }

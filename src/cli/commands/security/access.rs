@@ -1,11 +1,12 @@
 //! `zmesh access`: manages the identities, rules and quotas in the replicated store.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use serde_json::json;
 use zmesh::access::{self, Change, Definition, Rejected};
 use zmesh::config::Period;
 use zmesh::{Effect, ErrorCode, NodeId};
+use zmesh_node::__private::cluster_time;
 
 use crate::cli::commands::copies::dump::QUORUM;
 use crate::cli::connect::client::Client;
@@ -101,6 +102,8 @@ impl Force {
 struct PolicySession<'a> {
     client: &'a Client,
     context: &'a Context,
+    /// The cluster's time when the command began.
+    now: SystemTime,
 }
 
 /// Runs `zmesh access`.
@@ -131,7 +134,8 @@ impl<A: clap::Args> With<A> {
         command: impl AsyncFnOnce(&A, &PolicySession<'_>) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         let client = Client::connect(&self.connect).await?;
-        let done = command(&self.args, &PolicySession { client: &client, context }).await;
+        let now = cluster_time(&client.node.access().with_timeout(client.time_left())).await;
+        let done = command(&self.args, &PolicySession { client: &client, context, now }).await;
         client.close().await;
         done
     }
@@ -140,10 +144,6 @@ impl<A: clap::Args> With<A> {
 impl PolicySession<'_> {
     fn access(&self) -> access::Access {
         self.client.node.access().with_timeout(self.client.time_left())
-    }
-
-    fn now(&self) -> SystemTime {
-        UNIX_EPOCH + Duration::from_millis(self.client.node.wall().unix_ms())
     }
 
     async fn read(&self) -> Result<Definition, Failure> {
@@ -202,7 +202,7 @@ struct ExpiryArgs {
 
 impl ExpiryArgs {
     fn until(&self, session: &PolicySession<'_>) -> Option<SystemTime> {
-        self.ttl.as_ref().and_then(|ttl| session.now().checked_add(ttl.0))
+        self.ttl.as_ref().and_then(|ttl| session.now.checked_add(ttl.0))
     }
 }
 

@@ -1,12 +1,11 @@
 //! `zmesh token`: creates, lists and revokes join tokens.
 
-use std::time::SystemTime;
-
 use serde::Serialize;
 use zmesh::access::{Change, Error, JoinToken, Rejected};
 use zmesh::join::{self, Terms, Token};
 use zmesh::keys::Role;
-use zmesh::{ErrorCode, NodeId};
+use zmesh::{ErrorCode, NodeId, status};
+use zmesh_node::__private::cluster_time;
 
 use super::access::{Force, failed, unread};
 use super::ttl::{Ttl, ttl};
@@ -129,11 +128,19 @@ pub(crate) fn print(token: &Token, record: &JoinToken, out: Output) -> Result<()
 }
 
 async fn list(client: &Client, out: Output) -> Result<(), Failure> {
-    #[expect(clippy::disallowed_methods, reason = "tokens expire at a wall-clock time")]
-    let now = SystemTime::now();
     let tokens = read(client).await?;
+    let now = cluster_time(&client.node.access().with_timeout(client.time_left())).await;
+    warn_of_stale_tokens(client).await;
     let rows = tokens.iter().filter(|token| !token.has_expired(now)).map(Row::of);
     out.table_or_json(&rows.collect::<Vec<_>>())
+}
+
+/// Names the join tokens that have the addresses of too few members.
+pub(super) async fn warn_of_stale_tokens(client: &Client) {
+    let overview = status::overview(&client.node, &client.peer, client.time_left() / 3).await;
+    for token in overview.iter().flat_map(|it| &it.stale_tokens) {
+        tracing::warn!("{token}");
+    }
 }
 
 async fn revoke(args: &RevokeArgs, client: &Client, out: Output) -> Result<(), Failure> {

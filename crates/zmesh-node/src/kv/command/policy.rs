@@ -5,13 +5,17 @@
 //!
 //! Pure and deterministic.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::time::{Duration, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
+use zmesh_protocol::access::addresses::TokenAddresses;
 use zmesh_protocol::access::amendment::{Amendment, LedgerStep};
 use zmesh_protocol::access::ledger::{CredentialLedger, StoredPolicy};
 use zmesh_protocol::access::{Change, Definition, Rejected};
+use zmesh_protocol::join::Contact;
+
+use crate::codec::Feature;
 
 /// The changes that the journal keeps while the log is unavailable, and the size of each.
 const JOURNAL_MAX: usize = 256;
@@ -25,6 +29,20 @@ pub enum PolicyCommand {
     Audited(u64),
     /// Changes the policy atomically.
     Change { by: String, changes: Vec<Change> },
+    /// Removes the tokens that had expired at this time, in milliseconds since the Unix epoch.
+    ForgetExpired(u64),
+    /// Records these members for the join tokens that have none yet.
+    RecordAddresses(Vec<Contact>),
+}
+
+impl PolicyCommand {
+    /// The feature that introduces it.
+    pub const fn feature(&self) -> Feature {
+        match self {
+            Self::Audited(_) | Self::Change { .. } => Feature::AccessPolicy,
+            Self::ForgetExpired(_) | Self::RecordAddresses(_) => Feature::TokenUpkeep,
+        }
+    }
 }
 
 /// The policy in the store. It is not among the keys, so no write, listing or mirror reaches it, and
@@ -37,6 +55,9 @@ pub struct PolicyTable {
     pub journal: VecDeque<PolicyChange>,
     #[serde(default, skip_serializing_if = "CredentialLedger::is_empty")]
     pub ledger: CredentialLedger,
+    /// It is not in the ledger, because released nodes read that and reject unknown fields.
+    #[serde(default, skip_serializing_if = "TokenAddresses::is_empty")]
+    pub addresses: TokenAddresses,
 }
 
 /// One change of the policy.
@@ -58,19 +79,21 @@ pub struct PolicyChange {
 
 impl PolicyTable {
     /// Applies a command at a time in milliseconds since the Unix epoch, and returns the revision.
-    /// `has_ledger` is whether the store has [the feature](crate::codec::Feature::FinalRevocations).
+    /// `level` is the agreed feature level.
     pub fn apply(
         &mut self,
         command: PolicyCommand,
         time: u64,
-        has_ledger: bool,
+        level: u32,
     ) -> Result<u64, Rejected> {
         match command {
             PolicyCommand::Audited(position) => {
                 self.journal.retain(|it| it.revision.saturating_add(it.session_changes) > position);
             }
-            PolicyCommand::Change { by, changes } if has_ledger => {
-                return self.amend(Amendment { by, changes, ..Amendment::default() }, time);
+            PolicyCommand::Change { by, changes }
+                if Feature::FinalRevocations.is_enabled_at(level) =>
+            {
+                return self.amend(Amendment { by, changes, ..Amendment::default() }, time, level);
             }
             PolicyCommand::Change { by, changes } => {
                 let next =
@@ -80,14 +103,34 @@ impl PolicyTable {
                     self.definition = next;
                 }
             }
+            PolicyCommand::ForgetExpired(horizon) => {
+                let steps = vec![LedgerStep::EndSessions(BTreeSet::new())];
+                let amendment = Amendment { steps, ..Amendment::default() };
+                return self.amend_keeping(amendment, time, horizon.min(time));
+            }
+            PolicyCommand::RecordAddresses(members) => {
+                self.addresses.record(&self.definition, members);
+            }
         }
         Ok(self.definition.revision)
     }
 
     /// Like [`apply`](Self::apply), for an amendment.
-    pub fn amend(&mut self, amendment: Amendment, time: u64) -> Result<u64, Rejected> {
-        let now = UNIX_EPOCH + Duration::from_millis(time);
-        let StoredPolicy { definition, ledger } = self.stored().amended(&amendment, now)?;
+    pub fn amend(&mut self, amendment: Amendment, time: u64, level: u32) -> Result<u64, Rejected> {
+        let horizon = if Feature::TokenUpkeep.is_enabled_at(level) { 0 } else { time };
+        self.amend_keeping(amendment, time, horizon)
+    }
+
+    fn amend_keeping(
+        &mut self,
+        amendment: Amendment,
+        time: u64,
+        horizon: u64,
+    ) -> Result<u64, Rejected> {
+        let [now, horizon] = [time, horizon].map(|it| UNIX_EPOCH + Duration::from_millis(it));
+        let StoredPolicy { definition, ledger } =
+            self.stored().amended_keeping(&amendment, now, horizon)?;
+        self.addresses.prune(&definition);
         let only_ends_sessions = definition.revision == self.definition.revision
             && matches!(amendment.steps[..], [LedgerStep::EndSessions(_)]);
         self.ledger = ledger;
@@ -133,4 +176,54 @@ fn shortened(mut line: String) -> String {
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "the signature that serde requires")]
 const fn is_zero(number: &u64) -> bool {
     *number == 0
+}
+
+#[cfg(test)]
+mod tests {
+    use zmesh_protocol::access::{Account, Token, TokenHash};
+
+    use super::*;
+    use crate::keys::Role;
+
+    const EXPIRY: u64 = 5_000;
+
+    /// The table after it got a token, and then changed while the clocks were past its expiry.
+    fn changed_late(level: u32) -> PolicyTable {
+        let (name, mut table) = (|| "shop".parse().unwrap(), PolicyTable::default());
+        let token = Token::new(Some(UNIX_EPOCH + Duration::from_millis(EXPIRY)));
+        let issue = vec![
+            Change::AddIdentity(name(), Account::new(Role::Client)),
+            Change::AddToken(name(), TokenHash::of(b"token"), token),
+        ];
+        for (changes, time) in [(issue, 1), (vec![Change::Enforce(true)], 1_000 * EXPIRY)] {
+            table.apply(PolicyCommand::Change { by: "me".into(), changes }, time, level).unwrap();
+        }
+        table
+    }
+
+    fn tokens(table: &PolicyTable) -> usize {
+        table.definition.identities["shop"].tokens.len()
+    }
+
+    #[test]
+    fn change_during_a_jump_of_all_clocks_deletes_no_token() {
+        assert_eq!(tokens(&changed_late(5)), 0, "a released level has changed");
+        let mut table = changed_late(6);
+        for (horizon, time, left) in [(EXPIRY - 1, 9_000, 1), (9_000, 2, 1), (EXPIRY, 9_000, 0)] {
+            assert_eq!(table.apply(PolicyCommand::ForgetExpired(horizon), time, 6), Ok(2));
+            assert_eq!(tokens(&table), left);
+        }
+    }
+
+    #[test]
+    fn revocation_during_a_jump_of_all_clocks_is_final() {
+        let mut table = changed_late(6);
+        let earlier = table.definition.clone();
+        let revoke = Change::RevokeToken(TokenHash::of(b"token").id());
+        for (change, time) in [(revoke, 1_000 * EXPIRY), (Change::Replace(earlier), 2)] {
+            let command = PolicyCommand::Change { by: "me".into(), changes: vec![change] };
+            table.apply(command, time, 6).unwrap();
+            assert_eq!(tokens(&table), 0);
+        }
+    }
 }

@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 use std::pin::Pin;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use uuid::Uuid;
@@ -22,6 +22,11 @@ pub(crate) trait LocalReplica: Debug + Send + Sync {
 
     /// The agreed feature level; zero before the cluster has formed.
     fn agreed_level(&self) -> u32;
+
+    /// The cluster's time, if the replica knows it.
+    fn cluster_time(&self) -> Option<SystemTime> {
+        None
+    }
 
     /// Whether the replica knows a leader.
     fn has_leader(&self) -> bool;

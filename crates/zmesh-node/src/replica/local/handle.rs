@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
@@ -61,6 +61,12 @@ impl LocalReplica for ReplicaOwner {
 
     fn agreed_level(&self) -> u32 {
         self.shared.driver.agreed.load(Ordering::Relaxed)
+    }
+
+    fn cluster_time(&self) -> Option<SystemTime> {
+        let (at, unix_ms) = (*self.shared.driver.cluster_time.lock())?;
+        let elapsed = self.shared.driver.clock.now().saturating_since(at);
+        Some(UNIX_EPOCH + Duration::from_millis(unix_ms) + elapsed)
     }
 
     fn has_leader(&self) -> bool {

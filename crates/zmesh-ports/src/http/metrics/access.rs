@@ -1,9 +1,10 @@
-//! Metrics of the access policy.
+//! Metrics of the access policy and of certificates.
 
 use std::collections::BTreeMap;
 
+use zmesh_node::access::StaleToken;
 use zmesh_node::node::Node;
-use zmesh_node::status::PolicyStatus;
+use zmesh_node::status::{CertificateStatus, PolicyStatus};
 
 use super::text::MetricsText;
 
@@ -25,5 +26,23 @@ pub(super) fn access(node: &Node, text: &mut MetricsText) {
     let mut expiry = text.gauge("zmesh_credential_expiry_seconds", help);
     for ((identity, kind), seconds) in &soonest {
         expiry.with(&[("identity", identity.as_str()), ("kind", kind)], *seconds);
+    }
+}
+
+/// Writes the worst stale token of each identity. They are sorted, the worst first.
+pub(super) fn stale_tokens(all: &[StaleToken], text: &mut MetricsText) {
+    let fewest = BTreeMap::from_iter(all.iter().rev().map(|it| (&it.identity, it.addresses)));
+    let help = "Members whose address a join token of an identity has, if none or one of several.";
+    let mut addresses = text.gauge("zmesh_token_addresses", help);
+    for (identity, count) in fewest {
+        addresses.with(&[("identity", identity.as_str())], count as u64);
+    }
+}
+
+pub(super) fn certificates(all: &[CertificateStatus], text: &mut MetricsText) {
+    let help = "Time until the TLS certificate of a port expires; 0 if it has.";
+    let mut expiry = text.gauge("zmesh_certificate_expiry_seconds", help);
+    for CertificateStatus { port, seconds, .. } in all {
+        expiry.with(&[("port", port.as_str())], u64::try_from(*seconds).unwrap_or(0));
     }
 }

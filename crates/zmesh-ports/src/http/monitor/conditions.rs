@@ -296,6 +296,23 @@ pub(super) fn credential_expires(facts: &Facts<'_>) -> Vec<Finding> {
     found.collect()
 }
 
+pub(super) fn token_without_address(facts: &Facts<'_>) -> Vec<Finding> {
+    let tokens = facts.roster.reports().flat_map(|it| &it.stale_tokens);
+    let ids = tokens.filter(|it| it.addresses == 0).map(|it| (it.identity.as_str(), &it.id));
+    let found = BTreeMap::from_iter(ids).into_iter();
+    found.map(|(identity, id)| Finding::new(&[("identity", identity)], id.clone())).collect()
+}
+
+pub(super) fn certificate_expires(facts: &Facts<'_>) -> Vec<Finding> {
+    let found = facts.roster.reports().flat_map(|report| {
+        report.certificates.iter().filter(|it| it.is_expiring()).map(|it| Finding {
+            value: it.time_left(),
+            ..Finding::new(&[("instance", report.status.node.as_str()), ("port", &it.port)], "")
+        })
+    });
+    found.collect()
+}
+
 /// Finds the consumer groups of which a figure has grown.
 fn groups_with_more(facts: &Facts<'_>, figure: &str) -> Vec<Finding> {
     let failing = facts.lags.groups().filter_map(|(topic, group)| {

@@ -295,4 +295,22 @@ pub(in crate::http) const RULES: &[AlertRule] = &[
         next: "Replace it with zmesh access rotate --overlap, or revoke it if it is no longer used.",
         check: conditions::credential_expires,
     },
+    AlertRule {
+        alert: "ZmeshTokenWithoutAddress",
+        expr: "min by (job, identity) (zmesh_token_addresses) == 0",
+        for_seconds: 0,
+        severity: "warning",
+        summary: "A join token of {{ $labels.identity }} has the address of no member",
+        next: "Its programs cannot start. Replace it with zmesh access rotate --overlap, or set ZMESH_CONNECT.",
+        check: conditions::token_without_address,
+    },
+    AlertRule {
+        alert: "ZmeshCertificateExpires",
+        expr: "zmesh_certificate_expiry_seconds < 7 * 24 * 3600",
+        for_seconds: 0,
+        severity: "warning",
+        summary: "The certificate of the {{ $labels.port }} port of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}",
+        next: "Replace its files. The port loads them without a restart.",
+        check: conditions::certificate_expires,
+    },
 ];

@@ -136,6 +136,12 @@ fn every_rule_warns_about_its_fault_and_no_other() {
             let token = json!({ "seconds": 9, "identity": "x", "kind": "join token", "id": "1" });
             it.status["expiring_credentials"] = json!([token]);
         }),
+        ("TokenWithoutAddress", |it, _| {
+            it.status["stale_tokens"] = json!([{ "addresses": 0, "identity": "x", "id": "1" }]);
+        }),
+        ("CertificateExpires", |it, _| {
+            it.status["certificates"] = json!([{ "port": "http", "seconds": 9 }]);
+        }),
     ];
     for rule in RULES.iter().filter(|rule| rule.alert != "ZmeshNoTargets") {
         let fault = faults.iter().find(|(name, _)| rule.alert == format!("Zmesh{name}"));

@@ -59,13 +59,11 @@ impl KvMachine {
             C::PinState(it) => it.answer(|it| Ok(self.pin(it.id))),
             C::UnpinState(it) => it.answer(|it| Ok(self.unpin(it.id))),
             C::ChangePolicy(it) => {
-                let has_ledger = Feature::FinalRevocations.is_enabled_at(effects.level());
-                it.answer(|it| {
-                    Ok(self.change_policy(|table, time| table.apply(it.command, time, has_ledger)))
-                })
+                it.answer(|it| self.apply_to_policy(it.command, effects.level()))
             }
-            C::AmendPolicy(it) => it
-                .answer(|it| Ok(self.change_policy(|table, time| table.amend(it.amendment, time)))),
+            C::AmendPolicy(it) => {
+                it.answer(|it| Ok(self.amend_policy(it.amendment, effects.level())))
+            }
 
             C::RunBatch(it) => self.apply_batch(
                 revision,

@@ -7,9 +7,11 @@ use std::io::{self, Read, Write};
 use std::sync::Arc;
 
 use zmesh_protocol::access::Rejected;
+use zmesh_protocol::access::amendment::Amendment;
 
 use super::KvMachine;
-use crate::kv::command::policy::PolicyTable;
+use crate::kv::command::policy::{PolicyCommand, PolicyTable};
+use crate::kv::command::{InvalidCommand, Response};
 use crate::replica::InvalidSnapshot;
 
 /// Is called with the table after each change, on the replica's task.
@@ -25,7 +27,27 @@ impl KvMachine {
         Self { policy_observer: Observer(Some(Arc::new(observer))), ..self }
     }
 
-    pub(super) fn change_policy(
+    pub(super) fn apply_to_policy(
+        &mut self,
+        command: PolicyCommand,
+        level: u32,
+    ) -> Result<Result<u64, Rejected>, Response> {
+        // A build without the feature cannot decode the command.
+        if !command.feature().is_enabled_at(level) {
+            return Err(Response::Refused(InvalidCommand::Unknown));
+        }
+        Ok(self.change_policy(|table, time| table.apply(command, time, level)))
+    }
+
+    pub(super) fn amend_policy(
+        &mut self,
+        amendment: Amendment,
+        level: u32,
+    ) -> Result<u64, Rejected> {
+        self.change_policy(|table, time| table.amend(amendment, time, level))
+    }
+
+    fn change_policy(
         &mut self,
         change: impl FnOnce(&mut PolicyTable, u64) -> Result<u64, Rejected>,
     ) -> Result<u64, Rejected> {

@@ -8,6 +8,7 @@ use zmesh::{NodeId, PeerView, status};
 use zmesh_node::__private::stored_policy;
 
 use super::{ExpiryArgs, Force, Nothing, PolicySession, time};
+use crate::cli::commands::security::token::warn_of_stale_tokens;
 use crate::cli::output::TableRow;
 use crate::cli::output::failure::{Exit, Failure};
 
@@ -104,7 +105,7 @@ pub(super) async fn add(
     if !args.speaks_for.is_empty() {
         account.speaks_for = args.speaks_for.iter().cloned().collect();
     }
-    if account.role_at(session.now()) == Role::Revoked {
+    if account.role_at(session.now) == Role::Revoked {
         tracing::warn!("{} has expired, and still has no access: renew it with --ttl", args.name);
     }
     changes.push(Change::AddIdentity(args.name.clone(), account));
@@ -121,7 +122,7 @@ async fn warn_of_acceptance(before: Definition, name: &NodeId, session: &PolicyS
         return;
     }
     let Ok(after) = session.read().await else { return };
-    let policies = [before, after].map(|it| Policy::new(it, session.now()));
+    let policies = [before, after].map(|it| Policy::new(it, session.now));
     for (id, guest) in tokens {
         match policies.each_ref().map(|it| it.guests().any(|(key, _)| key == guest)) {
             [true, false] => tracing::warn!(
@@ -138,7 +139,7 @@ async fn warn_of_acceptance(before: Definition, name: &NodeId, session: &PolicyS
 }
 
 pub(super) async fn list(_: &Nothing, session: &PolicySession<'_>) -> Result<(), Failure> {
-    let now = session.now();
+    let now = session.now;
     let row = |(name, account): (NodeId, Account)| Row {
         name,
         role: account.role_at(now),
@@ -195,6 +196,7 @@ async fn warn_of_tokens(before: &Definition, name: &NodeId, session: &PolicySess
     if before.identities.get(name).is_none_or(|account| account.role != Role::Peer) {
         return;
     }
+    warn_of_stale_tokens(session.client).await;
     let (client, timeout) = (session.client, session.client.time_left() / 3);
     let Ok(stored) = stored_policy(&session.access().with_timeout(timeout)).await else { return };
     let status = status::ask(&client.node, &client.peer, timeout).await;

@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use serde_json::{Map, Value, json};
-use zmesh::access::{Change, Definition, Quota, Rejected};
+use zmesh::access::{Change, Definition, Quota, Rejected, Verb};
 use zmesh::{ErrorCode, status};
 use zmesh_node::__private::stored_policy;
 use zmesh_protocol::access::amendment::Amendment;
@@ -99,7 +99,7 @@ pub(super) async fn apply(args: &Apply, session: &PolicySession<'_>) -> Result<(
     }
     let amendment = Amendment { changes: file.changes(current), ..Amendment::default() };
     let predict =
-        |amendment| stored.amended(amendment, session.now()).map_err(|it| failed(&it.into()));
+        |amendment| stored.amended(amendment, session.now).map_err(|it| failed(&it.into()));
     // What has expired is not the file's doing.
     let (nothing, next) = (Amendment::default(), predict(&amendment)?.definition);
     let differences = predict(&nothing)?.definition.differences(&next);
@@ -140,19 +140,35 @@ impl PolicyFile {
             fs::File::open(file).and_then(|mut file| file.read_to_end(&mut bytes))
         };
         read.map_err(|error| invalid(error.to_string()))?;
-        let text = zmesh::text::decode_any(&bytes);
+        let text = plain_json(&zmesh::text::decode_any(&bytes));
         let policy =
             Definition::decode(text.as_bytes()).map_err(|error| invalid(error.to_string()))?;
-        let fields = serde_json::from_str(&text).map_err(|error| invalid(error.to_string()))?;
+        let fields: Map<_, _> =
+            serde_json::from_str(&text).map_err(|error| invalid(error.to_string()))?;
+        if fields.is_empty() {
+            let next = r#"to withdraw every rule, write {"rules": []}"#;
+            return Err(invalid("it has no rules, quotas or other field".to_owned()).next(next));
+        }
         Ok(Self { policy, fields })
+    }
+
+    /// The policy of the file. Rules, quotas or enforcement that it does not mention stay as they are.
+    fn completed(&self, current: &Definition) -> Definition {
+        let of = |field| if self.fields.contains_key(field) { &self.policy } else { current };
+        let mut wanted = self.policy.clone();
+        wanted.enforced = of("enforced").enforced;
+        wanted.quotas.clone_from(&of("quotas").quotas);
+        wanted.rules.clone_from(&of("rules").rules);
+        wanted
     }
 
     /// The changes that make the policy agree with the file. Credentials count only in an edited copy
     /// of the current revision: in any other file, they are an outdated record.
     fn changes(&self, current: &Definition) -> Vec<Change> {
-        let (wanted, has_credentials) = (&self.policy, self.fields.contains_key("identities"));
+        let (wanted, has_credentials) =
+            (self.completed(current), self.fields.contains_key("identities"));
         if has_credentials && wanted.revision == current.revision {
-            return vec![Change::Expect(current.revision), Change::Replace(wanted.clone())];
+            return vec![Change::Expect(current.revision), Change::Replace(wanted)];
         }
         if ["identities", "join_tokens", "revoked_keys"]
             .iter()
@@ -173,6 +189,39 @@ impl PolicyFile {
         );
         changes
     }
+}
+
+/// Removes the comments, from `#` or `//` to the end of a line, and writes a rule with several verbs as
+/// several rules. Everything stays on its line.
+fn plain_json(mut text: &str) -> String {
+    let mut plain = String::new();
+    while let Some(first) = text.chars().next() {
+        let mut strings = serde_json::Deserializer::from_str(text).into_iter::<String>();
+        let end = if first == '#' || text.starts_with("//") {
+            text.find('\n').unwrap_or(text.len())
+        } else if first == '"'
+            && let Some(Ok(string)) = strings.next()
+        {
+            plain +=
+                &each_verb(&string).unwrap_or_else(|| text[..strings.byte_offset()].to_owned());
+            strings.byte_offset()
+        } else {
+            plain.push(first);
+            first.len_utf8()
+        };
+        text = &text[end..];
+    }
+    plain
+}
+
+/// The JSON strings for each verb of `WHO VERB,VERB WHAT`.
+fn each_verb(rule: &str) -> Option<String> {
+    let (who, rest) = rule.split_once(' ')?;
+    let (verbs, what) = rest.split_once(' ').filter(|(verbs, _)| verbs.contains(','))?;
+    let one = |verb: &str| {
+        verb.parse::<Verb>().is_ok().then(|| json!(format!("{who} {verb} {what}")).to_string())
+    };
+    Some(verbs.split(',').map(one).collect::<Option<Vec<_>>>()?.join(","))
 }
 
 /// A file that lacks a member's key would cut the cluster apart, and could not be taken back.
@@ -205,4 +254,16 @@ async fn require_current_nodes(session: &PolicySession<'_>) -> Result<(), Failur
     let message = format!("these nodes run an earlier release, and would check nothing: {names}");
     let failure = Failure::coded(Exit::Refused, ErrorCode::Outdated, message);
     Err(failure.adding("nothing was changed").next("upgrade them, or pass --force"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rules_file_may_have_comments_and_several_verbs_in_a_rule() {
+        let file = "# \"Billing\"\n[\"a read,write x//#\\\"/\", // why\n\"a read,wrte é\"] # end";
+        let expected = "\n[\"a read x//#\\\"/\",\"a write x//#\\\"/\", \n\"a read,wrte é\"] ";
+        assert_eq!(plain_json(file), expected);
+    }
 }

@@ -18,8 +18,8 @@ pub(crate) struct RotateArgs {
     /// Keep the old credentials working for this time, such as 1h [default: revoke them now].
     #[arg(long, value_name = "DURATION")]
     overlap: Option<Period>,
-    /// Time until the new tokens expire, or `never` [default: 90d, or never if the old ones did not
-    /// expire].
+    /// Time until the new tokens expire, or `never` [default: 90d, or never unless all old ones of
+    /// the same kind expire].
     #[arg(long, value_name = "DURATION", value_parser = ttl)]
     ttl: Option<Ttl>,
     /// New public key, as printed by `zmesh key show`; may be repeated.
@@ -44,7 +44,8 @@ pub(super) async fn run(args: &RotateArgs, session: &PolicySession<'_>) -> Resul
         rotated.map_err(|error| failed(&error))?;
     if key_files > 0 && args.key.is_empty() {
         tracing::warn!(
-            "the keys of {name} are replaced too: programs with a key file need a new one"
+            "the keys of {name} are replaced too: programs with a key file need a new one, which \
+             the join token admits"
         );
     }
     let join_token = join_token.map(|(token, _)| token.reveal());

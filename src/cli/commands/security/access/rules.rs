@@ -173,7 +173,7 @@ pub(super) async fn check(
     args: &CheckRuleArgs,
     session: &PolicySession<'_>,
 ) -> Result<(), Failure> {
-    let policy = Policy::new(session.read().await?, session.now());
+    let policy = Policy::new(session.read().await?, session.now);
     let stored = policy.identity(args.who.as_str());
     let identity = stored.clone().unwrap_or_else(|| Identity::new(args.who.clone(), Role::Client));
     let decision = policy.explain(&identity, args.verb, args.what.as_bytes());
