@@ -173,6 +173,16 @@ pub trait DiskFile: Send + Sync + std::fmt::Debug {
     /// `StorageFull` if the disk is full, or any other I/O error.
     fn allocate(&self, bytes: u64) -> io::Result<()>;
 
+    /// The disk space that the file takes, in bytes. It is less than the length if the file is sparse
+    /// or compressed, as it is even after [`allocate`](Self::allocate) on some file systems.
+    ///
+    /// # Errors
+    ///
+    /// Any I/O error.
+    fn allocated_bytes(&self) -> io::Result<u64> {
+        self.len()
+    }
+
     /// Gives back the disk space of a range of zeros, if that is possible. The length stays.
     fn deallocate(&self, _range: Range<u64>) {}
 
@@ -377,6 +387,11 @@ impl DiskFile for RealFile {
 
     fn allocate(&self, bytes: u64) -> io::Result<()> {
         if platform::fs::allocate(&self.0, bytes)? { Ok(()) } else { self.fill(bytes) }
+    }
+
+    fn allocated_bytes(&self) -> io::Result<u64> {
+        let blocks = std::os::unix::fs::MetadataExt::blocks(&retry_on_intr(|| self.0.metadata())?);
+        Ok(blocks.saturating_mul(512))
     }
 
     fn deallocate(&self, range: Range<u64>) {
