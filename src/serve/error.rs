@@ -23,6 +23,7 @@ pub struct Error {
     kind: ErrorKind,
     code: Option<ErrorCode>,
     hint: Option<String>,
+    is_transient: bool,
     inner: Box<dyn StdError + Send + Sync>,
 }
 
@@ -68,6 +69,12 @@ impl Error {
         self.hint.as_deref()
     }
 
+    /// Returns whether the same settings may work later, because an address is not configured or
+    /// resolvable yet, its port is still in use, or the cluster is unreachable.
+    pub const fn is_transient(&self) -> bool {
+        self.is_transient
+    }
+
     /// Returns the underlying error if it is an `E`, such as a [`ConfigError`], a [`StartError`] or
     /// a [`HostError`].
     pub fn downcast_ref<E: StdError + 'static>(&self) -> Option<&E> {
@@ -75,7 +82,14 @@ impl Error {
     }
 
     pub(super) fn new(kind: ErrorKind, inner: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
-        Self { kind, code: None, hint: None, inner: inner.into() }
+        let is_transient = kind == ErrorKind::Unreachable;
+        Self { kind, code: None, hint: None, is_transient, inner: inner.into() }
+    }
+
+    /// The error for an address that could not be bound, because of `cause`.
+    pub(super) fn bind(inner: impl StdError + Send + Sync + 'static, cause: io::ErrorKind) -> Self {
+        let lasts = matches!(cause, io::ErrorKind::InvalidInput | io::ErrorKind::PermissionDenied);
+        Self { is_transient: !lasts, ..Self::new(ErrorKind::Bind, inner) }
     }
 
     pub(super) fn with_hint(self, hint: impl Into<String>) -> Self {
@@ -165,17 +179,15 @@ impl From<StartError> for Error {
     fn from(error: StartError) -> Self {
         let cause =
             if let StartError::Bind(error) = &error { bind_error_kind(error) } else { None };
-        let hint = match cause {
-            Some(io::ErrorKind::AddrInUse) => {
-                "stop the process that listens there, or choose another address with --bind"
-            }
-            Some(io::ErrorKind::PermissionDenied) => {
-                "ports below 1024 need privileges: choose another with --bind"
-            }
-            Some(_) => "listen on an address of this machine: choose one with --bind",
-            None => return Self::new(ErrorKind::Settings, error),
+        let Some(cause) = cause else { return Self::new(ErrorKind::Settings, error) };
+        let hint = if cause == io::ErrorKind::AddrInUse {
+            "stop the process that listens there, or choose another address with --bind"
+        } else if cause == io::ErrorKind::PermissionDenied {
+            "ports below 1024 need privileges: choose another with --bind"
+        } else {
+            "listen on an address of this machine: choose one with --bind"
         };
-        Self::new(ErrorKind::Bind, error).with_hint(hint)
+        Self::bind(error, cause).with_hint(hint)
     }
 }
 

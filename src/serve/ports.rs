@@ -105,9 +105,11 @@ fn not_started(
     error: impl std::error::Error + Send + Sync + 'static,
     bind_flag: Option<&str>,
 ) -> Error {
-    match bind_flag {
-        Some(flag) => Error::new(ErrorKind::Bind, error)
-            .with_hint(format!("choose another address with {flag}")),
+    let source = error.source().and_then(|source| source.downcast_ref::<std::io::Error>());
+    match bind_flag.zip(source.map(std::io::Error::kind)) {
+        Some((flag, cause)) => {
+            Error::bind(error, cause).with_hint(format!("choose another address with {flag}"))
+        }
         None => Error::new(ErrorKind::Settings, error),
     }
 }

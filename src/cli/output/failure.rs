@@ -209,9 +209,9 @@ impl From<KeyFileError> for Failure {
 impl From<serve::Error> for Failure {
     fn from(error: serve::Error) -> Self {
         let exit = match error.kind() {
+            _ if error.is_transient() => Exit::Unreachable,
             ErrorKind::Bind | ErrorKind::Credentials | ErrorKind::Settings => Exit::Usage,
             ErrorKind::Corrupt => Exit::Corrupt,
-            ErrorKind::Unreachable => Exit::Unreachable,
             ErrorKind::Disk | ErrorKind::Founding | ErrorKind::Refused | ErrorKind::Start | _ => {
                 Exit::Refused
             }

@@ -359,7 +359,7 @@ fn unformed_cluster_reports_the_missing_members() {
     assert_eq!(forming, failed(3, stderr));
 }
 
-/// A second node on the same port or directory is a configuration error.
+/// A port may become free, so its exit code invites a retry.
 #[test]
 fn port_or_directory_of_another_process_is_refused() {
     let holder = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -369,7 +369,7 @@ fn port_or_directory_of_another_process_is_refused() {
         "error: cannot bind {address}: Address already in use (os error 98)\n  \
          next: stop the process that listens there, or choose another address with --bind\n"
     );
-    assert_eq!(taken, failed(2, &stderr));
+    assert_eq!(taken, failed(3, &stderr));
 
     let served = Served::start(&["--data-dir", "data"]);
     let serve = |dir: &Path, args: &[&str]| {
@@ -390,6 +390,17 @@ fn port_or_directory_of_another_process_is_refused() {
          next: check --id, --members and --data-dir (data)\n",
     );
     assert_eq!(serve(dir.path(), &["--id", "b"]), foreign);
+}
+
+/// The previous process may be slow to exit.
+#[test]
+fn client_port_that_is_still_held_exits_with_a_code_for_a_retry() {
+    let holder = TcpListener::bind("127.0.0.1:0").unwrap();
+    let held = holder.local_addr().unwrap().to_string();
+    for flag in ["--http", "--redis"] {
+        let failed = run(&["serve", "--bind", "tcp://127.0.0.1:0", flag, &held]);
+        assert_eq!(failed.exit, 3, "{failed:?}");
+    }
 }
 
 /// After a bit flip in acknowledged data, the node must neither start nor repair the file.

@@ -98,6 +98,11 @@ def test_unit_passes_systemd_analyze(tmp_path: Path) -> None:
     assert done.returncode == 0 and "zmesh" not in done.stdout + done.stderr, done
 
 
+def test_unit_gives_up_only_on_corrupt_data() -> None:
+    settings = dict(re.findall(r"^(\w+)=(.*)", UNIT, re.M))
+    assert (settings["StartLimitIntervalSec"], settings["RestartPreventExitStatus"]) == ("0", "5")
+
+
 def system_calls(group: str) -> set[str]:
     """Expands a group of systemd's system call filter."""
     listed = re.findall(r"^ +([@\w-]+)$", run("systemd-analyze", "syscall-filter", group), re.M)

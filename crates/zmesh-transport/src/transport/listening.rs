@@ -36,7 +36,9 @@ pub(super) fn socket_addr(host: &str, port: u16) -> Result<SocketAddr, String> {
 /// `*` and `::` accept both address families. That needs two sockets if the OS separates them
 /// (`net.ipv6.bindv6only`).
 pub(super) fn tcp(host: &str, port: u16) -> io::Result<(Vec<TcpListener>, u16)> {
-    let socket_addr = socket_addr(host, port).map_err(io::Error::other)?;
+    // The interface that an IPv6 address names may come later, whereas a host name is never valid.
+    let kind = if is_ipv6(host) { io::ErrorKind::Other } else { io::ErrorKind::InvalidInput };
+    let socket_addr = socket_addr(host, port).map_err(|reason| io::Error::new(kind, reason))?;
     let listen = || -> io::Result<_> {
         let first = TcpListener::bind(socket_addr)?;
         let port = first.local_addr()?.port();

@@ -18,6 +18,8 @@
 //!   end of the pipe, which closes however the parent dies.
 //! - A fatal replica error ends the process: exit code 5 if its files are damaged, 2 if the
 //!   directory belongs to another node or is in use, 1 if the disk failed.
+//! - An address that does not exist yet, or is still in use, ends the process with code 3, so that
+//!   a supervisor starts it again.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
