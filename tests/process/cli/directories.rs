@@ -138,6 +138,19 @@ fn repair_plans_first_and_quarantines_the_directory_only_on_request() {
     assert!(bytes(&quarantined) == bytes(&before), "files are missing");
 }
 
+/// The node would not start with it.
+#[test]
+fn directory_with_an_empty_key_file_is_not_sound() {
+    let dir = written();
+    assert_eq!(run_in(&dir, &["key", "new", "data/node.key"]).exit, 0);
+    assert_eq!(run_in(&dir, &["check", "data"]).exit, 0);
+    std::fs::write(dir.path().join("data/node.key"), "").unwrap();
+    for command in ["check", "repair"] {
+        let found = run_in(&dir, &[command, "data"]);
+        assert!(found.exit == 5 && found.stderr.contains("data/node.key"), "{found:?}");
+    }
+}
+
 /// With a new key, the other members would reject the node.
 #[test]
 fn recovered_and_rejoining_members_keep_their_keys() {

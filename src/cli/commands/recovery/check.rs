@@ -8,7 +8,7 @@ use zmesh::ErrorCode;
 use zmesh::replica::{Report, VerifyError, verify};
 use zmesh::wal::{Disk, FileKind, FileReport, RealDisk, Verdict};
 
-use super::compare;
+use super::{compare, credentials};
 use crate::cli::output::TableRow;
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::{Connect, Context};
@@ -42,7 +42,8 @@ fn verify_dir(dir: &Path, context: &Context) -> Result<(), Failure> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let reports = reports(&disk, dir)?;
     print(&reports, context)?;
-    outcome(&reports, dir)
+    outcome(&reports, dir)?;
+    credentials::verify(dir)
 }
 
 /// Verifies every replica in `dir`, and returns the reports sorted by directory.
@@ -92,8 +93,9 @@ fn collect(dir: &Path, depth: usize, found: &mut Vec<PathBuf>) -> std::io::Resul
         let path = entry?.path();
         let extension = path.extension().unwrap_or_default();
         if path.is_dir() {
-            // A quarantined directory is only checked when it is named explicitly.
-            if !is_quarantined(&path) {
+            // A quarantined directory is only checked when it is named explicitly. A mount point
+            // has one that only root can read.
+            if !is_quarantined(&path) && !path.ends_with("lost+found") {
                 inner.push(path);
             }
         } else {

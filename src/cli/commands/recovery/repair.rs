@@ -11,7 +11,7 @@ use zmesh::ErrorCode;
 use zmesh::replica::{Action, RepairError, Report, apply_repair, plan_repair};
 use zmesh::wal::{Disk, RealDisk};
 
-use super::check;
+use super::{check, credentials};
 use crate::cli::Context;
 use crate::cli::output::failure::{Exit, Failure};
 
@@ -45,6 +45,7 @@ pub(crate) fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let reports = check::reports(&disk, &args.dir)?;
     if reports.iter().all(|report| report.sound) && !args.even_if_sound {
+        credentials::verify(&args.dir)?;
         let nothing = format!("{}: sound; nothing to do", args.dir.display());
         return if context.out.is_json() {
             context.out.json(&json!({ "dir": args.dir, "sound": true, "actions": [] }))
@@ -59,7 +60,7 @@ pub(crate) fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         if args.apply {
             crate::cli::process::ownership::give_to_owner_of(&args.dir, &args.dir);
         }
-        repaired
+        repaired.and_then(|()| credentials::verify(&args.dir))
     }
 }
 

@@ -2,10 +2,12 @@
 //! of either all services or none.
 //!
 //! The replacement is built beside the directory before anything is renamed, and no replica can
-//! form a new, empty cluster in it.
+//! form a new, empty cluster in it. A mount point cannot be renamed, so its replicas are
+//! quarantined within it.
 
 use std::fs;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -67,13 +69,13 @@ pub(super) fn run(
         Voters::Other => {}
     }
     let dir = real_name(given).map_err(|error| unchanged("find", given, &error))?;
-    let aside = name_aside(&dir, |name| name.symlink_metadata().is_ok());
+    let mut aside = if is_mount_point(&dir) { aside_within(&dir) } else { free_aside(&dir) };
     // The new directory must use the same number of Raft groups for the log.
     let groups = fs::read_to_string(dir.join(GROUPS_FILE)).ok();
     let by_itself = reports.iter().all(|report| may_rejoin(disk, &report.dir));
     if apply {
         let replicas: Vec<_> = reports.iter().flat_map(|it| it.dir.strip_prefix(given)).collect();
-        quarantine(disk, &dir, &aside, &replicas, by_itself)?;
+        aside = quarantine(disk, &dir, aside, &replicas, by_itself)?;
     }
     if context.out.is_json() {
         let record = json!({
@@ -83,7 +85,11 @@ pub(super) fn run(
     } else {
         let would = if apply { "" } else { "would " };
         let (from, to) = (dir.display(), aside.display());
-        context.out.text(&format!("{would}rename {from} to {to}, and recreate {from}"))?;
+        context.out.text(&if aside.starts_with(&dir) {
+            format!("{would}move the replicas in {from} to {to}, and recreate them")
+        } else {
+            format!("{would}rename {from} to {to}, and recreate {from}")
+        })?;
         context.out.text(&if by_itself {
             "then start the node as before, while the other members are up: it rejoins \
                      and gets all data from them"
@@ -121,14 +127,29 @@ fn real_name(dir: &Path) -> io::Result<PathBuf> {
     if name.is_symlink() || name.file_name().is_none() { name.canonicalize() } else { Ok(name) }
 }
 
+/// Whether a directory is on another device than its parent. A bind mount may go unnoticed.
+fn is_mount_point(dir: &Path) -> bool {
+    let device = |path: &Path| fs::metadata(path).ok().map(|found| found.dev());
+    device(dir).zip(device(&dir.join(".."))).is_some_and(|(own, parent)| own != parent)
+}
+
+fn free_aside(path: &Path) -> PathBuf {
+    name_aside(path, |name| name.symlink_metadata().is_ok())
+}
+
+fn aside_within(dir: &Path) -> PathBuf {
+    free_aside(&dir.join("replicas"))
+}
+
 /// Renames `dir` to `aside`, and puts a directory in its place in which `replicas` can only rejoin.
+/// Returns where the old replicas are.
 fn quarantine(
     disk: &Arc<dyn Disk>,
     dir: &Path,
-    aside: &Path,
+    aside: PathBuf,
     replicas: &[&Path],
     by_itself: bool,
-) -> Result<(), Failure> {
+) -> Result<PathBuf, Failure> {
     // Hold the locks until the directory is replaced, so that no replica starts on it meanwhile.
     let mut held: Vec<Box<dyn DiskLock>> = Vec::new();
     for replica in replicas.iter().map(|replica| dir.join(replica)) {
@@ -136,21 +157,65 @@ fn quarantine(
         let lock = lock.map_err(|error| unchanged("lock", &replica, &error))?;
         held.push(lock.ok_or(VerifyError::InUse { dir: replica })?);
     }
+    if aside.starts_with(dir) {
+        return quarantine_within(disk, dir, replicas, by_itself);
+    }
     let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty());
     let parent = parent.unwrap_or_else(|| Path::new("."));
-    let mount_point = "a mount point cannot be renamed: use a subdirectory of it as --data-dir";
     // The draft is removed on failure.
     let draft = tempfile::Builder::new().prefix(".rejoin-").tempdir_in(parent);
     let draft = draft.map_err(|error| unchanged("write to", parent, &error))?;
     let new = draft.path().join("new");
     let prepared = prepare(disk, dir, &new, replicas, by_itself);
     prepared.map_err(|error| unchanged("prepare a replacement for", dir, &error))?;
-    fs::rename(dir, aside).map_err(|error| unchanged("rename", dir, &error).next(mount_point))?;
+    match fs::rename(dir, &aside) {
+        Err(error) if error.kind() == io::ErrorKind::ResourceBusy => {
+            return quarantine_within(disk, dir, replicas, by_itself);
+        }
+        renamed => renamed.map_err(|error| unchanged("rename", dir, &error))?,
+    }
     fs::rename(&new, dir).and_then(|()| disk.sync_dir(parent)).map_err(|error| {
         let (dir, aside) = (dir.display(), aside.display());
         Failure::new(Exit::Refused, format!("cannot recreate {dir}: {error}"))
             .next(format!("do not start the node: rename {aside} back, and run the command again"))
-    })
+    })?;
+    Ok(aside)
+}
+
+/// Replaces the `replicas` in `dir` one by one, and returns the subdirectory with the old ones.
+fn quarantine_within(
+    disk: &Arc<dyn Disk>,
+    dir: &Path,
+    replicas: &[&Path],
+    by_itself: bool,
+) -> Result<PathBuf, Failure> {
+    if replicas.iter().any(|replica| replica.as_os_str().is_empty()) {
+        let error = io::Error::other("it is a mount point that holds a single replica");
+        return Err(unchanged("rename", dir, &error));
+    }
+    let aside = aside_within(dir);
+    let new = aside.join("new");
+    prepare(disk, dir, &new, replicas, by_itself).map_err(|error| {
+        drop(fs::remove_dir_all(&aside));
+        unchanged("prepare a replacement for", dir, &error)
+    })?;
+    let replace = |name: &Path| {
+        if dir.join(name).exists() {
+            fs::rename(dir.join(name), aside.join(name))?;
+        }
+        if new.join(name).exists() { fs::rename(new.join(name), dir.join(name)) } else { Ok(()) }
+    };
+    let replaced = replicas.iter().copied().chain([Path::new(GROUPS_FILE)]).try_for_each(replace);
+    replaced.and_then(|()| disk.sync_dir(&aside)).and_then(|()| disk.sync_dir(dir)).map_err(|error| {
+        let (dir, aside, new) = (dir.display(), aside.display(), new.display());
+        Failure::new(Exit::Refused, format!("cannot replace the replicas in {dir}: {error}")).next(
+            format!("do not start the node: move the old replicas to {aside}, and those in {new} to {dir}"),
+        )
+    })?;
+    // Only the copies of the credentials are left in it.
+    drop(fs::remove_dir_all(&new));
+    crate::cli::process::ownership::give_to_owner_of(dir, &aside);
+    Ok(aside)
 }
 
 /// Durably builds the directory `new` that replaces `old`.
@@ -195,4 +260,29 @@ fn steps(node: Option<&NodeId>, groups: Option<&str>, dir: &Path) -> String {
          zmesh serve --id {node} --data-dir {dir} --join --peer ADDRESS{groups}\n  \
          zmesh member add {node} --promote"
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use zmesh::wal::RealDisk;
+
+    use super::*;
+
+    #[test]
+    fn replicas_of_a_mount_point_are_quarantined_within_it() {
+        let (mount, disk): (_, Arc<dyn Disk>) = (tempfile::tempdir().unwrap(), Arc::new(RealDisk));
+        let (dir, replicas) = (mount.path(), ["kv", "log0"].map(Path::new));
+        for replica in replicas {
+            fs::create_dir(dir.join(replica)).unwrap();
+            fs::write(dir.join(replica).join("meta"), "damaged").unwrap();
+        }
+        fs::write(dir.join("node.key"), "key").unwrap();
+        let aside = quarantine(&disk, dir, aside_within(dir), &replicas, false).unwrap();
+        assert_eq!(aside, dir.join("replicas.damaged-1"));
+        for replica in replicas {
+            let has = |dir: &Path, file| dir.join(replica).join(file).exists();
+            assert!(has(&aside, "meta") && !has(dir, "meta") && has(dir, "must-join"));
+        }
+        assert!(dir.join("node.key").exists() && !aside.join("new").exists());
+    }
 }
