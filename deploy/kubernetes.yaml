@@ -41,7 +41,7 @@ kind: PodDisruptionBudget
 metadata:
   name: zmesh
 spec:
-  # Two of three are a majority.
+  # Two of three are a majority. A member counts as unavailable until it has caught up.
   maxUnavailable: 1
   selector:
     matchLabels: {app: zmesh}
@@ -55,7 +55,7 @@ spec:
   replicas: 3
   # Start the pods concurrently: none can become ready on its own.
   podManagementPolicy: Parallel
-  # In a rolling update, a member has this long to catch up before the next one stops.
+  # In a rolling update, a member stays ready for this long before the next one stops.
   minReadySeconds: 10
   selector:
     matchLabels: {app: zmesh}
@@ -123,10 +123,14 @@ spec:
             failureThreshold: 6
           readinessProbe:
             httpGet: {path: /readyz, port: http}
-            periodSeconds: 5
+            periodSeconds: 2
             timeoutSeconds: 5
+          # zmesh plans its memory when it starts.
+          resizePolicy:
+            - {resourceName: memory, restartPolicy: RestartContainer}
           resources:
-            requests: {cpu: 250m, memory: 256Mi}
+            # Keep the request equal to the limit: pods that exceed their request are evicted first.
+            requests: {cpu: 250m, memory: 6Gi}
             # zmesh reads this limit and fits its messages into it. The rest covers the default store quota (2 GiB)
             # and history (256 MiB). To use less, lower the quota first: see docs/operating/size.md.
             limits: {memory: 6Gi}

@@ -1,4 +1,6 @@
-//! Finds out how much memory a server has, and reports the settings that do not fit into it.
+//! Shell: Finds out how much memory a server has, and reports the settings that do not fit into it.
+
+use std::time::Duration;
 
 use zmesh_base::account::StatePlan;
 use zmesh_base::platform::memory::{Available, available};
@@ -11,6 +13,8 @@ use crate::config::{Config, LimitsSettings, Size};
 use crate::kv::Limits;
 
 const MIB: u64 = 1 << 20;
+/// How often the limit of the cgroup is read again.
+const LIMIT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The memory of this process.
 #[derive(Clone, Copy, Debug)]
@@ -41,6 +45,22 @@ impl ProcessMemory {
             );
         }
         Some(Self { plan, source })
+    }
+
+    /// Warns whenever the `limit` of the cgroup changes, since the plan cannot follow it.
+    pub(super) async fn watch(self, limit: impl Fn() -> Option<u64>) {
+        let mut known = limit();
+        loop {
+            tokio::time::sleep(LIMIT_INTERVAL).await;
+            let current = limit();
+            if std::mem::replace(&mut known, current) != current {
+                let limit = current.map_or_else(|| "none".to_owned(), |it| rounded(it).to_string());
+                tracing::warn!(
+                    %limit, planned = %rounded(self.plan.total),
+                    "the memory limit has changed: restart the node, so that it plans with it"
+                );
+            }
+        }
     }
 
     /// Logs the plan, and warns if it overrides a configured limit.
@@ -98,4 +118,25 @@ pub fn fitting_limits(ceiling: Ceiling, limits: Limits) -> String {
 /// Rounds down to whole MiB.
 fn rounded(bytes: u64) -> Size {
     Size(if bytes < MIB { bytes } else { bytes / MIB * MIB })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+    use std::sync::Arc;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn changed_memory_limit_is_reported_once() {
+        let log = tempfile::NamedTempFile::new().unwrap();
+        let subscriber = tracing_subscriber::fmt().with_writer(Arc::new(log.reopen().unwrap()));
+        let _guard = tracing::subscriber::set_default(subscriber.finish());
+        let (plan, reads) = (MemoryPlan::new(512 * MIB, false, true, None), Cell::new(0));
+        let limit = || Some(if reads.replace(reads.get() + 1) < 3 { 512 * MIB } else { 256 * MIB });
+        let watched = ProcessMemory { plan, source: "cgroup" }.watch(limit);
+        tokio::time::timeout(LIMIT_INTERVAL * 9, watched).await.unwrap_err();
+        let log = std::fs::read_to_string(log.path()).unwrap();
+        assert_eq!(log.matches("the memory limit has changed").count(), 1, "{log}");
+    }
 }

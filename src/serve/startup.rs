@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use tokio::task::JoinSet;
+use zmesh_base::platform::memory::cgroup_limit;
 use zmesh_node::kv::command::ceiling::Ceiling;
 use zmesh_server::backup::{BackupTarget, Backups};
 use zmesh_server::serve::allow_list::AllowListFile;
@@ -58,6 +59,9 @@ impl Startup {
             Some(keys) => watchers.spawn(keys.allow_list.follow(node.clone())),
             None => watchers.spawn(warn_if_insecure(self.config.node.clone())),
         };
+        if let Some(memory) = memory {
+            watchers.spawn(memory.watch(cgroup_limit));
+        }
         let ceiling = memory.filter(|_| self.config.replica.is_some()).map(|it| it.plan.store);
         ceiling.into_iter().for_each(|own| store_ceiling::announce(&node, own));
         if self.config.replica.is_some() {

@@ -28,7 +28,7 @@ const PRINTED: [(&str, u64); 3] = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1
 const EXPECTED: &str = "a size such as `64MiB` (units B, kB, MB, GB, KiB, MiB, GiB)";
 
 /// Returns the bytes per unit, ignoring case. A single letter is a power of 1,024, as in `dd`,
-/// `head` and systemd.
+/// `head` and systemd, and so is the `Mi` of Kubernetes.
 fn factor(unit: &str) -> Option<u64> {
     Some(match unit.to_ascii_lowercase().as_str() {
         "" | "b" | "byte" | "bytes" => 1,
@@ -36,10 +36,10 @@ fn factor(unit: &str) -> Option<u64> {
         "mb" => 1_000_000,
         "gb" => 1_000_000_000,
         "tb" => 1_000_000_000_000,
-        "k" | "kib" => 1 << 10,
-        "m" | "mib" => 1 << 20,
-        "g" | "gib" => 1 << 30,
-        "t" | "tib" => 1 << 40,
+        "k" | "ki" | "kib" => 1 << 10,
+        "m" | "mi" | "mib" => 1 << 20,
+        "g" | "gi" | "gib" => 1 << 30,
+        "t" | "ti" | "tib" => 1 << 40,
         _ => return None,
     })
 }
@@ -118,6 +118,7 @@ mod tests {
             ("1kB", 1_000),
             ("1 KiB", 1_024),
             ("64MiB", 64 << 20),
+            ("512Mi", 512 << 20),
             ("2GB", 2_000_000_000),
             ("10mb", 10_000_000),
             ("10M", 10 << 20),

@@ -21,6 +21,14 @@ pub fn available() -> Option<Available> {
     String::from_utf8_lossy(&output.stdout).trim().parse().ok().map(Available::Machine)
 }
 
+/// The limit of this process's cgroup, if it is below the machine's memory.
+pub fn cgroup_limit() -> Option<u64> {
+    match on_linux(|path| std::fs::read_to_string(path).ok())? {
+        Available::Cgroup(bytes) => Some(bytes),
+        Available::Machine(_) => None,
+    }
+}
+
 fn on_linux(read: impl Fn(&Path) -> Option<String>) -> Option<Available> {
     let text = |path: &str| read(Path::new(path)).unwrap_or_default();
     let machine = text("/proc/meminfo").lines().find_map(|line| {
