@@ -29,6 +29,8 @@ mod keys;
 mod memory;
 mod mirrors;
 mod policy;
+#[cfg(feature = "tcp")]
+mod progress;
 mod scheduled;
 mod streams;
 mod workers;

@@ -17,7 +17,7 @@ use zmesh::{Call, Effect, ErrorCode, HandlerError, Next, Node, NodeId, Outcome};
 use zmesh_testkit::raw::Raw;
 use zmesh_testkit::waiting::{DEADLINE, until};
 
-mod frozen;
+pub(crate) mod frozen;
 
 use frozen::FrozenDisk;
 

@@ -33,6 +33,16 @@ pub fn is_unrestricted(node: &crate::node::Node) -> bool {
     node.own_rights().of(None).is_unrestricted()
 }
 
+/// Whether the disk or the thread of the client's own replica has been blocked for seconds.
+pub fn is_stalled(client: &crate::replica::Client) -> bool {
+    client.local_replica().is_some_and(|replica| replica.is_stalled())
+}
+
+/// Whether the client's own replica lags far behind its leader.
+pub fn is_catching_up(client: &crate::replica::Client) -> bool {
+    client.local_replica().is_some_and(|replica| replica.is_catching_up())
+}
+
 /// The heartbeat settings and the request timeout that a builder has so far.
 pub fn timing(builder: &Builder) -> (crate::link::greeting::Heartbeat, std::time::Duration) {
     builder.timing()

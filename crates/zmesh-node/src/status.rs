@@ -162,6 +162,13 @@ pub struct Overview {
     /// On a member: the other members to which it has no link.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unlinked_members: Vec<NodeId>,
+    /// The services, such as `kv` or `log0`, whose replica on this node makes no progress, because
+    /// its disk or its thread has been blocked for seconds.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stalled_replicas: Vec<String>,
+    /// The services whose replica on this node has a leader, but has not caught up with it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lagging_replicas: Vec<String>,
 }
 
 /// A task that a leader runs in the background, and that has failed repeatedly or panicked. It is

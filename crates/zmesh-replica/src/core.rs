@@ -45,6 +45,7 @@ pub use leadership::LeaderCandidates;
 use leadership::LeadershipTransfers;
 use operation::Answers;
 use proposals::Proposals;
+use readiness::FollowerLag;
 use reads::Reads;
 use role::RoleChanges;
 use snapshots::SnapshotKeeper;
@@ -66,6 +67,7 @@ mod levels;
 mod members;
 mod operation;
 mod proposals;
+mod readiness;
 mod reads;
 mod role;
 mod snapshots;
@@ -107,6 +109,7 @@ pub struct Core<M, T, L: Log = SharedLog> {
     applier: Applier,
     catch_up: CatchUpMeter,
     damage: KnownDamage,
+    lag: FollowerLag,
     leadership: LeadershipTransfers<T>,
     marks: Marks,
     proposals: Proposals<T>,
@@ -177,6 +180,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             applier: Applier::new(start),
             catch_up: CatchUpMeter::new(now, options.repair_interval),
             damage: KnownDamage::default(),
+            lag: FollowerLag::default(),
             leadership: LeadershipTransfers::new(pause_max),
             marks: Marks::new(start.index, now + options.hash_interval),
             proposals: Proposals::new(),
@@ -264,6 +268,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         }
         self.observe();
         self.observe_contact();
+        self.observe_lag();
         self.answer_transfer_requests();
         self.run_clock();
         self.propose_due_timers();

@@ -30,11 +30,12 @@ use handle::{DriverHandle, DriverInput, Leadership};
 use mesh::{NodeAccess, Resources};
 use throttle::throttled;
 use ticket::ReplyTicket;
-use writes::serve_status_during;
+use writes::ProgressPublisher;
 
 pub(super) mod handle;
 mod inputs;
 pub(super) mod mesh;
+mod pulse;
 mod slow_work;
 mod throttle;
 pub(super) mod ticket;
@@ -69,6 +70,7 @@ pub async fn run<M: Machine + Send + 'static>(
     let waiting = DiskWaiter::new(shared.clock, store.files().blocks(), options.write_aside_from);
     let tick_interval = options.consensus.tick_interval;
     let promise = options.consensus.election_timeout_min / 2;
+    let stall_timeout = pulse::stall_timeout(options.consensus.election_timeout_max);
     let (disk, dir) = store.place();
     let former = promise::begin(disk, dir, promise)
         .inspect_err(|error| tracing::warn!(%error, "read leases cannot rely on this replica"))
@@ -96,15 +98,13 @@ pub async fn run<M: Machine + Send + 'static>(
     core.charge_responses_to(resources.responses);
     core.account_in(resources.account.open_entry());
     core.time_work_by(shared.clock);
-    // A replica has only one driver, so these cells are still empty.
-    let _ = shared.bootstrap.set(store.bootstrap().encode());
-    let _ = shared.raft_id.set(core.raft_id());
-    let _ = shared.timings.syncs.set(store.syncs());
-    shared.run(resources.replication_bytes_max);
+    publish_identity(shared, &store);
+    shared.run(resources.replication_bytes_max, core.status());
     let mut driver = ReplicaDriver {
         mesh,
         name,
-        cached_status: (core.status(), Time::ZERO),
+        publisher: ProgressPublisher { name, shared, stall_timeout },
+        status_due: Time::ZERO,
         core,
         store,
         shared,
@@ -134,6 +134,13 @@ pub async fn run<M: Machine + Send + 'static>(
     driver.end_write().await;
     driver.end_job().await;
     ended
+}
+
+fn publish_identity(shared: &DriverHandle, store: &Store) {
+    // A replica has only one driver, so these cells are still empty.
+    let _ = shared.bootstrap.set(store.bootstrap().encode());
+    let _ = shared.raft_id.set(store.identity().raft_id);
+    let _ = shared.timings.syncs.set(store.syncs());
 }
 
 /// Waits for background work, if there is any, and clears its handle.
@@ -195,8 +202,9 @@ struct ReplicaDriver<'a, M, N> {
     unwritten: Option<Persist>,
     waiting: DiskWaiter,
     timer: Pin<Box<Sleep>>,
-    /// The cached status and the time of its next refresh.
-    cached_status: (Status, Time),
+    publisher: ProgressPublisher<'a>,
+    /// When the handle's copy of the status is next refreshed.
+    status_due: Time,
     /// The write that the disk is still syncing. It moves to `written` on completion, for the
     /// next turn to process.
     syncing: Option<Syncing>,
@@ -328,12 +336,14 @@ impl<M: Machine + Send + 'static, N: NodeAccess> ReplicaDriver<'_, M, N> {
         self.take_inputs();
         self.check_levels();
         let now = self.shared.clock.now();
+        self.publisher.turned(now, self.syncing.as_ref());
         self.core.turn(now);
-        if self.cached_status.1 <= now || self.core.is_disk_full() {
+        if self.status_due <= now || self.core.is_disk_full() {
             *self.shared.shortage.lock() = self.core.shortage();
         }
-        if self.cached_status.1 <= now {
-            self.cached_status = (self.status(), now + STATUS_INTERVAL);
+        if self.status_due <= now {
+            self.status_due = now + STATUS_INTERVAL;
+            self.shared.cache_status(self.status());
             *self.shared.clock_skew.lock() = self.core.clock_skew();
             *self.shared.cluster_time.lock() = self.core.cluster_time(now).map(|it| (now, it));
             self.core.observe_plans(|member| self.mesh.plan_of(member));
@@ -361,7 +371,7 @@ impl<M: Machine + Send + 'static, N: NodeAccess> ReplicaDriver<'_, M, N> {
                 NextWork::OnDisk(task) => {
                     let writer = self.store.writer();
                     let done = self.waiting.until_done(move || task.run(&writer));
-                    let done = serve_status_during(&self.cached_status.0, self.shared, done).await;
+                    let done = self.publisher.during(&mut self.core, &self.mesh, done).await;
                     work.done(&mut self.core, &self.store, &mut self.unwritten, done);
                 }
             }
@@ -369,9 +379,7 @@ impl<M: Machine + Send + 'static, N: NodeAccess> ReplicaDriver<'_, M, N> {
         if self.syncing.is_none() && self.store.sync_due(self.shared.clock.now()) {
             let writer = self.store.writer();
             let synced = self.waiting.until_done(move || writer.sync());
-            if let Err(error) =
-                serve_status_during(&self.cached_status.0, self.shared, synced).await
-            {
+            if let Err(error) = self.publisher.during(&mut self.core, &self.mesh, synced).await {
                 self.core.fail(error.to_string());
             }
         }
@@ -420,6 +428,7 @@ impl<M: Machine + Send + 'static, N: NodeAccess> ReplicaDriver<'_, M, N> {
         for (to, frame) in frames {
             self.send(to, frame);
         }
+        self.shared.pulse.is_catching_up.store(self.core.is_catching_up(), Ordering::Relaxed);
         for event in self.core.take_events() {
             self.announce(event);
         }

@@ -82,6 +82,8 @@ pub struct Consensus<L: Log> {
     ticks: usize,
     /// The tick at which each replica last sent a message, by raft id.
     last_heard: BTreeMap<u64, usize>,
+    /// The commit index in a leader's last entries, which this replica may lack.
+    announced_commit: u64,
     /// The term, role and leader at the time the current election timeout was chosen.
     timeout_key: (u64, StateRole, u64),
     election_ticks: usize,
@@ -171,6 +173,7 @@ impl<L: Log> Consensus<L> {
             ticks: 0,
             predecessor: None,
             last_heard: BTreeMap::new(),
+            announced_commit: 0,
             timeout_key: (0, StateRole::Follower, 0),
             read_rounds: 0,
             lease,
@@ -563,6 +566,7 @@ impl<L: Log> Consensus<L> {
             if self.promise.holds(self.now) && wire::is_ordinary_vote(&message) {
                 continue;
             }
+            self.note_leader_commit(&message);
             if !message.get_entries().is_empty() && !self.admit_entries(message.get_entries()) {
                 continue;
             }
@@ -579,6 +583,18 @@ impl<L: Log> Consensus<L> {
             self.after_call();
         }
         Ok(())
+    }
+
+    fn note_leader_commit(&mut self, message: &Message) {
+        if message.term < self.term() {
+            return;
+        }
+        if message.get_msg_type() == MessageType::MsgAppend {
+            self.announced_commit = message.commit;
+        } else if message.get_msg_type() == MessageType::MsgSnapshot {
+            let index = message.get_snapshot().get_metadata().index;
+            self.announced_commit = self.announced_commit.max(index);
+        }
     }
 
     fn propose_entries(&mut self, entries: Vec<Entry>) -> Result<(u64, u64), ProposeError> {

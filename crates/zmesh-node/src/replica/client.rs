@@ -552,6 +552,10 @@ impl Client {
         }
     }
 
+    pub(crate) fn local_replica(&self) -> Option<&dyn LocalReplica> {
+        self.local.as_deref()
+    }
+
     /// Whether operations are sent to a local replica first.
     pub fn is_local(&self) -> bool {
         self.local.is_some()

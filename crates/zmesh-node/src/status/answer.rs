@@ -60,6 +60,8 @@ impl Overview {
             stale_tokens: Vec::new(),
             certificates: super::CertificateStatus::of(node),
             unlinked_members: Vec::new(),
+            stalled_replicas: Vec::new(),
+            lagging_replicas: Vec::new(),
         };
         overview.count("handler", &node.handled());
         overview

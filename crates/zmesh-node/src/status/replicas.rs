@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use zmesh_base::account::StatePlan;
 use zmesh_protocol::access::addresses::MemberAddress;
 
 use super::answer::{ANSWERS_MAX, encode};
@@ -71,12 +72,20 @@ impl Overview {
                 failures: failure.failures,
                 error: Some(failure.error.clone()),
             }));
+            let local = replica.as_local();
+            if local.is_stalled() {
+                overview.stalled_replicas.push(service.to_owned());
+            } else if local.is_catching_up() {
+                overview.lagging_replicas.push(service.to_owned());
+            }
             overview.count("commit", &commits);
             overview.count("sync", &syncs);
         }
         overview.disk_free_bytes = replica.and_then(|replica| replica.disk_free_bytes(node));
+        // A stalled replica would delay the report by the timeout of each query.
+        let is_queried = overview.stalled_replicas.is_empty();
         if replica.is_some() {
-            overview.resources = Some(resources(node, log).await);
+            overview.resources = Some(resources(node, if is_queried { log } else { &[] }).await);
             overview.expiring_credentials = node.access().expiring();
             overview.stale_tokens = node.access().stale_tokens(&addresses(node, &overview.status));
             let links = overview.status.member_links().filter(|(_, is_linked)| !is_linked);
@@ -86,10 +95,20 @@ impl Overview {
         let has_store = overview.status.labels.contains_key(&format!("_{SERVICE}.raft"));
         if let Some(replica) = replica.filter(|_| has_store && overview.status.running().is_some())
         {
-            overview.store = usage(replica).await;
+            overview.store = if is_queried { usage(replica).await } else { None };
             overview.clock_skew_ms = replica.clock_skew_ms();
+            overview.note_memory_excess();
         }
         overview
+    }
+
+    /// Compares the store with the memory that the node announces for it.
+    fn note_memory_excess(&mut self) {
+        let plan = self.status.labels.get(StatePlan::LABEL).and_then(|it| StatePlan::parse(it));
+        if let (Some(resources), Some(store), Some(plan)) = (&mut self.resources, self.store, plan)
+        {
+            resources.store_excess_bytes = store.bytes.saturating_sub(plan.store);
+        }
     }
 }
 

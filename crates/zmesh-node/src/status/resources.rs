@@ -21,6 +21,9 @@ pub struct ResourceStatus {
     pub other_bytes: u64,
     /// What the smallest member has for these parts. Beyond it, commands that add to them fail.
     pub other_bytes_max: u64,
+    /// By how much the store's keys and values exceed this member's memory for the store. That
+    /// happens if it is started with less memory than before.
+    pub store_excess_bytes: u64,
     /// The disk space that the records of all topics take.
     pub topic_bytes: u64,
     /// The disk space that is left for records, if it is known.
@@ -41,6 +44,7 @@ impl ResourceStatus {
             memory: parts.collect(),
             other_bytes: totals.other,
             other_bytes_max: totals.other_limit,
+            store_excess_bytes: 0,
             topic_bytes: totals.footprint.log_bytes.unwrap_or(0),
             disk_spare_bytes: totals.disk_spare,
             disk_reserve_bytes: totals.disk_reserve,

@@ -73,8 +73,8 @@ pub(super) async fn handle(
         HttpRoute::Lock { name } => leases::lock(mesh, request, name).await,
         HttpRoute::Livez => Ok(probe(request, &health::live(&mesh.status().await))),
         HttpRoute::Readyz => {
-            let (status, usage) = (mesh.status().await, mesh.local_usage().await);
-            Ok(probe(request, &health::ready(&status, usage.as_ref())))
+            let (usage, overview) = (mesh.local_usage().await, mesh.overview().await);
+            Ok(probe(request, &health::ready(&overview, usage.as_ref())))
         }
         HttpRoute::OpenApi => Ok(response::buffered(StatusCode::OK, response::JSON, OPENAPI)),
         HttpRoute::Console => page::respond(page::INDEX),

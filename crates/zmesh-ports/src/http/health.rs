@@ -3,7 +3,7 @@
 //! A node that is waiting for a quorum, a peer or a disk counts as alive. Restarting it would not
 //! help, and restarting all such nodes concurrently would take down the whole cluster. So `livez`
 //! fails only if a replica has stopped permanently, or if the node does not respond at all.
-//! `readyz` fails while requests sent to this node would fail.
+//! `readyz` fails while a replica has no leader, is stalled, or has not caught up.
 //!
 //! Pure.
 
@@ -12,7 +12,7 @@ use serde::Serialize;
 use crate::id::NodeId;
 use crate::kv::Usage;
 use crate::replica::Role;
-use crate::status::{ReplicaStatus, Status};
+use crate::status::{Overview, ReplicaStatus, Status};
 
 /// The result of one check.
 #[derive(Clone, Debug, Eq, PartialEq, Serialize)]
@@ -58,9 +58,16 @@ pub(super) fn live(status: &Status) -> Health {
 }
 
 /// Runs the readiness checks. `usage` is that of the node's store replica.
-pub(super) fn ready(status: &Status, usage: Option<&Usage>) -> Health {
+pub(super) fn ready(overview: &Overview, usage: Option<&Usage>) -> Health {
+    let Overview { status, stalled_replicas, lagging_replicas, .. } = overview;
     let check = |(name, replica): (&'static str, &ReplicaStatus)| {
-        let (ok, reason) = readiness(replica, status);
+        let (ok, reason) = if stalled_replicas.iter().any(|it| it == name) {
+            (false, "stalled: its disk or its thread does not respond".to_owned())
+        } else if lagging_replicas.iter().any(|it| it == name) {
+            (false, "catching up with the leader".to_owned())
+        } else {
+            readiness(replica, status)
+        };
         HealthCheck { name, ok, reason }
     };
     let checks = std::iter::once(node()).chain(replicas(status).map(check));

@@ -5,8 +5,11 @@
 
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use tokio::sync::Semaphore;
+use tokio::time::timeout;
+use zmesh_node::__private::is_stalled;
 use zmesh_protocol::codec::Row;
 
 use super::feed::WatchFeed;
@@ -29,6 +32,8 @@ const STREAMS_MAX: usize = 1_536;
 const TAILS_MAX: usize = 64;
 /// The maximum number of watches that concurrently query the store to catch up.
 const CATCHING_UP_MAX: usize = 16;
+/// How long a probe or a scrape waits for the usage of the store.
+const USAGE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Request metrics by method, route and response status.
 pub(super) type RouteMetrics = traffic::Latencies<(&'static str, &'static str, u16)>;
@@ -111,10 +116,11 @@ impl Mesh {
         self.overview().await.status
     }
 
-    /// Returns the store's usage according to this node's replica, if it has one that is running.
+    /// Returns the store's usage according to this node's replica, if it has one that responds.
     pub(super) async fn local_usage(&self) -> Option<Usage> {
-        let store = self.host.as_ref()?.store();
-        let applied = store.read_stale(GetUsage {}.request().ok()?).await.ok()?;
+        let store = self.host.as_ref().filter(|_| !is_stalled(self.own.kv.client()))?.store();
+        let read = store.read_stale(GetUsage {}.request().ok()?);
+        let applied = timeout(USAGE_TIMEOUT, read).await.ok()?.ok()?;
         Usage::decode(&applied.response).ok()
     }
 

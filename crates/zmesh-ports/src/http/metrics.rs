@@ -44,10 +44,13 @@ struct Numbers {
 
 /// Renders the node's metrics without querying other nodes.
 pub(super) async fn metrics(mesh: &Mesh, traffic: &RouteMetrics, format: Format) -> String {
-    let Overview { status, stale_tokens, certificates, .. } = mesh.overview().await;
     let store = mesh.local_usage().await;
+    let Overview { status, stalled_replicas, stale_tokens, certificates, .. } =
+        mesh.overview().await;
+    // A stalled replica answers no query.
+    let queried = mesh.host.as_ref().filter(|_| stalled_replicas.is_empty());
     let (mut clock_skew_ms, mut mirrors, mut log_leaders) = (None, Vec::new(), Vec::new());
-    let services = mesh.host.iter().flat_map(Host::services);
+    let services = queried.into_iter().flat_map(Host::services);
     for ((service, replica), (_, status)) in services.zip(status.replicas()) {
         match service {
             Service::Store => {
@@ -77,10 +80,11 @@ pub(super) async fn metrics(mesh: &Mesh, traffic: &RouteMetrics, format: Format)
     access::stale_tokens(&stale_tokens, &mut text);
     access::certificates(&certificates, &mut text);
     numbers.replicas(&mut text);
+    numbers.stalls(&stalled_replicas, &mut text);
     numbers.store(&mut text);
     numbers.consumers(&mut text);
     mirrors::mirrors(&numbers.mirrors, &mut text);
-    if let Some(host) = &mesh.host {
+    if let Some(host) = queried {
         outbox::outbox(&Backlog::local(host.store()).await, mesh.node.wall().unix_ms(), &mut text);
         let help = "Redis commands and scripts that have exceeded a limit of work or memory.";
         if let Some(count) = zmesh_node::__private::redis_limited(host.store()).await {
@@ -186,6 +190,17 @@ impl Numbers {
             for it in &replica.followers {
                 up.with(&[("service", service), ("member", it.node.as_str())], it.active);
             }
+        }
+    }
+
+    fn stalls(&self, stalled: &[String], text: &mut MetricsText) {
+        if self.status.replicas().next().is_none() {
+            return;
+        }
+        let help = "Whether the replica's disk or thread has been blocked for seconds.";
+        let mut metric = text.gauge("zmesh_replica_stalled", help);
+        for name in self.status.replicas().map(|(service, _)| service.name()) {
+            metric.with(&[("service", name)], stalled.iter().any(|it| it == name));
         }
     }
 

@@ -1,6 +1,7 @@
 //! Shell: Serves SET, GET, CLEAR and PING over the key-value protocol in docs/reference/tcp.md.
 
 use bytes::Bytes;
+use zmesh_node::__private::{is_catching_up, is_stalled};
 
 mod wire;
 
@@ -73,6 +74,12 @@ impl Protocol for Service {
                 Some(entry) => entry.value,
                 None => return Ok(("not_found", Err(NOT_FOUND.into()))),
             },
+            Request::Ping { .. } if is_stalled(self.kv.client()) => {
+                return Err(Problem::busy("this member is stalled: use another"));
+            }
+            Request::Ping { .. } if is_catching_up(self.kv.client()) => {
+                return Err(Problem::busy("this member is catching up: use another"));
+            }
             Request::Ping { text } if text.is_empty() => Bytes::from_static(b"PONG"),
             Request::Ping { text } => text,
             Request::Set { key, value } => self.set(key, value).await?,

@@ -95,6 +95,11 @@ impl Applier {
         self.applied.index
     }
 
+    /// Whether a slow command is being applied.
+    pub(super) fn is_forked(&self) -> bool {
+        self.is_forked
+    }
+
     pub(super) fn has_backlog(&self) -> bool {
         !self.backlog.is_empty()
     }

@@ -110,6 +110,19 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         self.answers.expiry = earliest(expiry, self.acks.expiry());
     }
 
+    /// Answers the callers that another replica can serve, because no turn will follow soon. Their
+    /// commands stay, and may take effect. This does not read the log.
+    pub(crate) fn release_callers(&mut self) {
+        self.acks.fail(&ReplicaError::QuorumFailed, &mut self.answers);
+        for command in self.proposals.iter_mut() {
+            self.answers.push(command.ticket.take(), Err(ReplicaError::QuorumFailed));
+        }
+        self.reads.release_callers(&mut self.answers);
+        for request in self.leadership.take_requests() {
+            self.answers.push(request.ticket, Err(ReplicaError::NoQuorum));
+        }
+    }
+
     /// Fails every accepted operation.
     pub(super) fn fail_operations(&mut self, error: &ReplicaError) {
         self.acks.fail(error, &mut self.answers);

@@ -79,6 +79,11 @@ impl<T> Proposals<T> {
         accepted.chain(self.preparing.iter())
     }
 
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut OpenOperation<T>> {
+        let accepted = self.queued.iter_mut().chain(&mut self.slow);
+        accepted.chain(self.proposed.values_mut()).chain(self.preparing.iter_mut())
+    }
+
     /// Whether commands wait for the next proposal.
     pub(super) fn has_queued(&self) -> bool {
         !self.queued.is_empty()

@@ -107,6 +107,18 @@ impl<T> Reads<T> {
         reads
     }
 
+    /// Refuses all but the stale reads.
+    pub(super) fn release_callers(&mut self, answers: &mut Answers<T>) {
+        self.count -= self.blocking.len() + self.unpolled.len();
+        for query in self.blocking.drain(..).chain(self.unpolled.drain(..)) {
+            answers.push(query.ticket, Err(ReplicaError::NoQuorum));
+        }
+        let started = self.rounds.values_mut().chain(self.confirmed.values_mut()).flatten();
+        for read in self.fresh.iter_mut().chain(started).chain(self.slow.linearizable_mut()) {
+            answers.push(read.ticket.take(), Err(ReplicaError::NoQuorum));
+        }
+    }
+
     /// Fails the linearizable reads whose deadline has passed.
     pub(super) fn expire_linearizable(&mut self, now: Time, answers: &mut Answers<T>) {
         let started = self.rounds.values_mut().chain(self.confirmed.values_mut());

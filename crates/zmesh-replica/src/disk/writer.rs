@@ -141,6 +141,10 @@ pub(crate) struct Syncing {
 }
 
 impl Syncing {
+    pub(crate) const fn began(&self) -> Time {
+        self.began
+    }
+
     /// Waits until only the sync is left, and the log can be read.
     pub(crate) async fn readable(&mut self) {
         // A dropped sender means that the write has finished.

@@ -1,8 +1,9 @@
 //! Shell: What others hold of a [driver](super): its inbox, and what it publishes, such as the
 //! current leader and the replica's phase.
 
-use std::sync::atomic::{AtomicU32, AtomicU64};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
@@ -11,6 +12,7 @@ use tokio::sync::{Notify, oneshot};
 use uuid::Uuid;
 use zmesh_base::watch;
 
+use super::pulse::DriverPulse;
 use super::ticket::ReplyTicket;
 use crate::ack::Acks;
 use crate::consensus::Role;
@@ -32,6 +34,8 @@ const INBOX_MAX: usize = 65_536;
 const FRAMES_MAX: usize = 4_096;
 /// Maximum total size of the frames in the inbox, in bytes.
 const FRAME_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// How often a status request checks whether the driver is blocked.
+const BLOCKED_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The current leader, as seen by this replica.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -106,8 +110,9 @@ pub struct DriverHandle {
     leadership_changed: Notify,
     /// The in-sync set.
     pub in_sync: watch::Sender<InSync>,
-    /// Whether the driver has been blocked on the disk for so long that it counts as hung.
-    pub(super) is_hung: watch::Sender<bool>,
+    pub(super) pulse: DriverPulse,
+    /// A recent status, for when the driver cannot answer.
+    cached_status: Mutex<Option<Box<Status>>>,
     /// The number of fire-and-forget commands dropped on this replica.
     pub unanswered_dropped: AtomicU64,
     /// The phase.
@@ -191,7 +196,8 @@ impl DriverHandle {
             leadership: watch::Sender::new(no_leader),
             leadership_changed: Notify::new(),
             in_sync: watch::Sender::new(InSync::default()),
-            is_hung: watch::Sender::new(false),
+            pulse: DriverPulse::new(),
+            cached_status: Mutex::new(None),
             unanswered_dropped: AtomicU64::new(0),
             progress: Mutex::new(ReplicaPhase::Forming(missing)),
             agreed: AtomicU32::new(0),
@@ -216,6 +222,22 @@ impl DriverHandle {
     /// Whether this replica considers itself the leader.
     pub fn leads(&self) -> bool {
         self.leadership.borrow().role == Some(Role::Leader)
+    }
+
+    /// Whether the driver has stopped taking its inputs, because its disk or its thread is blocked.
+    pub fn is_blocked(&self) -> bool {
+        self.pulse.is_blocked(self.clock.now())
+    }
+
+    /// Whether the driver is blocked, or still answers but cannot write.
+    pub fn is_stalled(&self) -> bool {
+        self.pulse.is_stalled(self.clock.now())
+    }
+
+    /// Whether this replica follows a leader whose committed entries it has yet to catch up with.
+    pub fn is_catching_up(&self) -> bool {
+        self.leadership.borrow().leader.is_some()
+            && self.pulse.is_catching_up.load(Ordering::Relaxed)
     }
 
     /// Sets the current leader.
@@ -316,26 +338,40 @@ impl DriverHandle {
         std::mem::swap(&mut inbox.inputs, into);
     }
 
-    /// Takes only the status requests.
-    pub(super) fn take_status_requests(&self) -> Vec<oneshot::Sender<Box<Status>>> {
-        let mut inbox = self.inbox.lock();
-        let (mut requests, mut others) = (Vec::new(), Vec::new());
-        for input in std::mem::take(&mut inbox.inputs) {
-            match input {
-                DriverInput::Status { reply } => requests.push(reply),
-                other @ (DriverInput::Frame { .. }
-                | DriverInput::Inquire { .. }
-                | DriverInput::Member { .. }
-                | DriverInput::Propose { .. }
-                | DriverInput::Read { .. }
-                | DriverInput::ReadInParallel { .. }
-                | DriverInput::ReadStale { .. }
-                | DriverInput::Resign { .. }
-                | DriverInput::Wait { .. }) => others.push(other),
+    pub(super) fn cache_status(&self, status: Status) {
+        *self.cached_status.lock() = Some(Box::new(status));
+    }
+
+    /// Answers the status requests in the inbox with the cached status, and returns that. A blocked
+    /// driver neither leads nor follows, whatever it last believed.
+    pub(super) fn answer_from_cache(&self) -> Option<Box<Status>> {
+        let mut status = self.cached_status.lock().clone()?;
+        if self.is_blocked() {
+            (status.role, status.leader, status.followers) = (Role::Follower, None, Vec::new());
+            (status.acks.in_sync, status.acks.under_replicated_ms) = (InSync::default(), None);
+        }
+        for input in self.take_where(|input| matches!(input, DriverInput::Status { .. })) {
+            if let DriverInput::Status { reply } = input {
+                // The caller may have stopped waiting.
+                drop(reply.send(status.clone()));
             }
         }
-        inbox.inputs = others;
-        requests
+        Some(status)
+    }
+
+    /// Refuses the operations in the inbox that another replica can serve.
+    pub(super) fn refuse_operations(&self) {
+        use DriverInput::{Frame, ReadStale, Resign, Status};
+        let stays = |input: &DriverInput| {
+            matches!(input, Frame { .. } | ReadStale { .. } | Resign { .. } | Status { .. })
+        };
+        for input in self.take_where(|input| !stays(input)) {
+            input.refuse(ReplicaError::NoQuorum);
+        }
+    }
+
+    fn take_where(&self, is_taken: impl Fn(&DriverInput) -> bool) -> Vec<DriverInput> {
+        self.inbox.lock().inputs.extract_if(.., |input| is_taken(input)).collect()
     }
 
     /// Whether the replica has stopped, or is about to.
@@ -351,7 +387,8 @@ impl DriverHandle {
 
     /// Opens the inbox, which a driver now reads until it is closed. The inbox holds at most
     /// `frame_bytes_max` bytes of frames.
-    pub(super) fn run(&self, frame_bytes_max: usize) {
+    pub(super) fn run(&self, frame_bytes_max: usize, status: Status) {
+        self.cache_status(status);
         let mut inbox = self.inbox.lock();
         inbox.frame_bytes_max = frame_bytes_max.min(FRAME_BYTES_MAX);
         if inbox.state == InboxState::NotYet {
@@ -367,6 +404,7 @@ impl DriverHandle {
         inbox.state = InboxState::Closed;
         let inputs = std::mem::take(&mut inbox.inputs);
         drop(inbox);
+        self.pulse.end();
         // Set the reason first, because callers woken by the leadership change read it.
         *self.progress.lock() = ReplicaPhase::Stopped(stopped);
         let no_leader = Leadership { role: None, term: 0, leader: None };
@@ -387,20 +425,13 @@ impl DriverHandle {
         answer
     }
 
-    /// Runs a blocking query. A hung driver cannot reject it, so that is done here.
+    /// Runs a blocking query.
     ///
     /// # Errors
     ///
-    /// The replica has stopped, its driver hangs, or it refuses the query.
+    /// The replica has stopped, its disk hangs, or it refuses the query.
     pub async fn wait(&self, query: Bytes, deadline: Time) -> Reply {
-        let mut is_hung = self.is_hung.subscribe();
-        let reply =
-            async { self.operate(|reply| DriverInput::Wait { query, deadline, reply }).await };
-        tokio::select! {
-            biased;
-            _ = is_hung.wait_for(|is_hung| *is_hung) => Err(ReplicaError::NoQuorum),
-            reply = reply => reply,
-        }
+        self.operate(|reply| DriverInput::Wait { query, deadline, reply }).await
     }
 
     /// The replica's phase and status.
@@ -413,11 +444,18 @@ impl DriverHandle {
             ReplicaPhase::Stopped(stopped) => return Progress::Stopped(stopped.clone()),
             ReplicaPhase::Running => {}
         }
-        let (reply, answer) = oneshot::channel();
+        let (reply, mut answer) = oneshot::channel();
         self.push(DriverInput::Status { reply });
-        match answer.await {
-            Ok(status) => Progress::Running(status),
-            Err(_) => Progress::Stopped(stopped_by(StopCause::Asked, &"the replica is stopping")),
+        let answer = loop {
+            match tokio::time::timeout(BLOCKED_POLL_INTERVAL, &mut answer).await {
+                Ok(answer) => break answer.ok(),
+                Err(_) if self.is_blocked() => break self.answer_from_cache(),
+                Err(_) => {}
+            }
+        };
+        match answer {
+            Some(status) => Progress::Running(status),
+            None => Progress::Stopped(stopped_by(StopCause::Asked, &"the replica is stopping")),
         }
     }
 }

@@ -2,23 +2,27 @@
 //!
 //! Invariant: nothing reads the log while the writing thread may have it locked, because a hung
 //! disk would then block the replica's thread.
+//!
+//! A driver that waits for too long withdraws what it has published about the leader, and fails
+//! the waiting operations. Its node then relays them, as for any replica without a leader.
 
 use std::pin::pin;
 use std::time::Duration;
 
 use super::ReplicaDriver;
-use super::handle::DriverHandle;
+use super::handle::{DriverHandle, Leadership};
 use super::mesh::NodeAccess;
-use crate::consensus::Persist;
+use super::ticket::ReplyTicket;
+use crate::consensus::{Persist, Role};
+use crate::core::Core;
 use crate::disk::writer::{Begun, FinishedWrite, Syncing};
 use crate::machine::Machine;
-use crate::status::Status;
+use crate::status::InSync;
+use crate::time::Time;
 use crate::turn::{TaskDone, TurnWork};
 
 /// How often a replica that is blocked on disk answers status requests.
 const SILENCE_MAX: Duration = Duration::from_millis(200);
-/// How long a replica may be blocked on disk before it rejects blocking queries.
-const HUNG_AFTER: Duration = Duration::from_secs(1);
 /// The number of committed entries from which applying them during a sync is worth a wake-up.
 const OVERLAPPED_FROM: u64 = 16;
 
@@ -35,7 +39,7 @@ impl<M: Machine + Send + 'static, N: NodeAccess> ReplicaDriver<'_, M, N> {
         if sleeps_through && let Some(written) = self.sleep_through(&mut syncing).await {
             return self.written(work, written);
         }
-        serve_status_during(&self.cached_status.0, self.shared, syncing.readable()).await;
+        self.publisher.during(&mut self.core, &self.mesh, syncing.readable()).await;
         self.syncing = Some(syncing);
         work.writing();
     }
@@ -62,28 +66,62 @@ impl<M: Machine + Send + 'static, N: NodeAccess> ReplicaDriver<'_, M, N> {
     }
 }
 
-/// Waits for disk I/O, answering status requests from the cached status meanwhile. A fresh status
-/// would need the log, which the writing thread has locked.
-pub(super) async fn serve_status_during<D>(
-    status: &Status,
-    shared: &DriverHandle,
-    done: impl Future<Output = D>,
-) -> D {
-    let (mut done, mut blocked) = (pin!(done), Duration::ZERO);
-    loop {
-        if let Ok(done) = tokio::time::timeout(SILENCE_MAX, &mut done).await {
-            if blocked >= HUNG_AFTER {
-                shared.is_hung.send_replace(false);
+/// Keeps a driver's handle current, also while the driver waits for the disk.
+pub(super) struct ProgressPublisher<'a> {
+    pub(super) name: &'static str,
+    pub(super) shared: &'a DriverHandle,
+    pub(super) stall_timeout: Duration,
+}
+
+impl ProgressPublisher<'_> {
+    /// Records a turn, during which a write may be `syncing`.
+    pub(super) fn turned(&self, now: Time, syncing: Option<&Syncing>) {
+        let is_hung = syncing.is_some_and(|it| now - it.began() >= self.stall_timeout);
+        self.shared.pulse.extend(now + self.stall_timeout);
+        self.shared.pulse.set_disk_hung(self.name, is_hung);
+    }
+
+    /// Waits for disk I/O, answering status requests from the cached status meanwhile. A fresh
+    /// status would need the log, which the writing thread has locked.
+    pub(super) async fn during<M: Machine, D>(
+        &self,
+        core: &mut Core<M, ReplyTicket>,
+        mesh: &impl NodeAccess,
+        done: impl Future<Output = D>,
+    ) -> D {
+        let (mut done, mut withdrawn) = (pin!(done), None);
+        let done = loop {
+            if let Ok(done) = tokio::time::timeout(SILENCE_MAX, &mut done).await {
+                break done;
             }
-            return done;
+            if self.shared.is_blocked() {
+                withdrawn.get_or_insert_with(|| self.withdraw(core, mesh));
+                self.shared.refuse_operations();
+            }
+            self.shared.answer_from_cache();
+        };
+        // Operations are admitted by the published role, so it returns before they do.
+        if let Some((leadership, in_sync)) = withdrawn {
+            mesh.announce_leadership(leadership);
+            self.shared.in_sync.send_replace(in_sync);
         }
-        blocked += SILENCE_MAX;
-        if blocked >= HUNG_AFTER {
-            shared.is_hung.send_replace(true);
-        }
-        for reply in shared.take_status_requests() {
-            // The caller may have stopped waiting.
-            drop(reply.send(Box::new(status.clone())));
-        }
+        self.shared.pulse.extend(self.shared.clock.now() + self.stall_timeout);
+        done
+    }
+
+    /// Returns what was published before.
+    fn withdraw<M: Machine>(
+        &self,
+        core: &mut Core<M, ReplyTicket>,
+        mesh: &impl NodeAccess,
+    ) -> (Leadership, InSync) {
+        self.shared.pulse.set_disk_hung(self.name, true);
+        let leadership = self.shared.leadership();
+        let term = leadership.term;
+        mesh.announce_leadership(Leadership { role: Some(Role::Follower), term, leader: None });
+        let in_sync = self.shared.in_sync.send_replace(InSync::default());
+        core.release_callers();
+        core.take_done().into_iter().for_each(|answer| answer.ticket.answer(answer.result));
+        (leadership, in_sync)
     }
 }

@@ -73,6 +73,11 @@ impl<L: Log> Consensus<L> {
         self.node.raft.raft_log.committed
     }
 
+    /// Like [`commit`](Self::commit), but including the entries that this replica still lacks.
+    pub(crate) fn leader_commit(&self) -> u64 {
+        self.commit().max(self.announced_commit)
+    }
+
     /// The last index of the log, persisted or not.
     pub fn last_index(&self) -> u64 {
         self.node.raft.raft_log.last_index()

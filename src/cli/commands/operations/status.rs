@@ -68,6 +68,8 @@ pub(crate) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             stale_tokens,
             certificates,
             unlinked_members,
+            stalled_replicas,
+            lagging_replicas,
             ..
         } = overview;
         status.peers.retain(|peer| peer.node != own);
@@ -88,6 +90,8 @@ pub(crate) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             stale_tokens,
             certificates,
             unlinked_members,
+            stalled_replicas,
+            lagging_replicas,
         }
     });
     print(&rows.collect::<Vec<_>>(), context.out)?;
@@ -144,7 +148,9 @@ fn print(rows: &[Row], out: Output) -> Result<(), Failure> {
     stores.dedup_by(|(one, _), (other, _)| one.voters.iter().any(|it| other.voters.contains(it)));
     let store = stores.iter().flat_map(|(_, store)| capacity_remarks(store));
     let clocks = rows.iter().filter_map(|row| clock_remark(&row.status.node, row.clock_skew_ms?));
-    let nodes = rows.iter().flat_map(|row| [remarks(&row.status), messaging_remarks(row)].concat());
+    let nodes = rows.iter().flat_map(|row| {
+        [progress_remarks(row), remarks(&row.status), messaging_remarks(row)].concat()
+    });
     let tasks = rows
         .iter()
         .flat_map(|row| row.failing_tasks.iter().map(|task| task_remark(&row.status.node, task)));
@@ -181,6 +187,16 @@ fn certificate_remarks(row: &Row) -> impl Iterator<Item = String> {
         };
         format!("the certificate of the {} port of {} {ends}", it.port, row.status.node)
     })
+}
+
+/// Returns the replicas of a node that are stalled or catch up.
+fn progress_remarks(row: &Row) -> Vec<String> {
+    let remark = |services: &[String], state: &str| {
+        (!services.is_empty())
+            .then(|| format!("{} ({}) is {state}", row.status.node, services.join(", ")))
+    };
+    let stalled = remark(&row.stalled_replicas, "stalled: its disk or a thread does not respond");
+    stalled.into_iter().chain(remark(&row.lagging_replicas, "catching up")).collect()
 }
 
 /// Returns a node's missing links, its links to other sites and its publish/subscribe totals, if it has any.
@@ -380,6 +396,10 @@ struct Row {
     certificates: Vec<status::CertificateStatus>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     unlinked_members: Vec<NodeId>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    stalled_replicas: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    lagging_replicas: Vec<String>,
 }
 
 impl TableRow for Row {
@@ -395,6 +415,8 @@ impl TableRow for Row {
         let peers = status.peers.len().to_string();
         let drops = status.drops_total().to_string();
         let up = format!("{:.0}s", status.uptime_seconds);
+        let is_stalled = self.stalled_replicas.iter().any(|it| it == zmesh::kv::SERVICE);
+        let role = if is_stalled { "stalled".to_owned() } else { role };
         let node = status.node.to_string();
         vec![node, role, term, leader, commit, applied, in_sync, lag, peers, drops, up]
     }

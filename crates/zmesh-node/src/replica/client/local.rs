@@ -31,6 +31,16 @@ pub(crate) trait LocalReplica: Debug + Send + Sync {
     /// Whether the replica knows a leader.
     fn has_leader(&self) -> bool;
 
+    /// Whether the replica's disk or thread has been blocked for seconds.
+    fn is_stalled(&self) -> bool {
+        false
+    }
+
+    /// Whether the replica lags far behind its leader.
+    fn is_catching_up(&self) -> bool {
+        false
+    }
+
     /// The applied index last announced to clients, who use it as the start index of named
     /// commands.
     fn announced_applied(&self) -> u64;

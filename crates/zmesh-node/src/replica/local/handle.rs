@@ -70,7 +70,15 @@ impl LocalReplica for ReplicaOwner {
     }
 
     fn has_leader(&self) -> bool {
-        self.shared.driver.leadership().leader.is_some()
+        self.shared.driver.leadership().leader.is_some() && !self.shared.driver.is_blocked()
+    }
+
+    fn is_stalled(&self) -> bool {
+        self.shared.driver.is_stalled()
+    }
+
+    fn is_catching_up(&self) -> bool {
+        self.shared.driver.is_catching_up()
     }
 
     fn announced_applied(&self) -> u64 {
@@ -110,7 +118,8 @@ impl Replica {
     /// member has been seen; [`ready`](Self::ready) waits for that and for a leader.
     ///
     /// Writes and syncs run on dedicated threads, so a hung disk stalls the replica but nothing
-    /// else on the node.
+    /// else on the node. After a few seconds, such a replica reports no leader and fails the
+    /// operations that wait for it, and its node relays requests through another member.
     ///
     /// # Panics
     ///

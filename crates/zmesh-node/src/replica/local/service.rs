@@ -322,6 +322,9 @@ impl Forwarder<'_> {
 
     /// Returns the replica's reply, or a denial.
     async fn run_locally(&self, bytes: Bytes, deadline: Time) -> Result<Reply, HandlerError> {
+        if self.shared.driver.is_blocked() {
+            return Ok(Err(ReplicaError::NoQuorum));
+        }
         let purpose = if self.shared.driver.leads() { Purpose::Run } else { Purpose::Verify };
         let Admitted { bytes, review } = self.admit(bytes, purpose)?;
         let _turn =
@@ -357,6 +360,7 @@ impl Forwarder<'_> {
                 let sent = node.system_tick_if_announced(&leader, &subject, &bytes, announced);
                 sent.map_err(|_| ReplicaError::NotLeader { leader: Some(leader) })
             }
+            Some(_) | None if self.shared.driver.is_blocked() => Err(ReplicaError::NoQuorum),
             Some(_) | None if self.shared.gated(self.operation, &bytes).is_some() => {
                 return Err(HandlerError::refused("this command must be sent as a request"));
             }
@@ -443,6 +447,10 @@ impl Forwarder<'_> {
 
     /// Converts an error for the wire, with the leader if it is known.
     fn refuse(&self, error: &ReplicaError) -> HandlerError {
+        if self.shared.driver.is_blocked() {
+            let message = format!("{} is stalled: check its disk", self.node.id());
+            return HandlerError::new(error.code(), message);
+        }
         let leader = self.shared.driver.leadership().leader;
         let address = leader.as_ref().and_then(|leader| {
             let peer = self.node.peer(leader.as_str())?;

@@ -101,6 +101,12 @@ pub(super) fn replica_stopped(facts: &Facts<'_>) -> Vec<Finding> {
     stopped.collect()
 }
 
+pub(super) fn stalled(facts: &Facts<'_>) -> Vec<Finding> {
+    of_nodes(facts, |report, _| {
+        (!report.stalled_replicas.is_empty()).then(|| report.stalled_replicas.join(", "))
+    })
+}
+
 pub(super) fn under_replicated(facts: &Facts<'_>) -> Vec<Finding> {
     of_replicas(facts, |it| {
         let behind = it.voters.iter().filter(|voter| !it.in_sync.contains(voter));
@@ -120,8 +126,12 @@ pub(super) fn elections(facts: &Facts<'_>) -> Vec<Finding> {
     frequent.collect()
 }
 
+/// The replicas of a node share its disk, so they give one finding.
 pub(super) fn disk_full(facts: &Facts<'_>) -> Vec<Finding> {
-    of_replicas(facts, |it| (!it.has_room).then(String::new))
+    of_nodes(facts, |report, _| {
+        let mut running = report.status.replicas().filter_map(|(_, it)| it.running());
+        running.any(|it| !it.has_room).then(String::new)
+    })
 }
 
 /// The trend is that of the last hour, which is all that the history has.

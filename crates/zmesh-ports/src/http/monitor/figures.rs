@@ -20,6 +20,8 @@ pub(super) fn of(report: &Overview, before: &Overview) -> NamedFigures {
         figures.extend(value.map(|value| (name.to_owned(), value)));
     };
     put("disk_free_bytes", report.disk_free_bytes.map(|it| it as f64));
+    let spare = report.resources.as_ref().and_then(|it| it.disk_spare_bytes);
+    put("disk_spare_bytes", spare.map(|it| it as f64));
     put("store_bytes", report.store.map(|it| it.bytes as f64));
     let seconds = report.status.uptime_seconds - before.status.uptime_seconds;
     if seconds <= 0.0 {

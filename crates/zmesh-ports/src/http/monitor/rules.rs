@@ -70,6 +70,15 @@ pub(in crate::http) const RULES: &[AlertRule] = &[
         check: conditions::replica_stopped,
     },
     AlertRule {
+        alert: "ZmeshStalled",
+        expr: "max by (job, instance) (zmesh_replica_stalled) == 1",
+        for_seconds: 30,
+        severity: "critical",
+        summary: "{{ $labels.instance }} is stalled: its disk or a thread does not respond",
+        next: "Check its volume and the kernel log. The member resumes when the disk does.",
+        check: conditions::stalled,
+    },
+    AlertRule {
         alert: "ZmeshUnderReplicated",
         expr: "zmesh_replica_under_replicated == 1",
         for_seconds: 300,

@@ -105,9 +105,13 @@ fn every_rule_warns_about_its_fault_and_no_other() {
         ("NodeDown", |it, _| it.status["replica"]["voters"] = json!(["a", "b"])),
         ("NoLeader", |it, _| it.status["replica"]["leader"] = Value::Null),
         ("ReplicaStopped", |it, _| it.status["replica"] = json!({ "phase": "doubtful" })),
+        ("Stalled", |it, _| it.status["stalled_replicas"] = json!(["kv", "log0"])),
         ("UnderReplicated", |it, _| it.status["replica"]["under_replicated"] = json!(true)),
         ("Elections", |it, step| it.status["replica"]["term"] = json!(step / 12)),
-        ("DiskFull", |it, _| it.status["replica"]["has_room"] = json!(false)),
+        ("DiskFull", |it, _| {
+            it.status["replica"]["has_room"] = json!(false);
+            it.status["log"] = json!([it.status["replica"]]);
+        }),
         ("DiskFillsUp", |it, step| it.status["disk_free_bytes"] = json!(8_000_000 - 1_000 * step)),
         ("StoreFull", |it, _| it.status["store"]["is_full"] = json!(true)),
         ("StoreFillsUp", |it, _| it.status["store"]["bytes"] = json!(91)),

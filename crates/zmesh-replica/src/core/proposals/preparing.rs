@@ -122,6 +122,11 @@ impl<T> Preparing<T> {
         self.fresh.iter().chain(&self.slow).chain(&self.stale).chain(self.running())
     }
 
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut OpenOperation<T>> {
+        let running = self.round.iter_mut().flat_map(|round| &mut round.operations);
+        self.fresh.iter_mut().chain(&mut self.slow).chain(&mut self.stale).chain(running)
+    }
+
     pub(super) fn take_all(&mut self) -> Vec<OpenOperation<T>> {
         let Self { fresh, slow, stale, round, .. } = std::mem::take(self);
         let running = round.into_iter().flat_map(|it| it.operations);

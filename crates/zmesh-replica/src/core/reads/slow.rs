@@ -69,6 +69,11 @@ impl<T> SlowReads<T> {
         self.waiting.drain(..).chain(self.running.take()).map(|(read, _)| read)
     }
 
+    pub(super) fn linearizable_mut(&mut self) -> impl Iterator<Item = &mut OpenOperation<T>> {
+        let all = self.waiting.iter_mut().chain(&mut self.running);
+        all.filter_map(|(read, is_linearizable)| is_linearizable.then_some(read))
+    }
+
     pub(super) fn waiting(&self) -> impl Iterator<Item = &OpenOperation<T>> {
         self.waiting.iter().map(|(read, _)| read)
     }

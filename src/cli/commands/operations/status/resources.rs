@@ -22,6 +22,13 @@ pub(super) fn remarks(node: &NodeId, resources: Option<&ResourceStatus>) -> Vec<
             rounded(resources.other_bytes_max),
         )
     });
+    let excess = (resources.store_excess_bytes > 0).then(|| {
+        format!(
+            "{node} holds {} more in the store than its memory allows, and may be killed for it: \
+             raise --memory-max or the container's limit, or delete keys",
+            rounded(resources.store_excess_bytes),
+        )
+    });
     let disk = resources.is_disk_filling_up().then(|| {
         let advice = match largest_first(&resources.growing_topics) {
             _ if resources.topic_bytes < MIB => {
@@ -36,7 +43,7 @@ pub(super) fn remarks(node: &NodeId, resources: Option<&ResourceStatus>) -> Vec<
             rounded(resources.topic_bytes),
         )
     });
-    parts.into_iter().chain(memory).chain(disk).collect()
+    parts.into_iter().chain(excess).chain(memory).chain(disk).collect()
 }
 
 fn largest_first(sizes: &BTreeMap<String, u64>) -> String {
@@ -54,6 +61,14 @@ fn rounded(bytes: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn store_beyond_the_memory_of_a_member_is_reported() {
+        let (node, mut resources) = (NodeId::new("n1").unwrap(), ResourceStatus::default());
+        assert!(remarks(&node, Some(&resources)).is_empty());
+        resources.store_excess_bytes = 90 * MIB;
+        assert!(remarks(&node, Some(&resources)).concat().starts_with("n1 holds 90MiB more"));
+    }
 
     #[test]
     fn advice_for_a_full_disk_names_what_fills_it() {

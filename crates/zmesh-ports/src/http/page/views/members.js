@@ -40,7 +40,7 @@ export function memberTable(members) {
     ["Writes", (it) => rate(it.figures.commits), "number"],
     ["Commit p99", (it) => latency(it.figures.commit_p99), "number"],
     ["Sync p99", (it) => latency(it.figures.sync_p99), "number"],
-    ["Disk free", (it) => size(it.figures.disk_free_bytes), "number"],
+    ["Disk free", (it) => size(it.figures.disk_spare_bytes ?? it.figures.disk_free_bytes), "number"],
     ["Uptime", (it) => duration(reportOf(it)?.uptime_seconds), "number"],
     ["Version", (it) => it.status?.version ?? "–"],
   ], "This node has found no member.");

@@ -50,7 +50,7 @@ export function node(app, { name = "" }) {
           ["Writes as leader", rate, ["commits", "committed"]],
           ["Commit latency", latency, ["commit_p99", "p99"], ["commit_p50", "p50", "second"]],
           ["Sync latency", latency, ["sync_p99", "p99"], ["sync_p50", "p50", "second"]],
-          ["Disk", size, ["disk_free_bytes", "free"]],
+          ["Disk", size, ["disk_spare_bytes", "free"], ["disk_free_bytes", "with the reserve", "second"]],
         ] : [])),
       it.is_member && card("Replicas", null, replicaTable(replicasOf(it))),
       it.status?.unlinked.length > 0 && card("Missing links", null, unlinkedTable(it.status.unlinked)),
