@@ -293,3 +293,16 @@ tests:
             exp_annotations:
               summary: "Redis commands or scripts keep exceeding a limit, so a queue may be stuck"
               next: "Raise the limit that the client's error names, for example with CONFIG SET work-limit."
+  - interval: 1m
+    input_series:
+      - {series: 'zmesh_replica_stalled{job="zmesh", instance="a", service="kv"}', values: '0 1x3'}
+      - {series: 'zmesh_replica_stalled{job="zmesh", instance="b", service="kv"}', values: '0x4'}
+    alert_rule_test:
+      - {eval_time: 1m, alertname: ZmeshStalled, exp_alerts: []}
+      - eval_time: 2m
+        alertname: ZmeshStalled
+        exp_alerts:
+          - exp_labels: {severity: critical, job: zmesh, instance: a}
+            exp_annotations:
+              summary: "a is stalled: its disk or a thread does not respond"
+              next: "Check its volume and the kernel log. The member resumes when the disk does."

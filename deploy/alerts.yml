@@ -30,6 +30,13 @@ groups:
         annotations:
           summary: "{{ $labels.service }} on {{ $labels.instance }} is not running"
           next: "Check /readyz on that node for the reason."
+      - alert: ZmeshStalled
+        expr: max by (job, instance) (zmesh_replica_stalled) == 1
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} is stalled: its disk or a thread does not respond"
+          next: "Check its volume and the kernel log. The member resumes when the disk does."
       - alert: ZmeshUnderReplicated
         expr: zmesh_replica_under_replicated == 1
         for: 5m
