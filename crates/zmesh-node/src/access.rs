@@ -10,8 +10,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use zmesh_protocol::access::addresses::MemberAddress;
-pub use zmesh_protocol::access::addresses::StaleToken;
 use zmesh_protocol::access::amendment::{Amendment, LedgerStep};
 use zmesh_protocol::access::expiry::is_replaced;
 use zmesh_protocol::access::ledger::StoredPolicy;
@@ -20,6 +18,8 @@ pub use zmesh_protocol::access::{
     ExpiringCredential, Identity, InvalidPolicy, JoinToken, POLICY_BYTES_MAX, Policy, Quota,
     Redemption, Rejected, Rights, Rule, Scope, Span, Token, TokenHash, Verb, Who,
 };
+use zmesh_protocol::join::addresses::MemberAddress;
+pub use zmesh_protocol::join::addresses::StaleToken;
 
 use crate::codec::Feature;
 use crate::id::NodeId;
@@ -147,7 +147,7 @@ impl Access {
     pub(crate) fn stale_tokens(&self, members: &[MemberAddress]) -> Vec<StaleToken> {
         let Some(member) = PolicyFollower::of(&self.node).member() else { return Vec::new() };
         let PolicyTable { definition, ledger, addresses, .. } = &*member.table;
-        let stale = addresses.stale((definition, ledger), members, self.now());
+        let stale = addresses.stale(definition, ledger, members, self.now());
         stale.into_iter().take(EXPIRING_MAX).collect()
     }
 

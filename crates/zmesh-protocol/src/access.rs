@@ -6,7 +6,6 @@
 //! Pure: time and randomness are passed in. Invariant: rules only allow, so adding a rule never
 //! takes a right away.
 
-pub mod addresses;
 pub mod amendment;
 mod change;
 mod compare;

@@ -13,6 +13,7 @@ use crate::id::NodeId;
 use crate::keys::{AllowList, Allowed, Proof, PublicKey, Role};
 use crate::transport::Address;
 
+pub mod addresses;
 #[cfg(test)]
 mod tests;
 mod token;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use zmesh_base::account::StatePlan;
-use zmesh_protocol::access::addresses::MemberAddress;
+use zmesh_protocol::join::addresses::MemberAddress;
 
 use super::answer::{ANSWERS_MAX, encode};
 use super::{

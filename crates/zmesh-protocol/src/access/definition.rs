@@ -247,7 +247,7 @@ impl JoinToken {
     }
 
     /// Whether its holders present it at each start, unlike a peer or the holder of a single-use token.
-    pub(super) fn is_needed_again(&self) -> bool {
+    pub(crate) fn is_needed_again(&self) -> bool {
         self.role != Role::Peer && !self.single_use
     }
 

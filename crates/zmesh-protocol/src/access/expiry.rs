@@ -78,11 +78,7 @@ pub fn is_replaced(
 /// The last expiry that a policy has applied, and the next. It is outdated at any time that is not
 /// between them.
 pub fn nearest_expiries(policy: &Policy) -> (Option<SystemTime>, Option<SystemTime>) {
-    let (definition, now) = (policy.definition(), policy.now);
-    let accounts = definition.identities.values();
-    let times = accounts.flat_map(|it| it.tokens.values().map(|it| it.until).chain([it.until]));
-    let times = times.chain(definition.join_tokens.iter().map(|token| token.until)).flatten();
-    (times.clone().filter(|until| *until <= now).max(), times.filter(|until| *until > now).min())
+    (policy.expiries().filter(|until| *until <= policy.now).max(), policy.next_expiry())
 }
 
 impl ExpiringCredential {

@@ -10,7 +10,6 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::definition::{Definition, JoinToken, has_expired};
 use super::denied::{Cause, Denied};
-use super::expiry::nearest_expiries;
 use super::identity::{Identity, Who};
 use super::prefixes::Prefixes;
 use super::quota::{ByteQuota, Quota, Scope};
@@ -109,7 +108,14 @@ impl Policy {
 
     /// When the next identity or token expires.
     pub fn next_expiry(&self) -> Option<SystemTime> {
-        nearest_expiries(self).1
+        self.expiries().filter(|until| *until > self.now).min()
+    }
+
+    /// When each identity and token expires, or has expired.
+    pub(super) fn expiries(&self) -> impl Iterator<Item = SystemTime> {
+        let accounts = self.definition.identities.values();
+        let times = accounts.flat_map(|it| it.tokens.values().map(|it| it.until).chain([it.until]));
+        times.chain(self.definition.join_tokens.iter().map(|token| token.until)).flatten()
     }
 
     /// The identity with this name. Its role is [`Role::Revoked`] if it has expired.

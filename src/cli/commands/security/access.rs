@@ -166,6 +166,15 @@ impl PolicySession<'_> {
     }
 }
 
+/// Names the join tokens that have the addresses of too few members.
+pub(crate) async fn warn_of_stale_tokens(client: &Client) {
+    let overview =
+        zmesh::status::overview(&client.node, &client.peer, client.time_left() / 3).await;
+    for token in overview.iter().flat_map(|it| &it.stale_tokens) {
+        tracing::warn!("{token}");
+    }
+}
+
 /// Converts the error of a read of the policy.
 pub(crate) fn unread(error: &zmesh::kv::Error) -> Failure {
     with_quorum_hint(Failure::from_code(error.code(), Effect::None, error))

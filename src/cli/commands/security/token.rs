@@ -4,10 +4,10 @@ use serde::Serialize;
 use zmesh::access::{Change, Error, JoinToken, Rejected};
 use zmesh::join::{self, Terms, Token};
 use zmesh::keys::Role;
-use zmesh::{ErrorCode, NodeId, status};
+use zmesh::{ErrorCode, NodeId};
 use zmesh_node::__private::cluster_time;
 
-use super::access::{Force, failed, unread};
+use super::access::{Force, failed, unread, warn_of_stale_tokens};
 use super::ttl::{Ttl, ttl};
 use crate::cli::connect::client::Client;
 use crate::cli::connect::secrets::Hidden;
@@ -133,14 +133,6 @@ async fn list(client: &Client, out: Output) -> Result<(), Failure> {
     warn_of_stale_tokens(client).await;
     let rows = tokens.iter().filter(|token| !token.has_expired(now)).map(Row::of);
     out.table_or_json(&rows.collect::<Vec<_>>())
-}
-
-/// Names the join tokens that have the addresses of too few members.
-pub(super) async fn warn_of_stale_tokens(client: &Client) {
-    let overview = status::overview(&client.node, &client.peer, client.time_left() / 3).await;
-    for token in overview.iter().flat_map(|it| &it.stale_tokens) {
-        tracing::warn!("{token}");
-    }
 }
 
 async fn revoke(args: &RevokeArgs, client: &Client, out: Output) -> Result<(), Failure> {

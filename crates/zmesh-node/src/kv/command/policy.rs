@@ -9,11 +9,11 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::{Duration, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
-use zmesh_protocol::access::addresses::TokenAddresses;
 use zmesh_protocol::access::amendment::{Amendment, LedgerStep};
 use zmesh_protocol::access::ledger::{CredentialLedger, StoredPolicy};
 use zmesh_protocol::access::{Change, Definition, Rejected};
 use zmesh_protocol::join::Contact;
+use zmesh_protocol::join::addresses::TokenAddresses;
 
 use crate::codec::Feature;
 

@@ -7,8 +7,7 @@ use zmesh::transport::Kind;
 use zmesh::{NodeId, PeerView, status};
 use zmesh_node::__private::stored_policy;
 
-use super::{ExpiryArgs, Force, Nothing, PolicySession, time};
-use crate::cli::commands::security::token::warn_of_stale_tokens;
+use super::{ExpiryArgs, Force, Nothing, PolicySession, time, warn_of_stale_tokens};
 use crate::cli::output::TableRow;
 use crate::cli::output::failure::{Exit, Failure};
 

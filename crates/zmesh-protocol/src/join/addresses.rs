@@ -11,10 +11,10 @@ use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
 
-use super::definition::{Definition, JoinToken};
-use super::ledger::{CredentialId, CredentialLedger};
+use super::Contact;
+use crate::access::ledger::{CredentialId, CredentialLedger};
+use crate::access::{Definition, JoinToken};
 use crate::id::NodeId;
-use crate::join::Contact;
 
 /// The members that the join tokens of services and administrators name.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
@@ -79,7 +79,8 @@ impl TokenAddresses {
     /// replaced is left out.
     pub fn stale(
         &self,
-        (definition, ledger): (&Definition, &CredentialLedger),
+        definition: &Definition,
+        ledger: &CredentialLedger,
         members: &[MemberAddress],
         now: SystemTime,
     ) -> Vec<StaleToken> {
@@ -105,7 +106,8 @@ impl TokenAddresses {
 }
 
 /// Whether a contact leads to a member. One that is down is expected back at its address.
-fn leads(contact: &Contact, (name, address): &MemberAddress, has_lookups: bool) -> bool {
+fn leads(contact: &Contact, member: &MemberAddress, has_lookups: bool) -> bool {
+    let (name, address) = member;
     match address {
         Some(address) if has_lookups => {
             address.clone().with_key(None) == contact.address.clone().with_key(None)
@@ -155,7 +157,7 @@ mod tests {
         assert!(all.unrecorded(&definition).is_empty());
         let stale = |ledger: &CredentialLedger, members: &[&MemberAddress]| {
             let members = Vec::from_iter(members.iter().copied().cloned());
-            let stale = all.stale((&definition, ledger), &members, UNIX_EPOCH);
+            let stale = all.stale(&definition, ledger, &members, UNIX_EPOCH);
             stale.iter().map(|it| it.addresses).reduce(|_, _| panic!("a peer's token counts"))
         };
         assert_eq!(stale(&ledger, &[&a]), None);
