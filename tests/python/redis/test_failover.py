@@ -23,10 +23,11 @@ WITH_SENTINEL = {
     "redis-py": (sys.executable, "with_redis_py.py"),
     "ioredis": ("node", "with_ioredis.cjs"),
     "node-redis": ("node", "with_node_redis.cjs"),
-    "jedis": ("java", "WithJedis.java"),
     "redis-rb": ("ruby", "with_redis_rb.rb"),
     "phpredis": ("php", "with_phpredis.php"),
 }
+if os.environ.get("CLASSPATH"):
+    WITH_SENTINEL["jedis"] = ("java", "WithJedis.java")
 # The replies that each client must get before the fault, and again after it.
 STEPS = 20
 
