@@ -83,7 +83,7 @@ async fn member_with_a_frozen_disk_fails_its_health_checks_and_relays_until_it_t
         member.kv.set("key", "relayed").await.unwrap();
         member.says("/readyz", "[-] kv: stalled").await;
         member.says("/metrics", "zmesh_replica_stalled{service=\"kv\"} 1").await;
-        member.answers_ping("-MASTERDOWN").await;
+        member.answers_ping("-LOADING").await;
         let claim = status(member.host.store()).await.unwrap();
         assert_eq!((claim.role, claim.leader), (Role::Follower, None));
         assert!(claim.acks.in_sync.members.is_empty());

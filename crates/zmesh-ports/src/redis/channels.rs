@@ -15,7 +15,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::broadcast;
-use tokio::time::Instant;
 
 use super::notifications::{self, FeedMessage, FeedSource, LAG_BYTES_MAX, Notifications};
 use super::sentinel::{self, SentinelEvent};
@@ -35,6 +34,7 @@ use crate::port::payload;
 use crate::port::problem::Problem;
 use crate::port::subject::{escape, unescape};
 use crate::publish::{Bridge, Loss, Message, OnSlow, PatternId, SubscribeError, Subscription};
+use crate::time::Time;
 
 /// The memory of a subscription, apart from its name and its messages.
 const SUBSCRIPTION_BYTES: usize = 1 << 10;
@@ -67,7 +67,7 @@ pub(super) struct Channels {
     notifications: Option<Box<Notifications>>,
     committed: Option<Box<Notifications>>,
     /// The copy of a committed message that waits for the feed, with its revision and deadline.
-    held: Option<Box<(Message, u64, Instant)>>,
+    held: Option<Box<(Message, u64, Time)>>,
     events: Option<broadcast::Receiver<SentinelEvent>>,
     /// The messages for the last event that are still to be sent.
     announced: VecDeque<Reply>,
@@ -173,11 +173,11 @@ impl Channels {
         let id = added.map_err(|it| Problem::new(it.code(), Effect::None, it.to_string()))?;
         self.notifications = self.notifications.take().or(started);
         if let Some(notifications) = self.notifications.as_mut().filter(|_| notified.is_some()) {
-            notifications.add(id, kind, &subscribed.name, subscribed.glob.as_ref());
+            notifications.add(id, false, &subscribed.name, subscribed.glob.as_ref());
         }
         self.committed = self.committed.take().or(committed);
         if let Some(committed) = &mut self.committed {
-            committed.add(id, kind, &subscribed.name, subscribed.glob.as_ref());
+            committed.add(id, kind == Kind::Shard, &subscribed.name, subscribed.glob.as_ref());
         }
         // Sentinel clients also subscribe to `*`, but the other clients of Redis get no events there.
         subscribed.gets_events |= subscribed.glob.is_some()
@@ -257,7 +257,7 @@ impl Channels {
             match received {
                 Ok(Some(message)) => {
                     if let Some(revision) = self.revision_of(&message) {
-                        let deadline = Instant::now() + FEED_TIMEOUT;
+                        let deadline = caller.clock().now() + FEED_TIMEOUT;
                         self.held = Some(Box::new((message, revision, deadline)));
                     } else if let Some(push) = self.push(caller, message) {
                         return push;

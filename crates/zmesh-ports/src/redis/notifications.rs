@@ -15,13 +15,12 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::{JoinSet, yield_now};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::timeout;
 use uuid::Uuid;
 
 use self::coverage::{DeliveredBy, FeedCoverage};
 pub(super) use self::reader::FeedSource;
 use self::reader::{FeedItem, NotificationReader, attempt, last_revision};
-use super::channels::Kind;
 use crate::kv::Kv;
 use crate::kv::messages::ChannelMessage;
 use crate::kv::redis::glob::Glob;
@@ -29,6 +28,7 @@ use crate::kv::redis::reply::{Answer, Error};
 use crate::memory::{Budget, Priority, Reservation};
 use crate::port::charge::FREE_BYTES;
 use crate::publish::PatternId;
+use crate::time::Time;
 
 /// The size of the messages by which a connection may lag. It is Redis's 32 MB, plus a margin for
 /// the overhead that a queue counts for each message.
@@ -98,7 +98,8 @@ pub(super) struct Notifications {
     feed: Arc<NotificationFeed>,
     number: u64,
     inbox: Arc<NotificationInbox>,
-    names: BTreeMap<PatternId, (Bytes, Kind)>,
+    /// The name of each, whether it is a pattern, and whether it is a shard channel.
+    names: BTreeMap<PatternId, (Bytes, bool, bool)>,
 }
 
 /// Whether a channel, or a pattern with this literal prefix, can match a notification.
@@ -228,18 +229,16 @@ impl FeedMessage {
 }
 
 impl Notifications {
-    pub(super) fn add(&mut self, id: PatternId, kind: Kind, name: &Bytes, glob: Option<&Glob>) {
+    pub(super) fn add(&mut self, id: PatternId, is_shard: bool, name: &Bytes, glob: Option<&Glob>) {
         let routes = &mut *self.feed.routes.lock();
         let receivers = match glob.cloned() {
             Some(glob) => {
                 &mut routes.patterns.entry(name.clone()).or_insert((glob, Receivers::new())).1
             }
-            None => {
-                routes.channels[usize::from(kind == Kind::Shard)].entry(name.clone()).or_default()
-            }
+            None => routes.channels[usize::from(is_shard)].entry(name.clone()).or_default(),
         };
         receivers.insert(self.number, (Arc::clone(&self.inbox), id));
-        self.names.insert(id, (name.clone(), kind));
+        self.names.insert(id, (name.clone(), glob.is_some(), is_shard));
         if let Some(Err(error)) = &routes.end {
             self.inbox.fail(error);
         }
@@ -252,10 +251,9 @@ impl Notifications {
 
     /// Removes a subscription if it is one of these, and returns whether none is left.
     pub(super) fn remove(&mut self, id: PatternId) -> bool {
-        if let Some((name, kind)) = self.names.remove(&id) {
+        if let Some((name, is_pattern, is_shard)) = self.names.remove(&id) {
             let NotificationRoutes { channels, patterns, .. } = &mut *self.feed.routes.lock();
-            let (channels, is_pattern) =
-                (&mut channels[usize::from(kind == Kind::Shard)], kind == Kind::Pattern);
+            let channels = &mut channels[usize::from(is_shard)];
             let was_last =
                 |all: &mut Receivers| all.remove(&self.number).is_some() && all.is_empty();
             if is_pattern && patterns.get_mut(&name).is_some_and(|it| was_last(&mut it.1)) {
@@ -297,23 +295,24 @@ impl Notifications {
 
     /// Waits until it is [decided](coverage) whether the feed delivers a revision, and returns that.
     /// Cancel safe.
-    pub(super) async fn delivers(&self, revision: u64, deadline: Instant) -> bool {
+    pub(super) async fn delivers(&self, revision: u64, deadline: Time) -> bool {
         loop {
             let mut progress = pin!(self.feed.progress.notified());
             progress.as_mut().enable();
+            let left = deadline.saturating_since(self.feed.kv.client().node().clock().now());
             {
                 let mut routes = self.feed.routes.lock();
                 if routes.end.is_some() {
                     return false;
                 }
-                if Instant::now() >= deadline {
+                if left.is_zero() {
                     routes.coverage.give_up(revision);
                 }
                 if let Some(by) = routes.coverage.decide(revision) {
                     return by == DeliveredBy::Feed;
                 }
             }
-            let _elapsed = timeout_at(deadline, progress).await;
+            let _elapsed = timeout(left, progress).await;
         }
     }
 }

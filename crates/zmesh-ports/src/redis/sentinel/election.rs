@@ -4,7 +4,7 @@
 //! changes only when it fails. Every port accepts writes, and so two that disagree for a moment do no
 //! harm. That is why this needs no consensus, and works beside a store that is electing a leader.
 //!
-//! Pure. Invariant: whenever a client may be using a port that has failed, there is a [`Failover`]
+//! Pure. Invariant: whenever a client may be using a port that has failed, there is a [`PrimarySwitch`]
 //! from it. Some clients never ask a second time.
 
 use std::collections::BTreeMap;
@@ -41,7 +41,7 @@ pub(super) struct Candidacy {
 
 /// Clients should leave one address for another.
 #[derive(Debug, Eq, PartialEq)]
-pub(super) struct Failover {
+pub(super) struct PrimarySwitch {
     pub(super) from: PortAddress,
     pub(super) to: PortAddress,
     pub(super) has_failed: bool,
@@ -80,7 +80,7 @@ impl PrimaryElection {
     }
 
     /// Drops the silent ports. Returns what clients must learn, once there is a primary.
-    pub(super) fn decide(&mut self, now: Time) -> Vec<Failover> {
+    pub(super) fn decide(&mut self, now: Time) -> Vec<PrimarySwitch> {
         let silent = self.candidates.iter().filter(|(_, (_, heard))| now - *heard > SILENCE_MAX);
         for node in Vec::from_iter(silent.map(|(node, _)| node.clone())) {
             self.lose(&node);
@@ -88,7 +88,7 @@ impl PrimaryElection {
         let Some(to) = self.primary().map(|(_, it)| it.address.clone()) else { return Vec::new() };
         let former = self.announced.replace(to.clone()).filter(|it| !self.failed.contains(it));
         let left = self.failed.drain(..).map(|it| (it, true)).chain(former.map(|it| (it, false)));
-        let failover = |(from, has_failed)| Failover { from, to: to.clone(), has_failed };
+        let failover = |(from, has_failed)| PrimarySwitch { from, to: to.clone(), has_failed };
         left.filter(|(from, _)| *from != to).map(failover).collect()
     }
 

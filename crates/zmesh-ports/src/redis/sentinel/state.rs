@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use super::super::health::PortHealth;
 use super::super::options::RedisOptions;
-use super::election::{Candidacy, Failover, PortAddress, PrimaryElection};
+use super::election::{Candidacy, PortAddress, PrimaryElection, PrimarySwitch};
 use crate::id::NodeId;
 use crate::node::Node;
 use crate::publish::{Bridge, Loss};
@@ -245,7 +245,7 @@ impl Sentinel {
         own
     }
 
-    fn publish(&self, Failover { from, to, has_failed }: &Failover) {
+    fn publish(&self, PrimarySwitch { from, to, has_failed }: &PrimarySwitch) {
         let [from, to] = [from, to].map(|it| format!("{} {}", it.host, it.port));
         if self.events.receiver_count() > 0 {
             tracing::info!(from, to, "Sentinel clients are sent to another Redis port");
