@@ -3,7 +3,7 @@
 //! ```text
 //! batch     10 | now u64 | seed u64 | mode u8 | transaction u8 | if so: numbered | list of words
 //! mode      RESP3 + 2 * (0, or 1 + database) + 64 if it commits messages + 128 if it allows spooling
-//! outcome   11 | replies: words | numbered | end | published: list of words | lookups | revision u64
+//! outcome   11 | replies: words | numbered | end | published: list of words | lookups | 1 | revision u64
 //!           or, if that is in the spool: 29 | id u64 | bytes u64 | nothing, or the outcome
 //! lookups   hits u32 | misses u32
 //! end       0 done | 1 writes | 2 again | 3 conflict | 4 error: value | 5 ms u64 | keys: words | words
@@ -12,7 +12,7 @@
 //! ```
 //!
 //! A list begins with its count (4 bytes), a value with its length (4 bytes). An outcome with
-//! nothing published, no lookups and no revision stops after its end. A revision of 0 is left out.
+//! nothing published, no lookups and no revision stops after its end. A revision of 0 is left out, with its tag.
 //! Pure.
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -31,6 +31,7 @@ pub(super) type Words = List<Value>;
 type Numbered = List<(Plain, Value)>;
 
 const OUTCOME: u8 = 11;
+const REVISION: u8 = 1;
 const SPOOLED: u8 = 29;
 const COMMITS_MESSAGES: u8 = 64;
 const ALLOWS_SPOOLING: u8 = 128;
@@ -209,7 +210,7 @@ impl Outcome {
             self.lookups.write(&mut out);
         }
         if self.messages_revision > 0 {
-            out.put_u64_le(self.messages_revision);
+            Tagged::<REVISION>::write(&self.messages_revision, &mut out);
         }
         out.freeze()
     }
@@ -222,8 +223,9 @@ impl Outcome {
         } else {
             <(List<Words>, Plain)>::read(&mut input)?
         };
-        let messages_revision = if input.is_empty() { 0 } else { input.u64()? };
-        input.end().map(|()| Self { replies, numbered, end, published, lookups, messages_revision })
+        let messages_revision =
+            if input.is_empty() { 0 } else { Tagged::<REVISION>::decode(input)? };
+        Ok(Self { replies, numbered, end, published, lookups, messages_revision })
     }
 }
 

@@ -15,6 +15,7 @@ fn only_commands_that_visit_many_rows_are_slow() {
         "ZADD z{}",
         String::from_iter((0..18_000).map(|it| format!(" {it} {it}")))
     ));
+    world.redis(&format!("MSET{}", String::from_iter((0..18_000).map(|it| format!(" s{it} 1")))));
     let restore = format!("RESTORE k 0 {}", "x".repeat(SLOW_ROWS + 1));
     let watched = world.outcome(&world.batch("_watch k")).numbered;
     let is_slow = |text| {
