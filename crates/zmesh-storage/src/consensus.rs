@@ -591,6 +591,8 @@ impl<L: Log> Consensus<L> {
         }
         if message.get_msg_type() == MessageType::MsgAppend {
             self.announced_commit = message.commit;
+        } else if message.get_msg_type() == MessageType::MsgHeartbeat {
+            self.announced_commit = self.announced_commit.max(message.index);
         } else if message.get_msg_type() == MessageType::MsgSnapshot {
             let index = message.get_snapshot().get_metadata().index;
             self.announced_commit = self.announced_commit.max(index);
@@ -626,7 +628,7 @@ impl<L: Log> Consensus<L> {
     }
 
     fn post(&mut self, messages: Vec<Message>) {
-        let (has_room, is_low) = (!self.room.is_full, self.room.is_low);
+        let (has_room, is_low, committed) = (!self.room.is_full, self.room.is_low, self.commit());
         let report = Report {
             promise: self.promise.advertised(),
             has_room,
@@ -636,6 +638,10 @@ impl<L: Log> Consensus<L> {
         for mut message in messages {
             if message.get_msg_type() == MessageType::MsgHeartbeatResponse {
                 report.put(&mut message);
+            }
+            // The commit index of a heartbeat stops at the follower's log, which hides its lag.
+            if message.get_msg_type() == MessageType::MsgHeartbeat && message.commit < committed {
+                message.index = committed;
             }
             if message.get_msg_type() == MessageType::MsgSnapshot {
                 let snapshot = Snapshot::from_raft(message.get_snapshot());

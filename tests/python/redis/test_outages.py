@@ -1,6 +1,6 @@
 """A worker with default settings survives the failure of its own member, if it survives Valkey's.
 
-The workers of all libraries in test_jobs.py run concurrently, each with its own database. A worker has
+The workers of test_jobs.py run concurrently, each with its own database. A worker has
 survived if its process is alive after the outage, and does the jobs that are submitted then.
 """
 
@@ -26,6 +26,8 @@ OUTAGE_SECONDS = 30
 # The jobs that each worker must do before the outage, and again after it.
 STEPS = 5
 VALKEY_PORT = 6379
+# An idle receiver of channels_redis blocks for as long as redis-py's timeout, and ends with any server.
+LIBRARIES = [name for name in QUEUES if name != "channels_redis"]
 
 # A server, and a function that makes it fail for the length of the outage.
 Failing = tuple[Cluster | IsolatedCluster | int, Callable[[], None]]
@@ -62,7 +64,7 @@ class Library(Run):
 def survivors(folder: Path, failing: Failing) -> set[str]:
     server, fail = failing
     with ExitStack() as stack:
-        libraries = {name: Library(folder, server, name) for name in QUEUES}
+        libraries = {name: Library(folder, server, name) for name in LIBRARIES}
         for library in libraries.values():
             stack.callback(library.end)
         assert [name for name, library in libraries.items() if not library.does_jobs()] == []

@@ -511,6 +511,29 @@ async fn undo_brings_back_more_than_the_keys() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn records_that_fall_due_while_a_replacement_begins_survive_its_undo() {
+    const RECORDS: u64 = 600;
+    let mut story = Story::new(0, Trace::default());
+    let [wrong, own] = story.sites.each_ref().map(|site| site.client(&mut story.rng));
+    write_some(&wrong, "theirs").await;
+    write_some(&own, "ours").await;
+    let (kv, topic) = (Kv::new(&own).with_timeout(TIMEOUT), Log::new(&own).topic("orders"));
+    for first in (0..RECORDS).step_by(30) {
+        let schedule =
+            |txn: zmesh::kv::Txn, it| txn.then_schedule(&topic, Record::new("due"), ms(10 * it));
+        (first..first + 30).fold(kv.txn(), schedule).await.unwrap();
+    }
+    let mut mirror = story.mirror(true);
+    story.compare(&mut mirror).await.unwrap();
+    mirror.kill().await.unwrap();
+    for what in [What::Keys(String::new()), What::Topic("orders".to_owned())] {
+        mirror::undo(&own, &what).await.unwrap();
+        sleep(Duration::from_secs(20)).await;
+    }
+    assert_eq!(Log::new(&own).topic("orders").view().await.unwrap().next, 1 + RECORDS);
+}
+
+#[tokio::test(start_paused = true)]
 async fn standby_keeps_no_record_that_its_source_has_compacted() {
     let mut story = Story::new(0, Trace::default());
     let [source, standby] = story.sites.each_ref().map(|site| site.client(&mut story.rng));

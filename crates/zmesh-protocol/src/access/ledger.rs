@@ -111,9 +111,14 @@ impl CredentialLedger {
     }
 
     /// Forgets that a key was replaced or revoked.
-    pub fn spare(&mut self, key: &PublicKey) {
-        self.retiring.remove(&key.into());
-        self.revoked.remove(&key.into());
+    pub fn spare(&mut self, credential: CredentialId) {
+        self.retiring.remove(&credential);
+        self.revoked.remove(&credential);
+    }
+
+    /// The join token that has admitted a temporary key, or else the key itself.
+    pub fn origin_of(&self, key: &PublicKey) -> CredentialId {
+        self.sessions.get(key).copied().unwrap_or_else(|| key.into())
     }
 
     /// When the next overlap ends.

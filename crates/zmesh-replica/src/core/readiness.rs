@@ -15,8 +15,8 @@ use crate::consensus::Log;
 use crate::machine::Machine;
 use crate::time::Time;
 
-/// A heartbeat does not carry the leader's commit index. After this many, a follower that lacks
-/// entries has been sent some, which do.
+/// The heartbeats of earlier releases do not carry the leader's commit index. After this many, a
+/// follower that lacks entries has been sent some, which do.
 const HEARTBEATS_AWAITED: u32 = 2;
 
 /// Measures a follower's lag.

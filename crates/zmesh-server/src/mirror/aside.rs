@@ -169,6 +169,22 @@ pub(super) async fn append_later(copy: &Topic, from: u64, restored: &Topic) -> R
     Ok(())
 }
 
+/// Sets a topic aside, and returns its new name. An empty one takes its place, which accepts no
+/// records, so those of the outbox stay there. Its id is returned too.
+pub(super) async fn fence(
+    store: &Kv,
+    topic: &Topic,
+    view: &TopicView,
+    moves_scheduled: bool,
+) -> Result<(String, u64), MirrorError> {
+    let aside = Siblings::of(&Log::new(store.client().node()), topic.name()).await?.next_replaced();
+    // Only the start of a mirror renames a topic.
+    let action = MirrorAction::Begin { aside: Some(aside.clone().into()), options: view.options };
+    let empty = target::change(topic, view.id, action).await?;
+    move_waiting(store, topic, &aside, moves_scheduled).await?;
+    Ok((aside, empty.id))
+}
+
 /// Sets a topic aside that no copy replaces, and returns its new name.
 pub(super) async fn retire(
     store: &Kv,
@@ -176,13 +192,9 @@ pub(super) async fn retire(
     view: &TopicView,
     moves_scheduled: bool,
 ) -> Result<String, MirrorError> {
-    let aside = Siblings::of(&Log::new(store.client().node()), topic.name()).await?.next_replaced();
-    // Only the start of a mirror renames a topic.
-    let action = MirrorAction::Begin { aside: Some(aside.clone().into()), options: view.options };
-    let empty = target::change(topic, view.id, action).await?;
-    move_waiting(store, topic, &aside, moves_scheduled).await?;
+    let (aside, empty) = fence(store, topic, view, moves_scheduled).await?;
     let topic = target::topic(store.client().node(), topic.name());
-    target::count(&topic, empty.id, MirrorAction::Promote { next: 0 }).await?;
+    target::count(&topic, empty, MirrorAction::Promote { next: 0 }).await?;
     topic.delete().await?;
     Ok(aside)
 }

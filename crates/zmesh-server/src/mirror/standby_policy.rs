@@ -3,11 +3,15 @@
 //! The rules are the source's. The credentials are those of both clusters, since each has its own
 //! members and administrators. A credential ends if either cluster revokes it, or if it came from the
 //! source and that has dropped it. That the source lacks one says nothing.
+//!
+//! The mirror's two credentials are exceptions. The source cannot end the one for the standby. The one
+//! for the source is not copied, because its revocation would cut the mirror off before it arrives.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use zmesh_node::__private::stored_policy;
 use zmesh_node::access::{Definition, Error as AccessError, Rejected};
 use zmesh_protocol::access::ledger::{CredentialId, CredentialLedger, StoredPolicy};
 use zmesh_transport::keys::{PublicKey, Role};
@@ -35,12 +39,24 @@ struct PolicyMemo {
 
 /// The two ends of a policy.
 pub(super) struct StandbyPolicy<'a> {
-    pub(super) source: &'a Node,
-    pub(super) target: &'a Node,
-    pub(super) credentials: &'a RestoredCredentials,
+    source: &'a Node,
+    target: &'a Node,
+    credentials: &'a RestoredCredentials,
+    /// The key or the join token with which the mirror has entered each.
+    at_source: Option<CredentialId>,
+    at_target: Option<CredentialId>,
 }
 
-impl StandbyPolicy<'_> {
+impl<'a> StandbyPolicy<'a> {
+    pub(super) async fn new(
+        source: &'a Node,
+        target: &'a Node,
+        credentials: &'a RestoredCredentials,
+    ) -> Result<Self, MirrorError> {
+        let (at_source, at_target) = (credential_of(source).await?, credential_of(target).await?);
+        Ok(Self { source, target, credentials, at_source, at_target })
+    }
+
     /// Returns the first memo of a standby that replaces its data. Its clients count as the source's,
     /// but their keys do not, because dropping those could not be undone.
     pub(super) async fn remember(&self) -> Result<Bytes, MirrorError> {
@@ -67,12 +83,14 @@ impl StandbyPolicy<'_> {
         let cluster_keys =
             self.credentials.select(&mut source.clone(), &ledger).map_err(AccessError::from)?;
         source.join_tokens.retain(|token| token.role != Role::Peer);
+        self.at_source.into_iter().for_each(|credential| withhold(&mut source, credential));
         let roster = Admin::new(self.target, kv::SERVICE).members(OPERATION_TIMEOUT).await;
         let members =
             Vec::from_iter(roster.map_err(kv::Error::from)?.members.into_iter().map(|it| it.node));
         let (PolicyMemo { adopted, replaced, .. }, needed) =
             (PolicyMemo::of(memo), Needed { members, own_key });
-        own_key.iter().for_each(|key| ledger.spare(key));
+        let own = own_key.iter().map(CredentialId::from).chain(self.at_target);
+        own.for_each(|credential| ledger.spare(credential));
         let next = |own: &Definition| {
             let next = merged(own, &source, &adopted, &needed);
             Ok(Some((next, policy_copy::sealed_for(own, &cluster_keys)?)))
@@ -86,6 +104,22 @@ impl StandbyPolicy<'_> {
         }
         Ok(PolicyMemo { revision: source.revision, adopted: AdoptedKeys::of(&source), replaced }
             .to_bytes())
+    }
+}
+
+/// The join token that has admitted a node, or else its key.
+async fn credential_of(node: &Node) -> Result<Option<CredentialId>, MirrorError> {
+    let Some(key) = node.keys().map(|keys| keys.public()) else { return Ok(None) };
+    let policy = stored_policy(&node.access().with_timeout(OPERATION_TIMEOUT)).await?;
+    Ok(Some(policy.ledger.origin_of(&key)))
+}
+
+/// Removes a key or a join token from a policy, without revoking it.
+fn withhold(policy: &mut Definition, credential: CredentialId) {
+    policy.join_tokens.retain(|token| CredentialId::from(&token.key) != credential);
+    for account in policy.identities.values_mut() {
+        account.keys.retain(|key| CredentialId::from(key) != credential);
+        account.temporary_keys.retain(|key| account.keys.contains(key));
     }
 }
 
@@ -294,6 +328,15 @@ mod tests {
         source.revoked_keys.insert(key);
         let needed = Needed { members: Vec::new(), own_key: Some(key) };
         assert_eq!(merged(&own, &source, &AdoptedKeys::of(&own), &needed), own);
+    }
+
+    #[test]
+    fn standby_does_not_accept_the_key_with_which_the_mirror_reads_its_source() {
+        let [ours, theirs] = [(); 2].map(|()| KeyPair::generate().unwrap().public());
+        let [own, mut source] = [ours, theirs].map(|key| policy(&[("operator", Role::Admin, key)]));
+        withhold(&mut source, (&theirs).into());
+        let needed = Needed { members: Vec::new(), own_key: Some(ours) };
+        assert_eq!(merged(&own, &source, &AdoptedKeys::default(), &needed), own);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //!
 //! Invariant: nothing in the target changes before all checks have passed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::time::Duration;
 
@@ -19,7 +19,8 @@ use crate::error::ErrorCode;
 use crate::kv::whole::PinnedView;
 use crate::kv::{self, Kv};
 use crate::log::changes::TopicPosition;
-use crate::log::group_of;
+use crate::log::control::MirrorAction;
+use crate::log::{self, Refusal, group_of};
 use crate::mirror::checkpoint::{self, MirrorCheckpoint};
 use crate::mirror::checks::{first_own, has_data, list};
 use crate::mirror::replaced::Replacement;
@@ -252,7 +253,7 @@ impl<'a> WholeMirror<'a> {
             crate::mirror::promote(self.target, &all_keys()).await?;
         }
         let has_aside = has_keys && self.set_keys_aside(groups, source).await?;
-        self.retire_topics(&BTreeMap::new()).await?;
+        self.fence_topics().await?;
         Ok(StandbyNote { replaces: true, has_aside, ..note })
     }
 
@@ -290,6 +291,29 @@ impl<'a> WholeMirror<'a> {
             let Some(view) = target::used(&topic).await?.filter(|_| !is_kept) else { continue };
             let holds = aside::describe(self.source, &topic, &view).await?;
             let aside = aside::retire(&self.store, &topic, &view, false).await?;
+            tracing::warn!(topic = name, aside, holds, "set the target's topic aside");
+        }
+        Ok(())
+    }
+
+    /// Sets all topics aside. The outbox runs until the standby begins, and the first copy would drop
+    /// what it appends meanwhile. So its topics stay fenced, and it keeps their records for an undo.
+    async fn fence_topics(&self) -> Result<(), MirrorError> {
+        let scheduled = self.store.scheduled_counts().await?.into_keys();
+        for name in BTreeSet::from_iter(list(self.target).await?.into_iter().chain(scheduled)) {
+            let topic = target::topic(self.target, &name);
+            if target::used(&topic).await?.is_none() {
+                let options = target::view(&topic).await?.map(|it| it.options).unwrap_or_default();
+                match target::change(&topic, 0, MirrorAction::Begin { aside: None, options }).await
+                {
+                    // It has got its first record.
+                    Err(log::Error::Refused(Refusal::OffsetMismatch { .. })) => {}
+                    fenced => drop(fenced?),
+                }
+            }
+            let Some(view) = target::used(&topic).await? else { continue };
+            let holds = aside::describe(self.source, &topic, &view).await?;
+            let (aside, _) = aside::fence(&self.store, &topic, &view, false).await?;
             tracing::warn!(topic = name, aside, holds, "set the target's topic aside");
         }
         Ok(())
@@ -351,11 +375,7 @@ impl<'a> WholeMirror<'a> {
         // Watchers of the standby must see its revisions rise.
         let above = self.store.state().await?.revision + 1;
         let request = CopyRequest::Follow { revision: follower.note.revision, above, topics };
-        let policy = StandbyPolicy {
-            source: self.source,
-            target: self.target,
-            credentials: self.credentials,
-        };
+        let policy = StandbyPolicy::new(self.source, self.target, self.credentials).await?;
         let mut reader = member.open(&request).await.map_err(of_member)?;
         let ended = follower.run(&policy, &mut reader).await;
         reader.close().await;
