@@ -125,6 +125,32 @@ async fn pop_that_may_have_been_applied_outlasts_an_outage_of_up_to_an_hour() {
     assert!(error.starts_with("UNCERTAIN"), "{error}");
 }
 
+/// That is how the port runs commands, unless its errors are explicit.
+#[tokio::test(start_paused = true)]
+async fn pops_outlast_an_outage_if_they_may_have_been_applied_and_otherwise_wait_a_minute() {
+    for (is_sent, outage) in [(true, 200), (false, 45)] {
+        let (network, disk) = (Network::new(0), MemoryDisk::new());
+        let (node, host) = member(&network, &disk);
+        let store =
+            RedisStore::with_seed(client(&network).await, 0).waiting(Duration::from_secs(60));
+        write(&store, "RPUSH queue job").await.unwrap();
+        set_round_trip(&network, Duration::from_secs(6));
+        let restore = async {
+            sleep(Duration::from_secs(6)).await;
+            set_round_trip(&network, ROUND_TRIP);
+            host.close().await;
+            node.stop().await;
+            sleep(Duration::from_secs(outage)).await;
+            member(&network, &disk)
+        };
+        let pop = async {
+            sleep(Duration::from_secs(if is_sent { 0 } else { 20 })).await;
+            write(&store, "LPOP queue").await
+        };
+        assert_eq!(tokio::join!(pop, restore).0.as_deref(), Ok(&b"$3\r\njob\r\n"[..]));
+    }
+}
+
 /// The jobs are already removed while the port reads the parts of their reply.
 #[tokio::test(start_paused = true)]
 async fn reply_of_several_parts_outlasts_an_outage() {

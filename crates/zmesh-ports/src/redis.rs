@@ -15,6 +15,7 @@ mod info;
 mod introspection;
 mod key_arguments;
 mod lines;
+mod message_order;
 mod notifications;
 mod options;
 mod outage;

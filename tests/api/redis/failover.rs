@@ -158,3 +158,15 @@ async fn message_of_a_transaction_keeps_its_place_among_those_of_its_connection(
         }
     }
 }
+
+#[tokio::test]
+async fn message_of_a_transaction_arrives_before_a_later_unsubscription() {
+    let mesh = Mesh::start().await;
+    let (mut subscriber, mut publisher) = (mesh.client(0).await, mesh.client(0).await);
+    for _ in 0..10 {
+        subscriber.call("SUBSCRIBE news").await;
+        publisher.call("MULTI; INCR n; PUBLISH news last; EXEC").await;
+        assert_eq!(subscriber.call("UNSUBSCRIBE news").await, "message news last");
+        assert_eq!(subscriber.read().await, "unsubscribe news 0");
+    }
+}

@@ -8,15 +8,19 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::pending;
+use std::ops::ControlFlow;
 use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::broadcast;
+use tokio::time::sleep;
 
-use super::notifications::{self, FeedMessage, FeedSource, LAG_BYTES_MAX, Notifications};
+use super::message_order::{CommittedFeed, HeldMessage, MessageOrder, OrderStep};
+use super::notifications::{
+    self, DeliveredBy, FeedMessage, FeedSource, LAG_BYTES_MAX, Notifications,
+};
 use super::sentinel::{self, SentinelEvent};
 use super::shared::Shared;
 use crate::access::{Rights, Verb};
@@ -45,8 +49,6 @@ const SHARDS: &str = "%port.shard.";
 /// The header of a message that the store has too: `CLUSTER/REVISION/SUBJECT`. Sites have different
 /// stores, and a program may forward a message to another subject with its headers.
 const COMMIT_HEADER: &str = "zmesh-commit";
-/// How long such a copy waits for the store's. The subscriber's later messages wait behind it.
-const FEED_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// What a subscription is to.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
@@ -66,8 +68,7 @@ pub(super) struct Channels {
     unconfirmed: Vec<PatternId>,
     notifications: Option<Box<Notifications>>,
     committed: Option<Box<Notifications>>,
-    /// The copy of a committed message that waits for the feed, with its revision and deadline.
-    held: Option<Box<(Message, u64, Time)>>,
+    order: MessageOrder<Message>,
     events: Option<broadcast::Receiver<SentinelEvent>>,
     /// The messages for the last event that are still to be sent.
     announced: VecDeque<Reply>,
@@ -201,7 +202,7 @@ impl Channels {
         self.announced.clear();
         match &mut self.messages {
             Some(messages) if !self.ids.is_empty() => messages.remove(id),
-            Some(_) | None => (self.messages, self.held, self.events) = (None, None, None),
+            Some(_) | None => (self.messages, self.order, self.events) = Default::default(),
         }
         self.memory -= memory_of(name);
         self.settle(caller);
@@ -227,28 +228,23 @@ impl Channels {
             if let Some(push) = self.announced.pop_front() {
                 return Ok(push);
             }
-            if self.held.is_some() {
-                match Box::pin(self.release(caller)).await {
-                    Some(push) => return push,
-                    None => continue,
-                }
-            }
+            let until = match self.step(caller) {
+                ControlFlow::Break(Some(push)) => return push,
+                ControlFlow::Break(None) => continue,
+                ControlFlow::Continue(until) => until,
+            };
             let Some(messages) = &mut self.messages else { return pending().await };
-            // The mesh goes first, because a copy there keeps a committed message in its place among
-            // the other messages of its publisher.
+            let is_held = !self.order.is_empty();
             let received = tokio::select! {
                 biased;
-                received = messages.next() => received,
+                received = messages.next(), if !self.order.is_full() => received,
                 message = next_of(self.notifications.as_deref()) => {
-                    let FeedMessage { id, channel, payload, .. } = message?;
-                    return Ok(self.names[&id].push(channel, payload));
-                }
-                message = next_of(self.committed.as_deref()) => {
-                    match self.push_committed(message?) {
+                    match self.push_fed(message?, false) {
                         Some(push) => return Ok(push),
                         None => continue,
                     }
                 }
+                () = change_of(self.committed.as_deref_mut(), is_held, until, caller) => continue,
                 event = next_event(&mut self.events) => {
                     self.announce(event);
                     continue;
@@ -256,9 +252,11 @@ impl Channels {
             };
             match received {
                 Ok(Some(message)) => {
-                    if let Some(revision) = self.revision_of(&message) {
-                        let deadline = caller.clock().now() + FEED_TIMEOUT;
-                        self.held = Some(Box::new((message, revision, deadline)));
+                    let revision = self.revision_of(&message);
+                    if is_held || revision.is_some() {
+                        let (from, arrived) = (message.from.clone(), caller.clock().now());
+                        let bytes = size_of::<Message>() + message.payload.len();
+                        self.order.push(from, HeldMessage { message, revision, arrived, bytes });
                     } else if let Some(push) = self.push(caller, message) {
                         return push;
                     }
@@ -287,35 +285,54 @@ impl Channels {
         revision.parse().ok().filter(|_| cluster.parse() == Ok(own))
     }
 
-    /// Makes a step towards releasing the held copy: first the committed messages up to its own, and
-    /// then the copy itself unless it was among them. Cancel safe.
-    async fn release(&mut self, caller: &Caller) -> Option<Answer> {
-        let &(_, revision, deadline) = self.held.as_deref()?;
-        let mut is_delivered = false;
-        if let Some(committed) = &self.committed {
-            is_delivered = committed.delivers(revision, deadline).await;
-            match committed.take_through(revision) {
-                Ok(Some(message)) => return self.push_committed(message).map(Ok),
-                Ok(None) => {}
-                Err(error) => return Some(Err(error)),
-            }
+    /// Takes the next message that is in [order](super::message_order). Otherwise it returns when to
+    /// try again at the latest.
+    fn step(&mut self, caller: &Caller) -> ControlFlow<Option<Answer>, Option<Time>> {
+        let Some(feed) = self.committed.as_deref() else { return ControlFlow::Continue(None) };
+        if self.order.is_empty() && feed.first().is_none() {
+            return ControlFlow::Continue(None);
         }
-        let (copy, ..) = *self.held.take().filter(|_| !is_delivered)?;
-        self.push(caller, copy)
+        ControlFlow::Break(match self.order.step(caller.clock().now(), feed) {
+            OrderStep::Committed => {
+                feed.take().map(|message| self.push_fed(message?, true)).transpose()
+            }
+            OrderStep::Mesh(message) => self.push(caller, message),
+            OrderStep::Wait(until) => return ControlFlow::Continue(until),
+        })
     }
 
-    fn push_committed(
-        &self,
-        FeedMessage { id, channel, payload, .. }: FeedMessage,
-    ) -> Option<Reply> {
-        let subscribed = self.names.get(&id).filter(|it| it.required.is_some())?;
-        Some(subscribed.push(channel, payload))
+    /// The first and the last revision of the committed messages that wait for the store.
+    pub(super) fn held(&self) -> Option<(u64, u64)> {
+        self.order.revisions()
+    }
+
+    /// Returns the reply for a message of a feed, unless the client has unsubscribed or lacks the right.
+    fn push_fed(&self, message: FeedMessage, needs_right: bool) -> Option<Reply> {
+        let subscribed = self.names.get(&message.id);
+        let subscribed = subscribed.filter(|it| !needs_right || it.required.is_some())?;
+        Some(subscribed.push(message.channel, message.payload))
     }
 
     fn announce(&mut self, (channel, payload): SentinelEvent) {
         let all = self.names.values().filter(|it| it.gets_events);
         let matching = all.filter(|it| it.matches(channel.as_bytes()) || it.name == channel);
         self.announced.extend(matching.map(|it| it.push(channel.into(), payload.clone())));
+    }
+
+    /// Waits for the next message, unless no copy up to the revision `last` is held any more.
+    pub(super) async fn next_held(&mut self, caller: &Caller, last: u64) -> Option<Answer> {
+        loop {
+            self.held().filter(|(first, _)| *first <= last)?;
+            match self.step(caller) {
+                ControlFlow::Break(Some(push)) => return Some(push),
+                ControlFlow::Break(None) => {}
+                // The step may have dropped the last copy.
+                ControlFlow::Continue(None) => return None,
+                ControlFlow::Continue(until) => {
+                    change_of(self.committed.as_deref_mut(), true, until, caller).await;
+                }
+            }
+        }
     }
 
     /// Like [`next`](Self::next), but does not wait.
@@ -396,6 +413,16 @@ impl Subscribed {
     }
 }
 
+impl CommittedFeed for Notifications {
+    fn first(&self) -> Option<(u64, Time)> {
+        self.first()
+    }
+
+    fn decide(&self, revision: u64, is_late: bool) -> Option<DeliveredBy> {
+        self.decide(revision, is_late)
+    }
+}
+
 impl Census {
     /// Counts the subscriptions that the caller of `node` may publish or subscribe to.
     pub(super) fn of(node: &Node) -> Self {
@@ -427,6 +454,21 @@ async fn next_of(feed: Option<&Notifications>) -> Answer<FeedMessage> {
     match feed {
         Some(feed) => feed.next().await,
         None => pending().await,
+    }
+}
+
+/// Waits until the feed of committed messages has changed, or until a time.
+async fn change_of(
+    feed: Option<&mut Notifications>,
+    is_held: bool,
+    until: Option<Time>,
+    caller: &Caller,
+) {
+    let Some(feed) = feed else { return pending().await };
+    let Some(until) = until else { return feed.changed(is_held).await };
+    tokio::select! {
+        () = feed.changed(is_held) => {}
+        () = Box::pin(sleep(until.saturating_since(caller.clock().now()))) => {}
     }
 }
 

@@ -8,17 +8,16 @@ mod coverage;
 mod reader;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::pin::pin;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::task::{JoinSet, yield_now};
-use tokio::time::timeout;
 use uuid::Uuid;
 
-use self::coverage::{DeliveredBy, FeedCoverage};
+pub(super) use self::coverage::DeliveredBy;
+use self::coverage::FeedCoverage;
 pub(super) use self::reader::FeedSource;
 use self::reader::{FeedItem, NotificationReader, attempt, last_revision};
 use crate::kv::Kv;
@@ -28,7 +27,7 @@ use crate::kv::redis::reply::{Answer, Error};
 use crate::memory::{Budget, Priority, Reservation};
 use crate::port::charge::FREE_BYTES;
 use crate::publish::PatternId;
-use crate::time::Time;
+use crate::time::{Clock, Time};
 
 /// The size of the messages by which a connection may lag. It is Redis's 32 MB, plus a margin for
 /// the overhead that a queue counts for each message.
@@ -50,8 +49,8 @@ pub(super) struct NotificationFeeds([Mutex<Weak<NotificationFeed>>; 3]);
 /// A reader's task, which ends with its last subscriber.
 struct NotificationFeed {
     routes: Arc<Mutex<NotificationRoutes>>,
-    /// Notified when the coverage has changed.
-    progress: Arc<Notify>,
+    /// Changes with the coverage.
+    progress: watch::Sender<()>,
     kv: Kv,
     _task: JoinSet<()>,
 }
@@ -91,6 +90,7 @@ pub(super) struct FeedMessage {
     pub(super) channel: Bytes,
     pub(super) payload: Bytes,
     revision: u64,
+    arrived: Time,
 }
 
 /// The subscriptions of one connection to a feed.
@@ -98,6 +98,7 @@ pub(super) struct Notifications {
     feed: Arc<NotificationFeed>,
     number: u64,
     inbox: Arc<NotificationInbox>,
+    progress: watch::Receiver<()>,
     /// The name of each, whether it is a pattern, and whether it is a shard channel.
     names: BTreeMap<PatternId, (Bytes, bool, bool)>,
 }
@@ -133,7 +134,8 @@ impl NotificationFeeds {
             routes.connections
         };
         let inbox = NotificationInbox { after, queue: Mutex::default(), arrival: Notify::new() };
-        Ok(Notifications { feed, number, inbox: Arc::new(inbox), names: BTreeMap::new() })
+        let (inbox, progress) = (Arc::new(inbox), feed.progress.subscribe());
+        Ok(Notifications { feed, number, inbox, progress, names: BTreeMap::new() })
     }
 }
 
@@ -141,9 +143,9 @@ impl NotificationFeed {
     fn start(reader: NotificationReader, kv: &Kv) -> Self {
         let (mut routes, mut task) = (NotificationRoutes::default(), JoinSet::new());
         reader.position().into_iter().for_each(|after| routes.coverage.resume(after));
-        let (routes, progress) = (Arc::new(Mutex::new(routes)), Arc::<Notify>::default());
-        let budget = kv.client().node().budget().clone();
-        task.spawn(distribute(reader, Arc::clone(&routes), Arc::clone(&progress), budget));
+        let (routes, progress) = (Arc::new(Mutex::new(routes)), watch::Sender::new(()));
+        let (budget, clock) = (kv.client().node().budget().clone(), kv.client().node().clock());
+        task.spawn(distribute(reader, Arc::clone(&routes), progress.clone(), budget, clock));
         Self { routes, progress, kv: kv.clone(), _task: task }
     }
 }
@@ -151,8 +153,9 @@ impl NotificationFeed {
 async fn distribute(
     mut reader: NotificationReader,
     routes: Arc<Mutex<NotificationRoutes>>,
-    progress: Arc<Notify>,
+    progress: watch::Sender<()>,
     budget: Budget,
+    clock: Clock,
 ) {
     let is_committed = reader.source == FeedSource::Messages;
     let end = loop {
@@ -163,14 +166,15 @@ async fn distribute(
                     continue;
                 }
                 for turn in messages.chunks(TURN_MESSAGES) {
-                    turn.iter().for_each(|it| routes.lock().deliver(revision, it, &budget));
+                    let now = clock.now();
+                    turn.iter().for_each(|it| routes.lock().deliver(revision, it, now, &budget));
                     yield_now().await;
                 }
                 routes.lock().coverage.delivered(revision);
             }
             ended => break ended.map(drop),
         }
-        progress.notify_waiters();
+        progress.send_replace(());
     };
     let mut routes = routes.lock();
     if let Err(error) = &end {
@@ -179,11 +183,11 @@ async fn distribute(
         all.flat_map(Receivers::values).for_each(|(inbox, _)| inbox.fail(error));
     }
     routes.end = Some(end);
-    progress.notify_waiters();
+    progress.send_replace(());
 }
 
 impl NotificationRoutes {
-    fn deliver(&self, revision: u64, message: &ChannelMessage, budget: &Budget) {
+    fn deliver(&self, revision: u64, message: &ChannelMessage, arrived: Time, budget: &Budget) {
         let ChannelMessage { is_shard, channel, payload } = message;
         let patterns =
             self.patterns.values().filter(|it| !is_shard && it.0.matches(channel, &mut 0));
@@ -193,8 +197,10 @@ impl NotificationRoutes {
         let mut shared = None;
         for (inbox, id) in all.filter(|it| it.0.after < revision) {
             let payload = shared.get_or_insert_with(|| Bytes::copy_from_slice(payload)).clone();
-            inbox
-                .push(FeedMessage { id: *id, channel: channel.clone(), payload, revision }, budget);
+            inbox.push(
+                FeedMessage { id: *id, channel: channel.clone(), payload, revision, arrived },
+                budget,
+            );
         }
     }
 }
@@ -268,51 +274,48 @@ impl Notifications {
     /// Waits for the next message. After an error, some are lost. Cancel safe.
     pub(super) async fn next(&self) -> Answer<FeedMessage> {
         loop {
-            if let Some(message) = self.take_through(u64::MAX)? {
+            if let Some(message) = self.take()? {
                 return Ok(message);
             }
             self.inbox.arrival.notified().await;
         }
     }
 
-    /// Takes the next message, unless it is of a later revision.
-    pub(super) fn take_through(&self, revision: u64) -> Answer<Option<FeedMessage>> {
+    /// Takes the next message, if there is one.
+    pub(super) fn take(&self) -> Answer<Option<FeedMessage>> {
         let mut queue = self.inbox.queue.lock();
-        while let Some((message, _)) = queue.messages.front() {
-            if message.revision > revision {
-                return Ok(None);
-            }
-            let bytes = message.size();
-            queue.bytes -= bytes;
-            let message = queue.messages.pop_front().map(|(message, _reserved)| message);
-            if let Some(message) = message.filter(|it| self.names.contains_key(&it.id)) {
-                return Ok(Some(message));
-            }
+        if let Some((message, _reserved)) = queue.messages.pop_front() {
+            queue.bytes -= message.size();
+            return Ok(Some(message));
         }
         queue.messages.shrink_to(FREE_BYTES / MESSAGE_BYTES);
         queue.error.clone().map_or(Ok(None), Err)
     }
 
-    /// Waits until it is [decided](coverage) whether the feed delivers a revision, and returns that.
-    /// Cancel safe.
-    pub(super) async fn delivers(&self, revision: u64, deadline: Time) -> bool {
-        loop {
-            let mut progress = pin!(self.feed.progress.notified());
-            progress.as_mut().enable();
-            let left = deadline.saturating_since(self.feed.kv.client().node().clock().now());
-            {
-                let mut routes = self.feed.routes.lock();
-                if routes.end.is_some() {
-                    return false;
-                }
-                if left.is_zero() {
-                    routes.coverage.give_up(revision);
-                }
-                if let Some(by) = routes.coverage.decide(revision) {
-                    return by == DeliveredBy::Feed;
-                }
-            }
-            let _elapsed = timeout(left, progress).await;
+    /// The revision of the next message, and when it arrived. A loss counts as one that is overdue.
+    pub(super) fn first(&self) -> Option<(u64, Time)> {
+        let queue = self.inbox.queue.lock();
+        let first = queue.messages.front().map(|(it, _)| (it.revision, it.arrived));
+        first.or_else(|| queue.error.is_some().then_some((0, Time::ZERO)))
+    }
+
+    /// [Decides](coverage) who delivers a revision, unless its copy should wait.
+    pub(super) fn decide(&self, revision: u64, is_late: bool) -> Option<DeliveredBy> {
+        let mut routes = self.feed.routes.lock();
+        if routes.end.is_some() {
+            return Some(DeliveredBy::Copy);
+        }
+        if is_late {
+            routes.coverage.give_up(revision);
+        }
+        routes.coverage.decide(revision)
+    }
+
+    /// Waits until a message has arrived or, if a copy `is_held`, until more is decided. Cancel safe.
+    pub(super) async fn changed(&mut self, is_held: bool) {
+        tokio::select! {
+            () = self.inbox.arrival.notified() => {}
+            _ = self.progress.changed(), if is_held => {}
         }
     }
 }

@@ -67,6 +67,9 @@ pub(super) async fn answer(port: &Shared, address: SocketAddr, args: &mut Args<'
     if sentinel.reached_at(address) {
         sleep(INTRODUCTION_DELAY).await;
     }
+    while sentinel.is_new() {
+        sleep(INTRODUCTION_DELAY).await;
+    }
     let others = |ports: Vec<NamedPort>, flags| {
         Reply::array(ports.iter().map(|it| Reply::map(other(it, flags))))
     };

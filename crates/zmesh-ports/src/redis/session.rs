@@ -177,6 +177,18 @@ impl Session<'_> {
         Ok(())
     }
 
+    /// Buffers the messages that have arrived, including those that wait for the store.
+    async fn deliver_held(&mut self) -> Answer<()> {
+        if let Some(message) = self.state.channels.try_next(self.caller) {
+            self.deliver(message)?;
+        }
+        let Some((_, last)) = self.state.channels.held() else { return Ok(()) };
+        while let Some(message) = self.state.channels.next_held(self.caller, last).await {
+            self.write(&message?);
+        }
+        Ok(())
+    }
+
     fn is_only_subscriber(&self) -> bool {
         !self.state.is_resp3 && self.state.channels.len() > 0
     }
@@ -393,6 +405,10 @@ impl Session<'_> {
             }
             _ if request.executor == Executor::Log => {
                 self.socket.attend(pin!(self.port.topics.run(self.caller, name, args))).await
+            }
+            _ if name.ends_with("unsubscribe") => {
+                self.deliver_held().await?;
+                self.subscribe(name, args.rest()).await
             }
             _ if name.ends_with("subscribe") => self.subscribe(name, args.rest()).await,
             "exec" => self.exec().await,

@@ -135,11 +135,12 @@ impl<'a> RedisSocket<'a> {
 
     /// Buffers a reply, unless the memory budget is exhausted.
     pub(super) fn try_write(&mut self, reply: &Reply, is_resp3: bool) -> Result<(), Problem> {
-        match reply {
-            _ if self.lost.is_some() => Ok(()),
-            Reply::Encoded(bytes) if self.socket.output().put_if_fitting(bytes) => Ok(()),
-            _ => self.socket.put(|out| reply.emit(is_resp3, out)),
+        if self.lost.is_some()
+            || matches!(reply, Reply::Encoded(bytes) if self.socket.output().put_if_fitting(bytes))
+        {
+            return Ok(());
         }
+        self.socket.put(|out| reply.emit(is_resp3, out))
     }
 
     /// Buffers a reply. If the memory budget is exhausted, the next flush closes the connection.

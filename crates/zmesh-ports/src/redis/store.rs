@@ -59,7 +59,7 @@ pub struct Store {
     /// How many keys the reads of this port have found, and missed.
     pub(super) lookups: Arc<[AtomicU64; 2]>,
     pops: Arc<PopQueue>,
-    /// How long a slow batch that has had no effect waits for a leader.
+    /// How long a slow batch that has had no effect waits for a leader. It is sent again meanwhile.
     leader_timeout: Duration,
 }
 
@@ -70,8 +70,9 @@ impl Store {
         delay.map(|delay| store.waiting(delay)).unwrap_or(store)
     }
 
-    /// A handle whose commands wait this long for a leader.
-    fn waiting(&self, timeout: Duration) -> Self {
+    /// Returns a handle whose commands wait this long for a leader.
+    #[must_use]
+    pub fn waiting(&self, timeout: Duration) -> Self {
         Self { leader_timeout: timeout, ..self.with_kv(self.kv.clone().with_timeout(timeout)) }
     }
 
@@ -308,9 +309,29 @@ async fn request_slowly(
     leader_timeout: Duration,
 ) -> Result<Applied, Problem> {
     let client = &client.clone().with_timeout(SLOW_TIMEOUT.max(leader_timeout));
+    let began = Instant::now();
+    loop {
+        let applied = attempt_slowly(client, batch, is_write).await;
+        let is_unsent =
+            |it: &Problem| !is_write || (it.effect == Effect::None && it.code.is_retryable());
+        let awaits_leader = applied.as_ref().is_err_and(is_unsent) && !has_leader(client);
+        if !awaits_leader || has_caller_left() || began.elapsed() + USUAL_TIMEOUT > leader_timeout {
+            return applied;
+        }
+        sleep(LEADER_POLL_INTERVAL).await;
+    }
+}
+
+/// Ends after the usual timeout without a leader. A write that may have been applied then waits
+/// through the outage instead.
+async fn attempt_slowly(
+    client: &Client,
+    batch: &RedisBatch,
+    is_write: bool,
+) -> Result<Applied, Problem> {
     let leaderless = async {
         let mut time = Duration::ZERO;
-        while time < leader_timeout {
+        while time < USUAL_TIMEOUT {
             sleep(LEADER_POLL_INTERVAL).await;
             time = if has_leader(client) { Duration::ZERO } else { time + LEADER_POLL_INTERVAL };
         }

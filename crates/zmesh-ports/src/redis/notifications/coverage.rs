@@ -14,7 +14,7 @@ const GAPS_MAX: usize = 64;
 
 /// Who delivers the messages of a revision.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(super) enum DeliveredBy {
+pub(in crate::redis) enum DeliveredBy {
     Copy,
     Feed,
 }
@@ -24,6 +24,8 @@ pub(super) enum DeliveredBy {
 pub(super) struct FeedCoverage {
     /// The last revision that is decided.
     position: u64,
+    /// The revision that the feed has begun to deliver last.
+    admitted: u64,
     /// The decided revisions that the feed has not delivered.
     gaps: VecDeque<RangeInclusive<u64>>,
     /// Whether a copy should wait for the feed.
@@ -39,8 +41,9 @@ impl FeedCoverage {
 
     /// Returns whether the feed may deliver a revision that it has read.
     pub(super) fn admits(&mut self, revision: u64) -> bool {
-        self.is_live = true;
-        revision > self.position
+        let is_open = revision > self.position;
+        (self.is_live, self.admitted) = (true, if is_open { revision } else { self.admitted });
+        is_open
     }
 
     pub(super) fn delivered(&mut self, revision: u64) {
@@ -49,6 +52,7 @@ impl FeedCoverage {
 
     /// Leaves the undecided revisions up to this one to their copies.
     pub(super) fn give_up(&mut self, revision: u64) {
+        self.delivered(self.admitted);
         if revision <= self.position {
             return;
         }
@@ -93,6 +97,10 @@ mod tests {
                     (2..7, Some(read @ ..30)) => {
                         *read += 1;
                         delivered.extend(coverage.admits(*read).then_some(*read));
+                        // A large revision takes several turns, in which a copy may time out.
+                        if rng.u8(..4) == 0 {
+                            coverage.give_up(copy);
+                        }
                         coverage.delivered(*read);
                     }
                     _ => {

@@ -12,10 +12,11 @@ use tokio::time::timeout;
 
 use super::super::health::PortHealth;
 use super::super::options::RedisOptions;
-use super::election::{Candidacy, PortAddress, PrimaryElection, PrimarySwitch};
+use super::election::{Candidacy, PortAddress, PrimaryElection, PrimarySwitch, SILENCE_MAX};
 use crate::id::NodeId;
 use crate::node::Node;
 use crate::publish::{Bridge, Loss};
+use crate::time::Time;
 use crate::transport::Address;
 
 /// The name of the primary in Redis's sample configuration.
@@ -33,6 +34,7 @@ pub(in crate::redis) type SentinelEvent = (&'static str, Bytes);
 pub(in crate::redis) struct Sentinel {
     node: Node,
     options: RedisOptions,
+    started: Time,
     view: Mutex<SentinelView>,
     events: broadcast::Sender<SentinelEvent>,
     /// Notified when the next announcement should not wait.
@@ -46,6 +48,8 @@ struct SentinelView {
     address: Option<PortAddress>,
     is_learned: bool,
     since_ms: Option<u64>,
+    /// When the port has decided last.
+    decided: Option<Time>,
     has_named_itself: bool,
     /// The master names that clients have asked for, the latest last.
     asked: VecDeque<String>,
@@ -73,7 +77,7 @@ impl Sentinel {
     pub(in crate::redis) fn new(node: &Node, options: RedisOptions) -> Self {
         let (view, changed) = Default::default();
         let events = broadcast::Sender::new(EVENTS_MAX);
-        Self { node: node.clone(), options, view, events, changed }
+        Self { node: node.clone(), options, started: node.clock().now(), view, events, changed }
     }
 
     pub(in crate::redis) fn subscribe(&self) -> broadcast::Receiver<SentinelEvent> {
@@ -113,6 +117,12 @@ impl Sentinel {
         }
         let address = view.address.clone().filter(|_| !view.is_learned).unwrap_or(reached);
         NamedPort { address, run_id: self.node.incarnation().to_string() }
+    }
+
+    /// Whether the port has just started, and may not have heard of the others yet.
+    pub(super) fn is_new(&self) -> bool {
+        self.node.clock().now() < self.started + 2 * ANNOUNCEMENT_INTERVAL
+            && self.sentinels().is_empty()
     }
 
     /// The other working ports.
@@ -196,8 +206,14 @@ impl Sentinel {
         view.address = if let Some(Address::Tcp { host, port, .. }) = &self.options.advertise {
             let port = if *port == 0 { bound.port() } else { *port };
             Some(PortAddress { host: host.clone(), port })
+        } else if bound.ip().is_unspecified() {
+            // The roles must be settled although no Sentinel client may ever come.
+            let own =
+                self.node.address().filter(|it| self.options.has_one_primary && it.is_dialable());
+            let host = if let Some(Address::Tcp { host, .. }) = own { Some(host) } else { None };
+            host.map(|host| PortAddress { host: host.clone(), port: bound.port() })
         } else {
-            (!bound.ip().is_unspecified()).then(|| bound.into())
+            Some(bound.into())
         };
         view.is_learned = view.address.is_none();
     }
@@ -225,6 +241,10 @@ impl Sentinel {
     /// Publishes the events that are due, and returns what the port announces.
     fn decide(&self, is_down: bool) -> Option<Candidacy> {
         let (mut view, now) = (self.view.lock(), self.node.clock().now());
+        // The others have replaced a port that was paused, and it must not take over again.
+        if view.decided.replace(now).is_some_and(|last| now - last > SILENCE_MAX) {
+            view.since_ms = None;
+        }
         let address = view.address.clone().filter(|_| !is_down);
         view.since_ms =
             address.as_ref().map(|_| view.since_ms.unwrap_or_else(|| self.node.wall().unix_ms()));

@@ -370,7 +370,8 @@ fn claim_idle(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
                     !db.draft.supports(Feature::ExtendedRedis) || wanted as u64 <= COUNT_MAX,
                     BAD_COUNT,
                 )?;
-                count = wanted.min(10_000);
+                let is_exact = db.draft.supports(Feature::ExactRedis);
+                count = if is_exact { wanted } else { wanted.min(10_000) };
             }
             _ => only_ids = true,
         }
