@@ -35,7 +35,7 @@ pub(super) enum GroupSource {
     /// This node's replica, which answers also without a quorum.
     Local(Replica),
     /// The leader.
-    Remote(Client),
+    Remote(Box<Client>),
 }
 
 impl GroupSource {

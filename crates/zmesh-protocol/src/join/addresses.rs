@@ -158,7 +158,8 @@ mod tests {
         let stale = |ledger: &CredentialLedger, members: &[&MemberAddress]| {
             let members = Vec::from_iter(members.iter().copied().cloned());
             let stale = all.stale(&definition, ledger, &members, UNIX_EPOCH);
-            stale.iter().map(|it| it.addresses).reduce(|_, _| panic!("a peer's token counts"))
+            assert!(stale.len() <= 1, "a peer's token counts");
+            stale.first().map(|it| it.addresses)
         };
         assert_eq!(stale(&ledger, &[&a]), None);
         assert_eq!(stale(&ledger, &[&a, &b]), Some(1));

@@ -97,7 +97,7 @@ impl Surveyor {
             let clients = (0..count.unwrap_or(0)).map(|group| {
                 Client::new(&self.node, log::service(group)).with_timeout(PEER_TIMEOUT)
             });
-            sources.extend(clients.map(GroupSource::Remote));
+            sources.extend(clients.map(Box::new).map(GroupSource::Remote));
         }
         Consumers::of(&sources).await
     }

@@ -32,7 +32,7 @@ pub(super) fn copy(
         return Ok(false);
     }
     let kept = if key.name.starts_with(TOPIC_PREFIX) { 0 } else { NAME_BYTES_KEPT };
-    let suffix = format!(":importing:{:016x}", fastrand::u64(..));
+    let suffix = format!(":importing:{:016x}", uuid::Uuid::new_v4().as_u64_pair().1);
     let name = key.name.iter().copied().take(kept).chain(suffix.bytes()).collect();
     let temporary = SourceKey { name, kind: key.kind.clone(), bytes: 0 };
     let commands = commands(source, key, &temporary)?;
