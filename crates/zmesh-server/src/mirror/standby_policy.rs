@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use zmesh_node::__private::stored_policy;
-use zmesh_node::access::{Definition, Error as AccessError, Rejected};
+use zmesh_node::access::{Definition, Error as AccessError, JoinToken, Rejected};
 use zmesh_protocol::access::ledger::{CredentialId, CredentialLedger, StoredPolicy};
 use zmesh_transport::keys::{PublicKey, Role};
 
@@ -111,7 +111,13 @@ impl<'a> StandbyPolicy<'a> {
 async fn credential_of(node: &Node) -> Result<Option<CredentialId>, MirrorError> {
     let Some(key) = node.keys().map(|keys| keys.public()) else { return Ok(None) };
     let policy = stored_policy(&node.access().with_timeout(OPERATION_TIMEOUT)).await?;
-    Ok(Some(policy.ledger.origin_of(&key)))
+    let token = token_of_guest(&policy.definition, key);
+    Ok(Some(token.map_or_else(|| policy.ledger.origin_of(&key), |it| (&it.key).into())))
+}
+
+/// The join token from which a command has derived its key, as with a rotated `admin.token`.
+fn token_of_guest(policy: &Definition, key: PublicKey) -> Option<&JoinToken> {
+    policy.join_tokens.iter().find(|token| token.guest == Some(key))
 }
 
 /// Removes a key or a join token from a policy, without revoking it.
@@ -259,10 +265,11 @@ fn merged(
             Some(_) | None => {}
         }
     }
+    if let Some(token) = own_key.and_then(|key| token_of_guest(own, key)) {
+        next.revoked_keys.retain(|key| *key != token.key && Some(*key) != token.guest);
+    }
     next.revoked_keys.extend(&own.revoked_keys);
-    let is_new = |token: &&zmesh_node::access::JoinToken| {
-        source.join_tokens.iter().all(|it| it.key != token.key)
-    };
+    let is_new = |token: &&JoinToken| source.join_tokens.iter().all(|it| it.key != token.key);
     next.join_tokens.splice(0..0, Vec::from_iter(own.join_tokens.iter().filter(is_new).cloned()));
     next
 }
@@ -328,6 +335,17 @@ mod tests {
         source.revoked_keys.insert(key);
         let needed = Needed { members: Vec::new(), own_key: Some(key) };
         assert_eq!(merged(&own, &source, &AdoptedKeys::of(&own), &needed), own);
+    }
+
+    #[test]
+    fn mirror_keeps_its_join_token_after_the_source_has_revoked_it() {
+        let [key, guest] = [(); 2].map(|()| KeyPair::generate().unwrap().public());
+        let (mut own, mut source) = (Definition::default(), Definition::default());
+        own.join_tokens.push(JoinToken::new(key, Role::Admin));
+        own.join_tokens[0].guest = Some(guest);
+        source.revoked_keys.extend([key, guest]);
+        let needed = Needed { members: Vec::new(), own_key: Some(guest) };
+        assert_eq!(merged(&own, &source, &AdoptedKeys::default(), &needed), own);
     }
 
     #[test]
