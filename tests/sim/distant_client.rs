@@ -180,7 +180,7 @@ async fn reply_of_several_parts_outlasts_an_outage() {
 
 /// The larger write goes through the spool.
 #[tokio::test(start_paused = true)]
-async fn jobs_are_write_through_outage_once_despite_an_outage() {
+async fn write_through_an_outage_is_applied_once() {
     for (jobs, bytes) in [(1, 10), (5, 2_000_000)] {
         let (network, disk) = (Network::new(0), MemoryDisk::new());
         let (node, host) = member(&network, &disk);

@@ -21,6 +21,7 @@ mod options;
 mod outage;
 mod plain_reads;
 mod port;
+mod primary;
 mod replicas;
 mod reply_memory;
 mod request;

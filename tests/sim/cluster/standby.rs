@@ -520,7 +520,7 @@ async fn records_that_fall_due_while_a_replacement_begins_survive_its_undo() {
     let (kv, topic) = (Kv::new(&own).with_timeout(TIMEOUT), Log::new(&own).topic("orders"));
     for first in (0..RECORDS).step_by(30) {
         let schedule =
-            |txn: OutboxTxn, it| txn.then_schedule(&topic, Record::new("due"), ms(10 * it));
+            |txn: kv::OutboxTxn, it| txn.then_schedule(&topic, Record::new("due"), ms(10 * it));
         (first..first + 30).fold(kv.txn().into(), schedule).await.unwrap();
     }
     let mut mirror = story.mirror(true);

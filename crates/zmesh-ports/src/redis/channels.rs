@@ -21,7 +21,8 @@ use super::message_order::{CommittedFeed, HeldMessage, MessageOrder, OrderStep};
 use super::notifications::{
     self, DeliveredBy, FeedMessage, FeedSource, LAG_BYTES_MAX, Notifications,
 };
-use super::sentinel::{self, SentinelEvent};
+use super::primary::SentinelEvent;
+use super::sentinel;
 use super::shared::Shared;
 use crate::access::{Rights, Verb};
 use crate::error::Effect;
@@ -313,7 +314,7 @@ impl Channels {
         Some(subscribed.push(message.channel, message.payload))
     }
 
-    fn announce(&mut self, (channel, payload): SentinelEvent) {
+    fn announce(&mut self, SentinelEvent { channel, payload }: SentinelEvent) {
         let all = self.names.values().filter(|it| it.gets_events);
         let matching = all.filter(|it| it.matches(channel.as_bytes()) || it.name == channel);
         self.announced.extend(matching.map(|it| it.push(channel.into(), payload.clone())));

@@ -1,11 +1,8 @@
 //! Shell: `SENTINEL`, `ROLE` and the channels of Sentinel's events.
 //!
-//! Every port is a Sentinel as well as a server. The ports [agree](election) on one of them as the
+//! Every port is a Sentinel as well as a server. The ports [agree](super::primary) on one of them as the
 //! primary, and announce its successor when it fails. A port that is [down](super::health) names
 //! none, so that a client asks the next in its list.
-
-mod election;
-mod state;
 
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
@@ -14,9 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::sleep;
 
-use self::election::SILENCE_MAX;
-use self::state::NamedPort;
-pub(super) use self::state::{Sentinel, SentinelEvent};
+use super::primary::{NamedPort, SILENCE_MAX};
 use super::replicas;
 use super::shared::Shared;
 use crate::kv::redis::args::Args;

@@ -414,8 +414,13 @@ impl Session<'_> {
             "exec" => self.exec().await,
             "watch" => self.watch(&request.words).await,
             "quit" => {
+                self.deliver_held().await?;
                 self.write(&OK);
                 return Err(MustClose(None));
+            }
+            "ping" | "reset" if self.state.channels.len() > 0 => {
+                self.deliver_held().await?;
+                self.answer(name, &request.words).await
             }
             _ => self.answer(name, &request.words).await,
         })

@@ -9,7 +9,7 @@ use super::health::PortHealth;
 use super::notifications::NotificationFeeds;
 use super::options::RedisOptions;
 use super::outage::OutageStyle;
-use super::sentinel::Sentinel;
+use super::primary::Sentinel;
 use super::slow_log::SlowLog;
 use super::sources::Sources;
 use super::statistics::Statistics;

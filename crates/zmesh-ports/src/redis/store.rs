@@ -312,8 +312,9 @@ async fn request_slowly(
     let began = Instant::now();
     loop {
         let applied = attempt_slowly(client, batch, is_write).await;
+        let may_pass = |code: ErrorCode| code.is_retryable() || code == ErrorCode::NoReplica;
         let is_unsent =
-            |it: &Problem| !is_write || (it.effect == Effect::None && it.code.is_retryable());
+            |it: &Problem| !is_write || (it.effect == Effect::None && may_pass(it.code));
         let awaits_leader = applied.as_ref().is_err_and(is_unsent) && !has_leader(client);
         if !awaits_leader || has_caller_left() || began.elapsed() + USUAL_TIMEOUT > leader_timeout {
             return applied;

@@ -1,4 +1,6 @@
-//! Shell: A port's part in the [election](super::election), and the events for its subscribers.
+//! Shell: A port's part in the [election] of the primary, and the events for its subscribers.
+
+mod election;
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -10,9 +12,10 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, broadcast};
 use tokio::time::timeout;
 
-use super::super::health::PortHealth;
-use super::super::options::RedisOptions;
-use super::election::{Candidacy, PortAddress, PrimaryElection, PrimarySwitch, SILENCE_MAX};
+pub(super) use self::election::SILENCE_MAX;
+use self::election::{Candidacy, PortAddress, PrimaryElection, PrimarySwitch};
+use super::health::PortHealth;
+use super::options::RedisOptions;
 use crate::id::NodeId;
 use crate::node::Node;
 use crate::publish::{Bridge, Loss};
@@ -27,11 +30,15 @@ const ASKED_MAX: usize = 256;
 /// The events by which a subscriber may lag: those of a failover, for each name.
 const EVENTS_MAX: usize = 4 * ASKED_MAX;
 
-/// The channel and the payload of an event.
-pub(in crate::redis) type SentinelEvent = (&'static str, Bytes);
+/// A message for the subscribers of one of Sentinel's channels.
+#[derive(Clone)]
+pub(super) struct SentinelEvent {
+    pub(super) channel: &'static str,
+    pub(super) payload: Bytes,
+}
 
 /// What a port knows as a Sentinel.
-pub(in crate::redis) struct Sentinel {
+pub(super) struct Sentinel {
     node: Node,
     options: RedisOptions,
     started: Time,
@@ -74,18 +81,18 @@ impl From<&Candidacy> for NamedPort {
 }
 
 impl Sentinel {
-    pub(in crate::redis) fn new(node: &Node, options: RedisOptions) -> Self {
+    pub(super) fn new(node: &Node, options: RedisOptions) -> Self {
         let (view, changed) = Default::default();
         let events = broadcast::Sender::new(EVENTS_MAX);
         Self { node: node.clone(), options, started: node.clock().now(), view, events, changed }
     }
 
-    pub(in crate::redis) fn subscribe(&self) -> broadcast::Receiver<SentinelEvent> {
+    pub(super) fn subscribe(&self) -> broadcast::Receiver<SentinelEvent> {
         self.events.subscribe()
     }
 
     /// Notes where a Sentinel client has connected. Returns whether the port has learned its address.
-    pub(in crate::redis) fn reached_at(&self, address: SocketAddr) -> bool {
+    pub(super) fn reached_at(&self, address: SocketAddr) -> bool {
         let (mut view, address) = (self.view.lock(), PortAddress::from(address));
         let is_better = |own: &PortAddress| own.is_loopback() && !address.is_loopback();
         let learns = view.is_learned && view.address.as_ref().is_none_or(is_better);
@@ -97,7 +104,7 @@ impl Sentinel {
     }
 
     /// The primary whose replica this port claims to be, if it does.
-    pub(in crate::redis) fn followed(&self) -> Option<PortAddress> {
+    pub(super) fn followed(&self) -> Option<PortAddress> {
         let view = self.options.has_one_primary.then(|| self.view.lock())?;
         let (node, primary) = view.election.primary()?;
         (node != self.node.id()).then(|| primary.address.clone())
@@ -161,7 +168,7 @@ impl Sentinel {
     }
 
     /// Exchanges announcements with the other Redis ports, for a port that is bound to `bound`.
-    pub(in crate::redis) async fn run(&self, bound: SocketAddr, health: &PortHealth) {
+    pub(super) async fn run(&self, bound: SocketAddr, health: &PortHealth) {
         self.set_address(bound);
         let bridge = match Bridge::open(&self.node, "sentinel") {
             Ok(bridge) => bridge,
@@ -277,7 +284,8 @@ impl Sentinel {
                 Some(("+switch-master", format!("{name} {from} {to}"))),
             ];
             for (channel, payload) in events.into_iter().flatten() {
-                let _no_subscriber = self.events.send((channel, payload.into()));
+                let _no_subscriber =
+                    self.events.send(SentinelEvent { channel, payload: payload.into() });
             }
         }
     }

@@ -17,7 +17,7 @@ use crate::id::NodeId;
 use crate::time::Time;
 
 /// How long a port counts as working after its last announcement.
-pub(super) const SILENCE_MAX: Duration = Duration::from_secs(3);
+pub(in crate::redis) const SILENCE_MAX: Duration = Duration::from_secs(3);
 
 /// Where clients reach a port.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
