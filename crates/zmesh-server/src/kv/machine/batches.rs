@@ -59,8 +59,11 @@ impl KvMachine {
         for (position, was_killed) in scripting.killed.into_iter().enumerate() {
             self.switch.applied(script_id(batch.seed, position), was_killed);
         }
-        if batch.commits_messages && !outcome.published.is_empty() {
-            self.commit_messages(revision, &mut drafted, &mut outcome);
+        if batch.commits_messages
+            && !outcome.published.is_empty()
+            && self.commit_messages(&mut drafted, &mut outcome.published)
+        {
+            outcome.messages_revision = revision;
         }
         let response = outcome.encode();
         self.is_redis_commit = self.features().has(Feature::LargeRedis);

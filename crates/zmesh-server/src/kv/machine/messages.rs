@@ -17,7 +17,6 @@ use zmesh_base::feature::Feature;
 
 use super::KvMachine;
 use super::draft::Drafted;
-use super::redis::batch::Outcome;
 use super::store::NewValue;
 use crate::codec::{Malformed, Reader, Writer};
 use crate::kv::command::VALUE_BYTES_MAX;
@@ -77,30 +76,31 @@ pub fn is_shard(words: &[Bytes]) -> bool {
 }
 
 impl KvMachine {
-    /// Adds the row with the messages of an outcome to its changes. There is none if they exceed a
-    /// value, or if a restriction does not name its caller.
+    /// Adds the row with the messages of a batch to its changes, and returns whether there is one. There
+    /// is none if they exceed a value, or if a restriction does not name its caller.
     pub(super) fn commit_messages(
         &self,
-        revision: u64,
         drafted: &mut Drafted,
-        outcome: &mut Outcome,
-    ) {
+        published: &mut Vec<Vec<Bytes>>,
+    ) -> bool {
+        let mut is_committed = false;
         let restricted = self.restriction.as_ref().map(|it| it.publishers.as_deref());
         if let Some(publishers) = restricted.unwrap_or(Some(&[])) {
             let mut row = BytesMut::new();
             row.put_u64_le(self.time.now + ROW_TTL);
             row.put_list(publishers, |row, name| row.put_value(name));
-            row.put_list(&outcome.published, |row, words| {
+            row.put_list(published.as_slice(), |row, words| {
                 row.put_u8(is_shard(words).into());
                 words[1..].iter().for_each(|word| row.put_value(word));
             });
             if row.len() <= VALUE_BYTES_MAX && self.standby.is_none() {
                 drafted.changes.insert(MESSAGES, Some(NewValue::of(&row)));
-                outcome.messages_revision = revision;
+                is_committed = true;
             }
         }
         // The port still has those of a transaction.
-        outcome.published.retain(|words| !is_queued(words));
+        published.retain(|words| !is_queued(words));
+        is_committed
     }
 
     /// When a tick deletes the row.
