@@ -13,7 +13,15 @@ from typing import Any
 
 import pytest
 from nodes import ZMESH, Cluster, until
-from redis import AuthenticationError, Connection, Redis, RedisError, ResponseError, WatchError
+from redis import (
+    AuthenticationError,
+    BusyLoadingError,
+    Connection,
+    Redis,
+    RedisError,
+    ResponseError,
+    WatchError,
+)
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
@@ -116,7 +124,7 @@ def test_kills_lose_nothing_and_repeat_nothing(tmp_path: Path) -> None:
         assert set(done) <= set(stored) and len(set(stored)) == len(stored)
         cluster.kill("n2")
         cluster.kill("n3")
-        with pytest.raises(ResponseError, match="nothing was done"):
+        with pytest.raises(BusyLoadingError, match="nothing was done"):
             connect(cluster).get("count")
 
 
