@@ -1,6 +1,6 @@
 //! Decides which batches of Redis commands need a trial to tell whether they are slow.
 //!
-//! Slowness is counted: a batch runs on a draft until it has done [`SLOW_STEPS`]. That doubles its
+//! Slowness is counted: a batch runs on a draft until it has done `SLOW_STEPS`. That doubles its
 //! cost, so this module spares the batches that cannot do as much. A command that it does not know is
 //! assumed to visit all that it names.
 //!
