@@ -4,6 +4,7 @@
 
 mod guarantees;
 mod machine;
+mod pauses;
 mod world;
 
 use std::collections::BTreeSet;
@@ -318,83 +319,31 @@ fn program_that_publishes_once_and_stops_is_heard() {
     assert_eq!(Vec::from_iter(results.filter(|it| it.2 != 1 || it.3 != [true])), []);
 }
 
-/// This is how Python publishes. The subscriber cannot send its subscription to the script in time.
 #[test]
-fn script_that_publishes_once_is_heard_by_a_subscriber_that_pauses() {
-    for kind in [RouteKind::Direct, RouteKind::OneRelay] {
+fn calls_move_to_a_relay_when_their_link_goes_silent() {
+    for (seed, is_service) in (0..4).flat_map(|it| [(it, true), (it, false)]) {
         simulate(async {
-            let world = World::new(0, kind).await;
-            let mut events = world.node("server").subscribe("event").await.unwrap();
-            sleep(SECOND).await;
-            world.machine("server").hang(SECOND * 5);
-            let script = world.start("script", &[], |it| it.connect(address(1)));
-            script.wait_for_peers(&zmesh::route::Filter::any(), 1, SECOND).await.unwrap();
-            let sent = zmesh::__private::via_legacy_relay(script.publish("event", &7)).await;
-            assert_eq!(sent.unwrap(), 1, "{kind:?}");
-            script.stop().await;
-            let message = tokio::time::timeout(SECOND * 9, events.next()).await.unwrap();
-            assert_eq!(message.unwrap().unwrap().decode::<u32>().unwrap(), 7);
+            let world = World::empty(seed, RouteKind::Direct);
+            world.start_relay(1);
+            let server = world.start("server", &[], |it| {
+                it.listen(is_service).bind(address(10)).connect(address(1))
+            });
+            let caller = world.start("caller", &[], |it| {
+                if seed % 2 == 0 { it } else { it.listen(is_service).bind(address(11)) }
+                    .connect(address(1))
+            });
+            server.serve("work", async |_: Peer, (): ()| Ok::<_, HandlerError>(())).unwrap();
+            sleep(SECOND * 5).await;
+            caller.call::<_, ()>("work", &()).await.unwrap();
+            world.machine("caller").partition(&world.machine("server"), &world.network);
+            let call = async |step| {
+                sleep(SECOND / 20 * step).await;
+                caller.call::<_, ()>("work", &()).timeout(SECOND * 30).await.map_err(|it| it.code())
+            };
+            let mut outcomes = join_all((0..400).map(call)).await;
+            outcomes.dedup();
+            assert_eq!(outcomes, [Err(zmesh::ErrorCode::PeerLost), Ok(())], "{seed} {is_service}");
         });
-    }
-}
-
-/// The subscriber resumes with a backlog on the relay's link, while the direct link is free.
-#[tokio::test(start_paused = true)]
-async fn script_keeps_its_order_when_a_paused_subscriber_resumes() {
-    let world = World::new(0, RouteKind::Direct).await;
-    let mut events = world.node("server").subscribe("event").await.unwrap();
-    sleep(SECOND).await;
-    world.network.set_rate(200_000);
-    world.machine("server").hang(SECOND * 3);
-    let resumes = tokio::time::Instant::now() + SECOND * 3;
-    let script = world.start("script", &[], |it| it.connect(address(1)));
-    script.wait_for_peers(&zmesh::route::Filter::any(), 1, SECOND).await.unwrap();
-    let backlog = async {
-        tokio::time::sleep_until(resumes).await;
-        for relay in (1..=4).map(|it| world.node(&format!("n{it}"))) {
-            relay.tick("server", "other", &"x".repeat(120_000)).unwrap();
-        }
-    };
-    let publish = async {
-        for number in 0..300 {
-            zmesh::__private::via_legacy_relay(script.publish("event", &number)).await.unwrap();
-            sleep(SECOND / 100).await;
-        }
-    };
-    tokio::join!(backlog, publish);
-    for number in 0..300 {
-        let message = tokio::time::timeout(SECOND * 9, events.next()).await.unwrap();
-        assert_eq!(message.unwrap().unwrap().decode::<u32>().unwrap(), number);
-    }
-}
-
-/// The first ones wait for the subscriptions, and later ones must not overtake them.
-#[tokio::test(start_paused = true)]
-async fn overlapping_publications_keep_their_order() {
-    for (is_script, pause) in [(false, 0), (true, 0), (true, 3)] {
-        let world = World::new(0, RouteKind::Direct).await;
-        let mut events = world.node("server").subscribe("event").await.unwrap();
-        sleep(SECOND).await;
-        world.machine("server").hang(SECOND * pause);
-        let script = world.start("script", &[], |it| it.connect(address(1)));
-        script.wait_for_peers(&zmesh::route::Filter::any(), 1, SECOND).await.unwrap();
-        let mut tasks = tokio::task::JoinSet::new();
-        for number in 0..5000 {
-            let publish = script.publish("event", &number);
-            let publish =
-                if is_script { zmesh::__private::via_legacy_relay(publish) } else { publish };
-            tasks.spawn(publish.into_future());
-            if number % 2 == 0 {
-                sleep(SECOND / 1000).await;
-            }
-        }
-        let failed: Vec<_> = tasks.join_all().await.into_iter().filter_map(Result::err).collect();
-        assert!(failed.is_empty(), "{} failed: {}", failed.len(), failed[0]);
-        for number in 0..5000 {
-            let message = tokio::time::timeout(SECOND * 9, events.next()).await.unwrap();
-            let found = message.unwrap().unwrap().decode::<u32>().unwrap();
-            assert_eq!(found, number, "script {is_script}, pause {pause}");
-        }
     }
 }
 

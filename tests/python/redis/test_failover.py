@@ -1,6 +1,6 @@
 """Clients that are configured as in docs/guide/redis.md leave a leader that is killed or cut off.
 
-.ci/failover runs this in a network namespace.
+.ci/failover runs this in a network namespace. test_outages.py compares the same clients with Valkey.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
+from signal import SIGKILL
 
 import pytest
 from isolated import MEMBERS, PASSWORD, IsolatedCluster, ask, needs_namespace
@@ -40,7 +41,7 @@ class Run(IsolatedCluster):
         self.clients: dict[str, subprocess.Popen[bytes]] = {}
 
     def count(self, key: str, interpreter: str, program: str, sentinels: str = "") -> None:
-        env = {**os.environ, "REDIS_PASSWORD": PASSWORD, "SENTINELS": sentinels}
+        env = {**os.environ, "REDIS_PASSWORD": PASSWORD, "SENTINELS": sentinels, "MASTER_NAME": "orders"}
         with (self.folder / key).open("w") as replies:
             command = interpreter, HERE / "failover" / program, key
             self.clients[key] = self.start(*command, env=env, stdout=replies)
@@ -85,7 +86,7 @@ def test_clients_resume_and_no_acknowledged_write_is_missing(run: Run, fault: st
 
     run.make_leader(leader)
     if fault == "killed":
-        run.members[leader].kill()
+        run.signal(SIGKILL, leader)
     else:
         run.cut_off(leader)
     run.wait_for_progress()

@@ -28,10 +28,12 @@ use crate::protocol::handlers::{InvalidPattern, Pattern};
 use crate::time::{Time, earliest};
 
 mod bursts;
+mod expected;
 mod groups;
 mod rights;
 
 pub(super) use bursts::BurstAudience;
+use expected::ExpectedInterest;
 
 /// The maximum number of subscriptions of one node. Their list must also fit into one message.
 pub const SUBSCRIPTIONS_MAX: usize = 200_000;
@@ -39,14 +41,6 @@ pub const SUBSCRIPTIONS_MAX: usize = 200_000;
 pub const SUBSCRIPTIONS_SERVED_MAX: usize = 500_000;
 /// How long a publisher remembers a subscriber that has lost its link.
 const DISCONNECTED_TTL: Duration = Duration::from_secs(300);
-/// How long messages wait for the subscriptions of a newly linked node.
-const INTEREST_WAIT: Duration = Duration::from_secs(1);
-/// The most by which a node can multiply that: what it announces with [`SUBSCRIPTIONS_MAX`]. The
-/// number comes from a peer, so it needs a bound.
-const INTEREST_WAITS_MAX: u32 = 32;
-/// Until when that applies. The subscribers of the nodes that a starting publisher meets rely on it,
-/// whereas a node that arrives later must not hold up the messages of all others.
-const START_PERIOD: Duration = Duration::from_secs(10);
 
 /// Identifies a subscription by node and id.
 type Key = (NodeId, u64);
@@ -55,8 +49,8 @@ type Key = (NodeId, u64);
 #[derive(Debug, Default)]
 pub(super) struct Publisher {
     peers: BTreeMap<NodeId, SubscribedNode>,
-    /// Linked nodes whose subscriptions are expected, and until when messages wait for them.
-    expected: BTreeMap<NodeId, Time>,
+    /// Linked nodes whose subscriptions are expected.
+    expected: BTreeMap<NodeId, ExpectedInterest>,
     index: Index<Key>,
     /// The linked nodes that the access policy limits.
     restricted: BTreeMap<NodeId, Principal>,
@@ -76,17 +70,9 @@ pub(super) struct Publisher {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(super) struct LinkedNode {
     pub(super) incarnation: Incarnation,
-    /// How many times [`INTEREST_WAIT`] its subscriptions may take; 0 if it never had any.
+    /// How many seconds its subscriptions may take; 0 if it never had any.
     pub(super) subscribes: u32,
     pub(super) distance: Distance,
-}
-
-impl LinkedNode {
-    /// Until when messages wait for its subscriptions, if it is linked `now`.
-    fn awaited_until(&self, now: Time) -> Time {
-        let waits_max = if now < Time::ZERO + START_PERIOD { INTEREST_WAITS_MAX } else { 1 };
-        now + INTEREST_WAIT * self.subscribes.clamp(1, waits_max)
-    }
 }
 
 #[derive(Debug)]
@@ -224,7 +210,7 @@ impl Publisher {
                     peer.distance = link.distance;
                     // The node's subscriptions may have changed while it was disconnected.
                     if peer.disconnected.take().is_some() {
-                        self.expected.insert(node.clone(), link.awaited_until(now));
+                        self.expected.insert(node.clone(), ExpectedInterest::new(now, link));
                     }
                 }
                 Some(_another) => gone.push(node.clone()),
@@ -239,19 +225,9 @@ impl Publisher {
         gone.iter().for_each(|node| self.forget(node));
         for (node, link) in linked.iter().filter(|(_, link)| link.subscribes > 0) {
             if !self.peers.contains_key(node) {
-                self.expected.entry(node.clone()).or_insert_with(|| link.awaited_until(now));
+                self.expected.entry(node.clone()).or_insert_with(|| ExpectedInterest::new(now, link));
             }
         }
-    }
-
-    /// Until when a message has to wait for the subscriptions of a newly linked node.
-    pub(super) fn expects_until(&self, now: Time) -> Option<Time> {
-        self.expected.values().copied().filter(|until| *until > now).max()
-    }
-
-    /// The nodes that have subscriptions, and have not sent them yet.
-    pub(super) fn expected_nodes(&self) -> Vec<NodeId> {
-        self.expected.keys().cloned().collect()
     }
 
     pub(super) fn has_published(&self) -> bool {
@@ -394,7 +370,7 @@ impl Publisher {
         let mut others =
             self.index.matching(subject).filter(|it| it.0 != *from || !is_skipped(it.1));
         others.any(|key| self.subscription(key).is_some_and(|it| it.wants(subject)))
-            || !self.expected.is_empty() && self.expects_until(now()).is_some()
+            || self.misses_subscriptions(now)
     }
 
     fn subscription(&self, key: &Key) -> Option<&RemoteSubscription> {

@@ -32,10 +32,11 @@ use crate::node::{
 };
 use crate::protocol::envelope::Subject;
 use crate::protocol::headers::Headers;
-use crate::time::{Clock, Time};
+use crate::time::{Clock, Time, earliest};
 
 mod bridging;
 mod drain;
+mod lookup;
 mod subscribing;
 
 pub(super) use subscribing::CONFIRM_TIMEOUT;
@@ -78,8 +79,6 @@ struct Publishing {
     audience: Option<BurstAudience>,
     /// Since when messages wait for the policy.
     awaits_policy: Option<Time>,
-    /// When a peer was last asked to publish, because a subscriber was silent.
-    relayed: Option<Time>,
 }
 
 /// The linked nodes that support pub/sub.
@@ -109,7 +108,6 @@ impl Service {
                 links: Arc::default(),
                 audience: None,
                 awaits_policy: None,
-                relayed: None,
             }),
             changed: Notify::new(),
             pending: AtomicUsize::new(0),
@@ -316,7 +314,7 @@ impl Service {
         if publishing.links.revision != Some(node.peers_revision()) {
             self.refresh(node, self.clock.now(), &mut publishing);
         }
-        match publishing.links.legacy_relay.get_or_init(|| legacy::relay(node, &[])) {
+        match publishing.links.legacy_relay.get_or_init(|| legacy::relay(node)) {
             Some(relay) => PublishPath::Via(relay.as_str().into()),
             None if publishing.table.has_published() => PublishPath::Direct,
             None => PublishPath::Undecided,
@@ -342,13 +340,7 @@ impl Service {
             if matches!(path, PublishPath::Direct) || publishing.table.has_published() {
                 return Ok(None);
             }
-            let relay = legacy::relay(node, &publishing.table.expected_nodes());
-            let relay = relay.map(|peer| peer.as_str().into());
-            if relay.is_some() {
-                publishing.relayed = Some(now);
-            }
-            let settled = publishing.relayed.map(|at| at + legacy::SETTLE_TIME);
-            settled.filter(|at| relay.is_none() && now < *at).map_or(Ok(relay), Err)
+            Ok(legacy::relay(node).map(|peer| peer.as_str().into()))
         })
         .await
     }
@@ -415,10 +407,16 @@ impl Service {
 impl Publishing {
     /// Returns when to check again, while a message must wait for routes, subscriptions or the policy.
     fn check_ready(&mut self, node: &Node, now: Time) -> Result<(), Time> {
+        while let Some(silent) = self.table.poll_lookup(now) {
+            if let Some(&link) = self.links.nodes.get(&silent) {
+                node.spawn_task(lookup::look_up(node.weak().itself(), silent, link));
+            }
+        }
+        let interests = || earliest(self.table.expects_until(now), self.table.next_lookup());
         let routes =
             self.links.awaits_relay.filter(|until| now < *until).and_then(|_| node.awaits_relay());
         let until =
-            routes.map(|_| now + ROUTES_POLL_INTERVAL).or_else(|| self.table.expects_until(now));
+            routes.map(|_| now + ROUTES_POLL_INTERVAL).or_else(interests);
         until.or_else(|| self.awaits_policy(now)).map_or(Ok(()), Err)
     }
 

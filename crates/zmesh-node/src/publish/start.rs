@@ -11,9 +11,10 @@ use super::legacy::{PublishPath, RELAYED_MAX};
 use super::screening::Screening;
 use super::sending::publish;
 use super::service::Service;
-use super::wire::{BURST, INTEREST, Interest, MESSAGE, Publication, PublishEnvelope, RELAY};
-use crate::codec::Malformed;
+use super::wire::{BURST, INTEREST, Interest, LOOKUP, MESSAGE, Publication, PublishEnvelope, RELAY};
+use crate::codec::{Malformed, Reader};
 use crate::error::ErrorCode;
+use crate::id::Incarnation;
 use crate::keys::Role;
 use crate::node::{HandlerError, Node, Peer, RegisterError};
 
@@ -33,6 +34,12 @@ fn handle(node: &Node, service: &Arc<Service>) -> Result<(), RegisterError> {
         let interest = Interest::decode(call.payload).map_err(malformed);
         let answer = interest.and_then(|it| receiver.apply(&call.peer.node(), call.peer.id(), it));
         std::future::ready(answer.map(|answer| answer.encode()))
+    })?;
+    // A node sends its subscriptions to all that can reach it, so they are no secret.
+    node.on_system(LOOKUP, Role::Client).request_raw(|mut call| async move {
+        let (node, of) = (call.peer.node(), Incarnation(call.payload.u64().map_err(malformed)?));
+        let found = Service::of(&node).inspect(&node, |table| table.interest_of(of));
+        Ok(found.as_ref().map(Interest::encode).unwrap_or_default())
     })?;
     let (receiver, guard) = (Arc::clone(service), Arc::clone(node.guard()));
     let receive = move |from: &Peer, envelope: Result<PublishEnvelope, Malformed>| {

@@ -16,6 +16,8 @@ use crate::protocol::headers::Headers;
 
 /// The request that sends a subscriber's [`Interest`] to a publisher.
 pub(super) const INTEREST: &str = "_publish.interest";
+/// The request for the [`Interest`] that a silent node has sent to a peer.
+pub(super) const LOOKUP: &str = "_publish.lookup";
 /// The request that asks a peer to publish a message on the sender's behalf.
 pub(super) const RELAY: &str = "_publish.relay";
 /// The tick that carries a published message.

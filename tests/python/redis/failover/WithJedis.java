@@ -14,14 +14,15 @@ public class WithJedis {
         .map(host -> new HostAndPort(host, 6379)).collect(Collectors.toSet());
     var config = DefaultJedisClientConfig.builder().password(System.getenv("REDIS_PASSWORD"));
     var forSentinels = config.build();
-    var pool = new JedisSentinelPool("orders", sentinels, config.clientName(key).build(), forSentinels);
+    var name = System.getenv().getOrDefault("MASTER_NAME", "mymaster");
+    var pool = new JedisSentinelPool(name, sentinels, config.clientName(key).build(), forSentinels);
     while (true) {
       try (Jedis jedis = pool.getResource()) {
         System.out.println(jedis.incr(key));
       } catch (JedisException error) {
         System.err.println(key + " " + error.getMessage());
       }
-      Thread.sleep(20);
+      Thread.sleep(100);
     }
   }
 }

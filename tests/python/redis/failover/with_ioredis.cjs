@@ -13,6 +13,6 @@ client.on("error", report);
 (async () => {
   for (;;) {
     await client.incr(key).then((count) => console.log(String(count)), report);
-    await setTimeout(20);
+    await setTimeout(100);
   }
 })();

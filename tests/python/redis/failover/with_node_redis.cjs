@@ -4,8 +4,9 @@ const { setTimeout } = require("node:timers/promises");
 
 const [key, password] = [process.argv[2], process.env.REDIS_PASSWORD];
 const sentinelRootNodes = process.env.SENTINELS.split(" ").map((host) => ({ host, port: 6379 }));
+const name = process.env.MASTER_NAME ?? "mymaster";
 const client = createSentinel({
-  name: "orders", sentinelRootNodes, nodeClientOptions: { password, name: key }, sentinelClientOptions: { password },
+  name, sentinelRootNodes, nodeClientOptions: { password, name: key }, sentinelClientOptions: { password },
 });
 const report = (error) => console.error(key, error.message);
 client.on("error", report);
@@ -14,6 +15,6 @@ client.on("error", report);
   await client.connect();
   for (;;) {
     await client.incr(key).then((count) => console.log(String(count)), report);
-    await setTimeout(20);
+    await setTimeout(100);
   }
 })();

@@ -22,7 +22,7 @@ function connect(string $name, string $password): Redis
     throw new RedisException("no primary");
 }
 
-for ($client = null; ; usleep(20000)) {
+for ($client = null; ; usleep(100000)) {
     try {
         $client ??= connect($argv[1], getenv("REDIS_PASSWORD"));
         echo $client->incr($argv[1]) ?: throw new RedisException($client->getLastError()), "\n";

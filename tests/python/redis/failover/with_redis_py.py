@@ -17,4 +17,4 @@ while True:
         print(client.incr(sys.argv[1]), flush=True)
     except RedisError as error:
         print(sys.argv[1], error, file=sys.stderr)
-    time.sleep(0.02)
+    time.sleep(0.1)

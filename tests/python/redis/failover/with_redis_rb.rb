@@ -11,5 +11,5 @@ loop do
   rescue Redis::BaseError => error
     warn "#{ARGV[0]} #{error.inspect}"
   end
-  sleep 0.02
+  sleep 0.1
 end

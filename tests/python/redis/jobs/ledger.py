@@ -7,12 +7,25 @@ import os
 import time
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
+
+from redis import Redis, Sentinel
+from redis.connection import parse_url
 
 URL = os.environ["REDIS_URL"]
+# With Sentinels, only the password and the database of the URL apply.
+SENTINELS = [(host, 6379) for host in os.environ.get("SENTINELS", "").split()]
+AUTH: dict[str, Any] = {"password": parse_url(URL).get("password")}
+DATABASE = parse_url(URL)["db"]
 # The number of requests that each user may make.
 LIMIT = 5
 # Coprime with the periods of delays and failures, so that jobs of each size are delayed and retried.
 SIZES = (100, 5_000, 500_000)
+
+
+def primary() -> Redis:
+    client: Redis = Sentinel(SENTINELS, sentinel_kwargs=AUTH).master_for("mymaster", db=DATABASE, **AUTH)
+    return client
 
 
 def record(name: str, number: int) -> None:

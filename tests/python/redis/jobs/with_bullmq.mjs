@@ -5,7 +5,9 @@ import { Queue, Worker } from "bullmq";
 import Redis from "ioredis";
 import { URL, numbers, payload, perform } from "./ledger.mjs";
 
-const connection = new Redis(URL, { maxRetriesPerRequest: null });
+const sentinels = process.env.SENTINELS?.split(" ").map((host) => ({ host, port: 6379 }));
+const discovery = sentinels && { sentinels, name: "mymaster", sentinelPassword: process.env.REDIS_PASSWORD };
+const connection = new Redis(URL, { maxRetriesPerRequest: null, ...discovery });
 
 if (process.argv[2] === "work") {
   // A job whose delivery is lost with a connection is retried when its lock has expired.

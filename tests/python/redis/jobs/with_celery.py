@@ -1,9 +1,13 @@
 """A Celery application, with its broker and its results in Redis. As a script, it submits jobs."""
 
 from celery import Celery
-from ledger import URL, delay, numbers, payload, perform
+from ledger import AUTH, DATABASE, SENTINELS, URL, delay, numbers, payload, perform
 
-app = Celery(broker=URL, backend=URL)
+url = ";".join(f"sentinel://:{AUTH['password']}@{host}:{port}/{DATABASE}" for host, port in SENTINELS) or URL
+app = Celery(broker=url, backend=url)
+if SENTINELS:
+    options = {"master_name": "mymaster", "sentinel_kwargs": AUTH}
+    app.conf.update(broker_transport_options=options, result_backend_transport_options=options)
 app.conf.task_acks_late = True
 
 

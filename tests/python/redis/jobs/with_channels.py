@@ -1,13 +1,22 @@
 """Sends messages through the default layer of channels_redis. With `work`, it receives them."""
 
 import asyncio
+import os
 import sys
 from typing import Any
 
 from channels_redis.core import RedisChannelLayer
-from ledger import URL, numbers, payload, perform
+from ledger import AUTH, DATABASE, SENTINELS, URL, numbers, payload, perform
+from redis.asyncio.retry import Retry
+from redis.backoff import ConstantBackoff
 
-layer = RedisChannelLayer([URL], capacity=100_000, expiry=600)
+host: dict[str, Any] = {"address": URL}
+if SENTINELS:
+    host = {"sentinels": SENTINELS, "master_name": "mymaster", "sentinel_kwargs": AUTH, "db": DATABASE, **AUTH}
+if "OUTAGE" in os.environ:
+    # An idle receiver blocks for as long as redis-py's default timeout, and the layer never retries.
+    host |= {"socket_timeout": 10, "retry": Retry(ConstantBackoff(1), 60)}
+layer = RedisChannelLayer([host], capacity=100_000, expiry=600)
 
 
 async def submit() -> None:

@@ -4,10 +4,11 @@ import dramatiq
 from dramatiq.brokers.redis import RedisBroker
 from dramatiq.results import Results
 from dramatiq.results.backends import RedisBackend
-from ledger import URL, delay, numbers, payload, perform
+from ledger import SENTINELS, URL, delay, numbers, payload, perform, primary
 
-broker = RedisBroker(url=URL)
-broker.add_middleware(Results(backend=RedisBackend(url=URL)))
+server = {"client": primary()} if SENTINELS else {"url": URL}
+broker = RedisBroker(**server)
+broker.add_middleware(Results(backend=RedisBackend(**server)))
 dramatiq.set_broker(broker)
 
 

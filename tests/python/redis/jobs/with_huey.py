@@ -1,9 +1,10 @@
 """A Huey task, with its queue, schedule and results in Redis. As a script, it submits jobs."""
 
 from huey import RedisHuey
-from ledger import URL, delay, numbers, payload, perform
+from ledger import SENTINELS, URL, delay, numbers, payload, perform, primary
 
-huey = RedisHuey(url=URL, store_intermediate_errors=False)
+server = {"connection_pool": primary().connection_pool} if SENTINELS else {"url": URL}
+huey = RedisHuey(**server, store_intermediate_errors=False)
 
 
 @huey.task(retries=1, retry_delay=1)

@@ -40,6 +40,17 @@ class Job
 }
 
 $redis = new RedisManager(new Container(), "phpredis", ["default" => ["url" => getenv("REDIS_URL")]]);
+if (getenv("SENTINELS")) {
+    // Laravel supports Sentinel only through Predis.
+    require_once "Predis/autoload.php";
+    $password = getenv("REDIS_PASSWORD");
+    // Predis 1 drops the password of a Sentinel that is given as a URL.
+    $connect = fn ($host) => (new Predis\Connection\Factory())->create("tcp://$host:6379?password=$password");
+    $sentinels = array_map($connect, explode(" ", getenv("SENTINELS")));
+    $parameters = ["password" => $password, "database" => basename(getenv("REDIS_URL"))];
+    $options = ["replication" => "sentinel", "service" => "mymaster", "parameters" => $parameters];
+    $redis = new RedisManager(new Container(), "predis", ["default" => [...$sentinels, "options" => $options]]);
+}
 $queue = new RedisQueue($redis, retryAfter: 600, blockFor: 1);
 $queue->setContainer(new Container());
 

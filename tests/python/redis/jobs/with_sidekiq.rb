@@ -4,6 +4,12 @@ require "sidekiq"
 require "sidekiq/api"
 
 Sidekiq.options[:poll_interval_average] = 0.5
+if ENV.key?("SENTINELS")
+  sentinels = ENV["SENTINELS"].split.map { |host| { host:, port: 6379, password: ENV["REDIS_PASSWORD"] } }
+  redis = { url: ENV["REDIS_URL"].sub(/@[^\/]+/, "@mymaster"), sentinels: }
+  Sidekiq.configure_server { |config| config.redis = redis }
+  Sidekiq.configure_client { |config| config.redis = redis }
+end
 
 def record(name, number) = File.write(name, "#{number}\n", mode: "a")
 def payload(number) = format("%09d,", number) * ([100, 5_000, 500_000][number % 3] / 10)

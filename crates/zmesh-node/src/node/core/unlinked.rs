@@ -35,9 +35,12 @@ impl<T> Core<T> {
         unlinked.map(|address| self.missing_links.describe(address)).collect()
     }
 
-    /// Until when the node's first links may still be coming up; `None` if that time is over.
+    /// Until when the node's first links, or a route in place of a silent link, may be coming up.
     pub(crate) fn linking_until(&self, now: Time) -> Option<Time> {
-        self.isolation.linking_until(now, &self.discovery).or_else(|| self.awaits_unreached(now))
+        let starting = self.isolation.linking_until(now, &self.discovery);
+        let is_missing = |node: &str| self.peers.first_hop(node).is_none();
+        let rerouting = self.unreached.rerouting(now).filter(|it| is_missing(it.0.as_str()));
+        starting.or_else(|| self.awaits_unreached(now)).or(rerouting.map(|(_, until)| until))
     }
 
     pub(crate) fn started(&self) -> Time {

@@ -339,6 +339,9 @@ impl<T> Core<T> {
             if reason != LeaveReason::Goodbye && !self.is_member() {
                 self.gossip.repair_soon(now);
             }
+            if reason == LeaveReason::Ghost && !self.is_member() && self.peers.len() > 0 {
+                self.unreached.went_silent(now, &peer);
+            }
         }
         match (self.peers.route(peer.as_str()), self.peers.via(&peer).cloned()) {
             (Some(_), _) => {}

@@ -3,7 +3,8 @@
 //! Counts cannot reveal every loss. A subscription is notified of a possible gap if a publisher
 //!
 //! - had messages for it, and then left without its final counts and did not return promptly;
-//! - returns after it has forgotten this node; or
+//! - returns after it has forgotten this node;
+//! - has started and published while this node was cut off; or
 //! - confirms a pattern late, and has published since the pattern was established.
 //!
 //! Pure: time enters as `now`.
@@ -24,6 +25,8 @@ pub(super) const RETRY_DELAY: Duration = Duration::from_millis(200);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(5);
 /// How long a publisher may take to reconnect before a possible gap is reported.
 const RETURN_GRACE: Duration = Duration::from_secs(2);
+/// How long a node that was cut off may take to meet the publishers that have started meanwhile.
+const REJOIN_TIME: Duration = Duration::from_secs(5);
 /// How long a disconnected publisher is remembered at least. This is longer than a publisher
 /// remembers a subscriber, so that its counts never refer to state that we have dropped.
 const DISCONNECTED_TTL: Duration = Duration::from_secs(900);
@@ -68,6 +71,8 @@ pub(super) struct Departed {
     recent: VecDeque<(Time, Incarnation)>,
     /// The earlier departures.
     earlier: VecDeque<(Time, Incarnation)>,
+    /// When one last returned, which shows that this node may have been cut off.
+    returned: Option<Time>,
 }
 
 impl Subscriber {
@@ -80,6 +85,9 @@ impl Subscriber {
             let Some(publisher) = self.publishers.remove(&node) else { continue };
             self.departed.recent.push_back((now, publisher.incarnation));
             self.departed.records.insert(publisher.incarnation, (now, node, publisher));
+        }
+        if linked.values().any(|it| self.departed.records.contains_key(&it.incarnation)) {
+            self.departed.returned = Some(now);
         }
         for (node, &LinkedNode { incarnation, .. }) in linked {
             self.publishers.entry(node.clone()).or_insert_with(|| {
@@ -242,6 +250,12 @@ impl Subscriber {
                 let has_rejoined = std::mem::take(&mut publisher.has_rejoined);
                 publisher.known = if has_rejoined { 0 } else { update.interest.revision };
                 (publisher.refusal, publisher.unanswered) = (None, None);
+                let has_returned = self.departed.returned.is_some_and(|at| now < at + REJOIN_TIME);
+                let has_counted = counts.iter().any(|(_, it)| *it != SentCounts::default());
+                if has_returned && publisher.epoch.is_none() && continuity.is_some() && !has_counted
+                {
+                    publisher.confirmed = 0;
+                }
                 self.record_counts(now, &update.node, update.incarnation, counts);
                 self.report_uncounted(now, update, continuity);
             }

@@ -13,6 +13,8 @@ use crate::time::{Time, earliest};
 /// How long a dial may take, and how long at most while other links keep coming up.
 const DIAL_WAIT: Duration = Duration::from_millis(600);
 const DIAL_WAIT_MAX: Duration = Duration::from_secs(5);
+/// How long it may take to get a route to a node whose link has gone silent.
+const REROUTE_WAIT: Duration = Duration::from_secs(3);
 /// A node that neither gossip nor a relay has named for this long is gone. Lists can be a minute apart.
 const GONE_AFTER: Duration = Duration::from_secs(90);
 
@@ -22,6 +24,8 @@ pub(crate) struct Unreached {
     nodes: BTreeMap<NodeId, (Time, Time)>,
     needs_relays: bool,
     check_at: Option<Time>,
+    /// The last node whose link went silent, and when.
+    ghost: Option<(NodeId, Time)>,
 }
 
 impl Unreached {
@@ -38,6 +42,16 @@ impl Unreached {
         if self.needs_relays {
             self.check_at = Some(now);
         }
+    }
+
+    /// Records that a link has gone silent. Gossip will show whether only its path has failed.
+    pub(crate) fn went_silent(&mut self, now: Time, node: &NodeId) {
+        self.ghost = Some((node.clone(), now));
+    }
+
+    /// The node that a relay may soon offer instead of a link, and until when.
+    pub(crate) fn rerouting(&self, now: Time) -> Option<(&NodeId, Time)> {
+        self.ghost.as_ref().map(|(node, at)| (node, *at + REROUTE_WAIT)).filter(|it| now < it.1)
     }
 
     pub(crate) fn nodes(&self) -> impl Iterator<Item = &NodeId> {

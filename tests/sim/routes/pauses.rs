@@ -1,0 +1,139 @@
+//! A publisher starts while a subscriber pauses, and so cannot send its subscriptions.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, timeout};
+use zmesh::Node;
+use zmesh::publish::{Loss, Subscription};
+
+use super::machine::address;
+use super::world::{RouteKind, World};
+use super::{SECOND, simulate};
+
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+enum Setup {
+    Dials,
+    Listens,
+    Binds,
+}
+
+/// The setups of a subscriber and of a publisher.
+const PAIRS: [(Setup, Setup); 5] = [
+    (Setup::Dials, Setup::Dials),
+    (Setup::Dials, Setup::Listens),
+    (Setup::Listens, Setup::Dials),
+    (Setup::Listens, Setup::Listens),
+    (Setup::Binds, Setup::Dials),
+];
+
+async fn start(world: &World, name: &str, port: u16, setup: Setup) -> Node {
+    let node = world.start(name, &[], |it| {
+        let it = it.connect(address(1)).queue(10_000, 8 << 20);
+        if setup == Setup::Dials {
+            return it;
+        }
+        it.listen(setup == Setup::Listens).bind(address(port))
+    });
+    node.wait_for_peers(&zmesh::route::Filter::any(), 1, SECOND).await.unwrap();
+    node
+}
+
+async fn paused_subscriber(setup: Setup, pause: Duration) -> (World, Subscription) {
+    let world = World::empty(0, RouteKind::Direct);
+    (1..=3).for_each(|port| world.start_relay(port));
+    let events = start(&world, "subscriber", 10, setup).await.subscribe("event").await.unwrap();
+    sleep(SECOND * 3).await;
+    world.machine("subscriber").hang(pause);
+    (world, events)
+}
+
+/// The messages, and the count of each loss.
+async fn read(mut events: Subscription) -> (Vec<u32>, Vec<u64>) {
+    let (mut numbers, mut losses) = (Vec::new(), Vec::new());
+    while let Ok(next) = timeout(SECOND * 40, events.next()).await {
+        match next {
+            Ok(message) => numbers.push(message.unwrap().decode().unwrap()),
+            Err(Loss::Missed { count, .. }) => losses.push(count),
+            Err(other) => panic!("{other}"),
+        }
+    }
+    (numbers, losses)
+}
+
+/// Returns the longest time that a publication after the first has taken.
+async fn publish(node: &Node, count: u32) -> Duration {
+    let mut longest = Duration::ZERO;
+    for number in 0..count {
+        let began = Instant::now();
+        node.publish("event", &number).await.unwrap();
+        longest = longest.max(began.elapsed() * number.min(1));
+        sleep(SECOND / 10).await;
+    }
+    longest
+}
+
+#[test]
+fn script_that_publishes_once_is_heard() {
+    for (subscriber, publisher) in PAIRS {
+        let seen = simulate(async {
+            let (world, events) = paused_subscriber(subscriber, SECOND * 6).await;
+            let script = start(&world, "script", 11, publisher).await;
+            let sent = script.publish("event", &7).await.unwrap();
+            script.stop().await;
+            (sent, read(events).await.0)
+        });
+        assert_eq!(seen, (1, vec![7]), "{subscriber:?}, {publisher:?}");
+    }
+}
+
+#[test]
+fn short_pause_loses_nothing_and_delays_nobody() {
+    for (subscriber, publisher) in PAIRS {
+        simulate(async {
+            let (world, events) = paused_subscriber(subscriber, SECOND * 4).await;
+            let node = start(&world, "publisher", 11, publisher).await;
+            let seen = tokio::join!(publish(&node, 80), read(events));
+            let expected = (Duration::ZERO, (Vec::from_iter(0..80), vec![]));
+            assert_eq!(seen, expected, "{subscriber:?}, {publisher:?}");
+        });
+    }
+}
+
+/// The later publisher starts when the mesh has given the subscriber up.
+#[test]
+fn losses_of_a_long_pause_are_reported() {
+    for ((subscriber, publisher), delay) in PAIRS.into_iter().flat_map(|it| [(it, 0), (it, 25)]) {
+        simulate(async {
+            let (world, events) = paused_subscriber(subscriber, SECOND * 30).await;
+            sleep(SECOND * delay).await;
+            let node = start(&world, "publisher", 11, publisher).await;
+            let (_, (numbers, losses)) = tokio::join!(publish(&node, 400), read(events));
+            let case = format!("{subscriber:?}, {publisher:?}, {delay}: {losses:?} {numbers:?}");
+            assert!(numbers.is_sorted() && numbers.last() == Some(&399), "{case}");
+            let is_exact = numbers.len() as u64 + losses.iter().sum::<u64>() == 400;
+            assert!(is_exact || delay > 0 && losses.contains(&0), "{case}");
+        });
+    }
+}
+
+/// The first ones wait for the subscriptions, and later ones must not overtake them.
+#[tokio::test(start_paused = true)]
+async fn overlapping_publications_keep_their_order() {
+    for (is_script, pause) in [(false, 0), (true, 0), (true, 3)] {
+        let (world, events) = paused_subscriber(Setup::Binds, SECOND * pause).await;
+        let script = start(&world, "script", 11, Setup::Dials).await;
+        let mut tasks = tokio::task::JoinSet::new();
+        for number in 0..5000 {
+            let publish = script.publish("event", &number);
+            let publish =
+                if is_script { zmesh::__private::via_legacy_relay(publish) } else { publish };
+            tasks.spawn(publish.into_future());
+            if number % 2 == 0 {
+                sleep(SECOND / 1000).await;
+            }
+        }
+        assert!(tasks.join_all().await.iter().all(Result::is_ok));
+        let is_whole = read(events).await == (Vec::from_iter(0..5000), vec![]);
+        assert!(is_whole, "script {is_script}, pause {pause}");
+    }
+}
