@@ -37,7 +37,10 @@ def zmesh(member: int, *words: str) -> bytes:
 
 def ask(member: int, *command: str, port: int = 6379) -> Any:
     """The reply of a Redis port, or None."""
-    with suppress(RedisError), Redis(f"10.0.0.{member}", port, password=PASSWORD, socket_timeout=60) as client:
+    with (
+        suppress(RedisError),
+        Redis(f"10.0.0.{member}", port, password=PASSWORD, socket_timeout=60) as client,
+    ):
         return client.execute_command(*command)
     return None
 

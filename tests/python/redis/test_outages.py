@@ -2,7 +2,8 @@
 
 The workers of test_jobs.py connect to the host that fails, directly or through Sentinel. With Sentinel, the
 clients of test_failover.py run too. A program survives if it makes progress after the outage without a
-restart. Where Valkey fails over, progress during the outage is compared as well.
+restart. Where Valkey fails over, progress during the outage is compared as well. That includes progress at
+a Valkey primary that is cut off, although its writes are discarded later.
 
 Both servers and all programs run concurrently. Each program's output is in the file `log` of its folder.
 """
@@ -18,6 +19,7 @@ import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
+from itertools import product
 from pathlib import Path
 from signal import SIGCONT, SIGKILL, SIGSTOP
 
@@ -34,6 +36,8 @@ PROGRESS_SECONDS = 40
 STEPS = 5
 # Each fault, and its counterpart for a single server: a restart if connections are lost, or else a hang.
 FAULTS = {"killed": "killed", "cut off": "paused", "disk frozen": "killed", "no quorum": "paused"}
+# In the last case there is no quorum either, but every Sentinel still answers.
+CASES = [*product(["direct", "sentinel"], FAULTS), ("sentinel", "all cut off")]
 CLONE_NEWNET = 0x4000_0000
 
 
@@ -61,7 +65,12 @@ class Program:
         with (self.folder / output).open("a") as out, (self.folder / "log").open("a") as log:
             # Programs that start concurrently must not starve the servers into a failover.
             process = subprocess.Popen(
-                ["nice", "-n5", *command], cwd=self.folder, env=self.env, stdout=out, stderr=log, process_group=0
+                ["nice", "-n5", *command],
+                cwd=self.folder,
+                env=self.env,
+                stdout=out,
+                stderr=log,
+                process_group=0,
             )
 
         @self.stack.callback
@@ -79,7 +88,9 @@ class Program:
         # The backlog of a worker that is stuck must not fill the store.
         enough = len(self.recorded("sent")) + 3 * STEPS
         producer = None
-        while self.process.poll() is None and len(self.recorded("done")) < goal and time.monotonic() < deadline:
+        while (
+            self.process.poll() is None and len(self.recorded("done")) < goal and time.monotonic() < deadline
+        ):
             if producer and len(self.recorded("sent")) >= enough:
                 producer.kill()
             elif self.name in QUEUES and (not producer or producer.poll() is not None):
@@ -119,9 +130,10 @@ def outage(hosts: Hosts, fault: str) -> Iterator[None]:
         if fault == "killed":
             hosts.signal(SIGKILL, 1)
             repair.callback(hosts.serve, 1)
-        elif fault == "cut off":
-            hosts.cut_off(1)
-            repair.callback(hosts.reconnect, 1)
+        elif fault in ("cut off", "all cut off"):
+            for member in [1] if fault == "cut off" else MEMBERS:
+                Hosts.cut_off(hosts, member)
+                repair.callback(hosts.reconnect, member)
         elif fault == "disk frozen":
             repair.callback(subprocess.check_call, ["fsfreeze", "--unfreeze", hosts.folder / "n1"])
             subprocess.check_call(["fsfreeze", "--freeze", hosts.folder / "n1"])
@@ -153,7 +165,7 @@ def survivors(folder: Path, server: type[Hosts], fault: str, sentinel: bool) -> 
         names = {*QUEUES, *(WITH_SENTINEL if sentinel else ())}
         programs = [Program(folder, stack, name, sentinel) for name in names]
         assert working(programs, 120) == names
-        # Celery can crash if it loses its connection with acknowledgements pending, so let the workers finish.
+        # Celery can crash if it is disconnected with acknowledgements pending, so let the workers finish.
         until(lambda: all(set(it.recorded("sent")) <= set(it.recorded("done")) for it in programs))
         time.sleep(2)
         if isinstance(hosts, IsolatedCluster):
@@ -162,7 +174,7 @@ def survivors(folder: Path, server: type[Hosts], fault: str, sentinel: bool) -> 
 
         found = {}
         with outage(hosts, fault):
-            if sentinel and fault != "no quorum":
+            if sentinel and fault not in ("no quorum", "all cut off"):
                 until(lambda: not names_first_host(2))
                 found["during"] = working(programs)
         until(lambda: ask(1, "PING"))
@@ -179,9 +191,9 @@ def survivors(folder: Path, server: type[Hosts], fault: str, sentinel: bool) -> 
 
 
 @needs_namespace
-@pytest.mark.parametrize("fault", FAULTS)
-@pytest.mark.parametrize("sentinel", [False, True], ids=["direct", "sentinel"])
-def test_whatever_survives_with_valkey_survives_here(tmp_path: Path, fault: str, sentinel: bool) -> None:
+@pytest.mark.parametrize(("mode", "fault"), CASES)
+def test_whatever_survives_with_valkey_survives_here(tmp_path: Path, mode: str, fault: str) -> None:
+    sentinel = mode == "sentinel"
     oracle = (ValkeyWithSentinel, fault) if sentinel else (SingleValkey, FAULTS[fault])
     with ThreadPoolExecutor() as pool:
         valkey = pool.submit(survivors, tmp_path / "valkey", *oracle, sentinel)

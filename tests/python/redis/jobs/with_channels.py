@@ -7,16 +7,18 @@ from typing import Any
 
 from channels_redis.core import RedisChannelLayer
 from ledger import AUTH, DATABASE, SENTINELS, URL, numbers, payload, perform
-from redis.asyncio.retry import Retry
-from redis.backoff import ConstantBackoff
 
 host: dict[str, Any] = {"address": URL}
 if SENTINELS:
-    host = {"sentinels": SENTINELS, "master_name": "mymaster", "sentinel_kwargs": AUTH, "db": DATABASE, **AUTH}
-if "OUTAGE" in os.environ:
-    # An idle receiver blocks for as long as redis-py's default timeout, and the layer never retries.
-    host |= {"socket_timeout": 10, "retry": Retry(ConstantBackoff(1), 60)}
-layer = RedisChannelLayer([host], capacity=100_000, expiry=600)
+    host = {
+        "sentinels": SENTINELS,
+        "master_name": "mymaster",
+        "sentinel_kwargs": AUTH,
+        "db": DATABASE,
+        **AUTH,
+    }
+# An idle receiver blocks for 5 s, which is also redis-py's default timeout.
+layer = RedisChannelLayer([{**host, "socket_timeout": 10}], capacity=100_000, expiry=600)
 
 
 async def submit() -> None:
@@ -34,9 +36,17 @@ async def work() -> None:
         await asyncio.to_thread(perform, message["number"], message["data"], may_fail=False)
         await layer.send("results", message)
 
-    async with asyncio.TaskGroup() as tasks:
-        while True:
-            tasks.create_task(answer(await layer.receive("jobs")))
+    while True:
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                while True:
+                    tasks.create_task(answer(await layer.receive("jobs")))
+        except Exception:
+            # The layer never retries, and redis-py's `retry` keeps the address of the old primary.
+            # So a consumer ends, and an ASGI server starts another when its client reconnects.
+            if "OUTAGE" not in os.environ:
+                raise
+            await asyncio.sleep(1)
 
 
 asyncio.run(work() if sys.argv[1:] == ["work"] else submit())
