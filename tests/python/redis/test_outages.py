@@ -194,9 +194,9 @@ def survivors(folder: Path, server: type[Hosts], fault: str, sentinel: bool) -> 
 @pytest.mark.parametrize(("mode", "fault"), CASES)
 def test_whatever_survives_with_valkey_survives_here(tmp_path: Path, mode: str, fault: str) -> None:
     sentinel = mode == "sentinel"
-    oracle = (ValkeyWithSentinel, fault) if sentinel else (SingleValkey, FAULTS[fault])
+    oracle, its_fault = (ValkeyWithSentinel, fault) if sentinel else (SingleValkey, FAULTS[fault])
     with ThreadPoolExecutor() as pool:
-        valkey = pool.submit(survivors, tmp_path / "valkey", *oracle, sentinel)
+        valkey = pool.submit(survivors, tmp_path / "valkey", oracle, its_fault, sentinel)
         zmesh = pool.submit(survivors, tmp_path / "zmesh", IsolatedCluster, fault, sentinel)
     expected, found = valkey.result(), zmesh.result()
     assert all(expected.values()) and (sentinel or "celery" in expected["after"])
