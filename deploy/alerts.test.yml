@@ -306,3 +306,15 @@ tests:
             exp_annotations:
               summary: "a is stalled: its disk or a thread does not respond"
               next: "Check its volume and the kernel log. The member resumes when the disk does."
+  - interval: 1m
+    input_series:
+      - {series: 'zmesh_jobs_without_consumer{job="zmesh", topic="mails", group="g"}', values: '0x2 4x8'}
+    alert_rule_test:
+      - {eval_time: 7m, alertname: ZmeshNoConsumer, exp_alerts: []}
+      - eval_time: 9m
+        alertname: ZmeshNoConsumer
+        exp_alerts:
+          - exp_labels: {severity: warning, job: zmesh, topic: mails, group: g}
+            exp_annotations:
+              summary: "Jobs of mails wait without a consumer"
+              next: "Start a worker, or pause or delete an unused consumer group: zmesh log groups."

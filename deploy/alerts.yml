@@ -164,6 +164,13 @@ groups:
         annotations:
           summary: "Consumer group {{ $labels.group }} is falling behind on {{ $labels.topic }}"
           next: "Add consumers, or find out why they are slow: zmesh log groups."
+      - alert: ZmeshNoConsumer
+        expr: zmesh_jobs_without_consumer > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Jobs of {{ $labels.topic }} wait without a consumer"
+          next: "Start a worker, or pause or delete an unused consumer group: zmesh log groups."
       - alert: ZmeshDeadLetters
         expr: delta(zmesh_group_dead_records[15m]) > 0
         labels: {severity: warning}

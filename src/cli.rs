@@ -10,6 +10,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anstream::ColorChoice;
+use clap::error::ContextKind;
 use clap::{ArgMatches, CommandFactory, FromArgMatches};
 use zmesh::config::{LogFormat, LogSettings, Period};
 
@@ -43,7 +44,10 @@ Exit codes:
   4  outcome unknown: check before retrying
   5  data corrupt";
 
-/// A brokerless messaging mesh with a replicated key-value store and log.
+/// What users try when they look for the job queue.
+const JOB_WORDS: [&str; 6] = ["cron", "job", "jobs", "queue", "queues", "worker"];
+
+/// A brokerless messaging mesh with a replicated key-value store, a log and job queues.
 #[derive(Debug, clap::Parser)]
 #[command(
     name = "zmesh",
@@ -110,7 +114,7 @@ enum Command {
     /// List, add, promote, remove and replace cluster members.
     #[command(subcommand)]
     Member(member::Command),
-    /// Append to, read and manage topics of the replicated log and their consumers.
+    /// Append to, read and manage topics of the replicated log, job queues and their consumers.
     #[command(subcommand)]
     Log(log::Command),
     /// Mirror a topic or keys from another cluster into this one.
@@ -330,7 +334,12 @@ fn wait(command: impl Future<Output = Result<(), Failure>>) -> Result<(), Failur
 /// Reports a clap error. Help and version go to standard output and succeed; anything else is a
 /// usage error.
 fn refuse_usage(error: &clap::Error, json: bool) -> ExitCode {
-    if json && error.use_stderr() {
+    let unknown = error.get(ContextKind::InvalidSubcommand).map(ToString::to_string);
+    if let Some(word) = unknown.filter(|it| JOB_WORDS.contains(&it.as_str())) {
+        Failure::new(Exit::Usage, format!("unrecognized subcommand '{word}'"))
+            .next("job queues are under `zmesh log`: queue, append, consume, groups, periodic")
+            .report(json, ColorChoice::Never);
+    } else if json && error.use_stderr() {
         let text = error.to_string();
         let message = usage_message(&text);
         Failure::new(Exit::Usage, message).report(true, ColorChoice::Never);

@@ -25,6 +25,7 @@ mod calls;
 mod conditions;
 mod console;
 mod framing;
+mod jobs;
 mod keys;
 mod memory;
 mod mirrors;

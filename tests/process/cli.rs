@@ -23,6 +23,7 @@ mod documents;
 mod escapes;
 mod exhaustion;
 mod expiry;
+mod jobs;
 mod joining;
 mod keys;
 mod limits;

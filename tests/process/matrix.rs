@@ -45,6 +45,8 @@ axis!(Data {
     ScheduledRecord: "Scheduled record",
     Queue: "Queue, with a paused and a deleted consumer group",
     FollowUp: "Record that a transaction has scheduled",
+    PeriodicJob: "Periodic job",
+    JobResult: "Result of a job",
 });
 
 axis!(Operation {
@@ -102,7 +104,7 @@ fn outcome(data: Data, operation: Operation) -> Outcome {
             NotApplicable("The last release does not have it.")
         }
         Data::Feed => of_outbox(Kept),
-        Data::FollowUp | Data::PendingRecord => of_outbox(Refused),
+        Data::FollowUp | Data::PendingRecord | Data::PeriodicJob => of_outbox(Refused),
         Data::PlainKey
         | Data::ExpiringKey
         | Data::Hash
@@ -115,6 +117,7 @@ fn outcome(data: Data, operation: Operation) -> Outcome {
         | Data::ExpiringSortedSet
         | Data::Stream
         | Data::ExpiringStream
+        | Data::JobResult
         | Data::Document => match operation {
             Dump | PrefixDump | Restore | Merge | Failover | CatchUp | Upgrade | Recovery => Kept,
             FullStore => Refused,
@@ -189,6 +192,14 @@ fn run_column(operation: Operation) -> Vec<String> {
     zmesh_testkit::claim_core();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     faults(operation, &runtime.block_on(operations::run(operation)))
+}
+
+#[tokio::test]
+async fn periodic_job_survives_flushall() {
+    let mut site = site::Site::start().await;
+    Data::PeriodicJob.write(&mut site.clients, "old").await.unwrap();
+    site.clients.redis("other", "SET KEY x; FLUSHALL").await.unwrap();
+    assert!(Data::PeriodicJob.read(&site.clients, "old").await.is_some());
 }
 
 #[test]

@@ -236,14 +236,15 @@ fn consumer_groups_are_shown_and_their_dead_letters_settled() {
     });
     let table = run(&["groups", "list", "jobs"]).stdout;
     let row: Vec<&str> = table.lines().nth(1).unwrap().split_whitespace().collect();
-    assert_eq!(row, ["workers", "0", "3", "3", "0", "0", "2", "1"]);
+    assert_eq!(row, ["workers", "0", "3", "3", "0", "0", "2", "1", "-", "-"]);
     let status = served.json(&["log", "groups", "show", "jobs", "workers"]);
     assert_eq!((&status["dead"], &status["counts"]["acked"]), (&json!(2), &json!(1)));
     assert_eq!(status["members"][0]["name"], json!("w1"));
     assert!(run(&["groups", "show", "jobs", "workers"]).stdout.contains("w1, 0 in flight"));
 
     let dead = lines(&served, &["log", "groups", "dead", "jobs", "workers"]);
-    assert_eq!(dead, [json!({ "offset": 1, "tries": 1 }), json!({ "offset": 2, "tries": 1 })]);
+    let dead = dead.iter().map(|it| json!([it["offset"], it["tries"]]));
+    assert_eq!(Vec::from_iter(dead), [json!([1, 1]), json!([2, 1])]);
     assert_eq!(run(&["groups", "drop", "jobs", "workers", "1"]), done("OK 1 of 1\n"));
     let stale = run(&["groups", "drop", "jobs", "workers", "1"]);
     assert_eq!((stale.exit, stale.stdout.as_str()), (1, "OK 0 of 1\n"));
@@ -487,10 +488,12 @@ fn consumer_group_runs_a_command_for_each_record() {
     assert_eq!((exit, stderr.as_str()), (0, ""));
     assert_eq!(worked, expected);
     let dead = lines(&served, &["log", "groups", "dead", "jobs", "workers"]);
-    assert_eq!(dead, [json!({ "offset": 1, "tries": 2 })]);
+    assert_eq!(dead, [json!({ "offset": 1, "tries": 2, "failure": dead[0]["failure"] })]);
     let inspect = |which| served.run(&["log", "groups", "inspect", "jobs", "workers", which]);
-    let letter = done("offset  1\ntries   2\nkey     k\nheader  a: b\nvalue   burn\n\n");
-    assert_eq!((&inspect("1"), &inspect("--all")), (&letter, &letter));
+    let (letter, end) = (inspect("1"), "exit status: 1\nkey     k\nheader  a: b\nvalue   burn\n\n");
+    assert!(letter.stdout.starts_with("offset  1\ntries   2\nfailed  2"), "{letter:?}");
+    assert!(letter.stdout.ends_with(end), "{letter:?}");
+    assert_eq!(inspect("--all"), letter);
     assert!(inspect("0").stderr.contains("record 0 is not a dead letter"));
 
     let print = ["log", "consume", "jobs", "printers", "--count", "2"];

@@ -7,7 +7,8 @@ use std::time::{Duration, UNIX_EPOCH};
 use serde_json::json;
 use zmesh::Headers;
 use zmesh::document::Documents;
-use zmesh::kv::{Backlog, Entry};
+use zmesh::jobs::{Jobs, Timing};
+use zmesh::kv::{Backlog, Entry, KeyRange};
 use zmesh::log::groups::{GroupError, GroupOptions, GroupPolicy};
 use zmesh::log::{Compaction, QueueOptions, ReadLimits, Record, Start, Topic, TopicOptions};
 use zmesh_base::feature::Feature;
@@ -58,9 +59,11 @@ enum Recipe {
     Document,
     Feed,
     FollowUp,
+    JobResult,
     LeasedKey,
     Lock,
     PendingRecord,
+    PeriodicJob,
     PlainKey,
     Queue,
     Redis { commands: Commands, expires: bool },
@@ -131,6 +134,8 @@ impl Data {
             Recipe::FollowUp => {
                 drop(to.kv.txn().then_schedule(&topic, Record::new("later"), TTL).await?)
             }
+            Recipe::JobResult => write_result(&Jobs::of(&to.kv, &topic)).await?,
+            Recipe::PeriodicJob => write_periodic(&Jobs::of(&to.kv, &topic)).await?,
             Recipe::Queue => write_queue(&topic).await?,
             Recipe::PendingRecord => {
                 to.kv
@@ -164,7 +169,9 @@ impl Data {
     pub(super) async fn write_rival(self, to: &Clients, set: &str) -> Result<(), Box<dyn Error>> {
         let name = self.name(set);
         match self.recipe() {
-            Recipe::CompactedTopic | Recipe::LeasedKey | Recipe::Lock => {}
+            Recipe::CompactedTopic | Recipe::JobResult | Recipe::LeasedKey | Recipe::Lock => {}
+            // A merge does not replace one that exists.
+            Recipe::PeriodicJob => {}
             Recipe::Feed | Recipe::FollowUp | Recipe::PendingRecord | Recipe::Script => {}
             Recipe::DatabaseKey => drop(to.redis(&name, "SELECT 3\r\nSET KEY x").await?),
             Recipe::ConsumerGroup
@@ -227,6 +234,8 @@ impl Data {
             Recipe::FollowUp => {
                 from.kv.scheduled_counts().await.unwrap().get(&name).map(|it| of(it.to_string()))
             }
+            Recipe::JobResult => read_result(from, &name).await,
+            Recipe::PeriodicJob => read_periodic(from, &name).await.map(of),
             Recipe::Queue => read_queue(&existing(from, &name).await?).await.map(of),
             Recipe::Document => read_document(from, &name).await.map(of),
             Recipe::Feed => {
@@ -273,6 +282,7 @@ impl Data {
             Recipe::DatabaseKey => Feature::ExtendedRedis,
             Recipe::Feed | Recipe::PendingRecord => Feature::Outbox,
             Recipe::FollowUp => Feature::JobTransactions,
+            Recipe::JobResult | Recipe::PeriodicJob => Feature::JobControl,
             Recipe::Queue => Feature::Queues,
             Recipe::Redis { .. } => Feature::RedisBatches,
             Recipe::ScheduledRecord => Feature::ScheduledRecords,
@@ -303,6 +313,8 @@ impl Data {
             Self::Lock => Recipe::Lock,
             Self::Feed => Recipe::Feed,
             Self::FollowUp => Recipe::FollowUp,
+            Self::JobResult => Recipe::JobResult,
+            Self::PeriodicJob => Recipe::PeriodicJob,
             Self::Queue => Recipe::Queue,
             Self::PendingRecord => Recipe::PendingRecord,
             Self::Topic => Recipe::Topic,
@@ -375,6 +387,33 @@ async fn write_group(topic: &Topic) -> Result<(), Box<dyn Error>> {
     consumer.next().await?.ack().await?;
     consumer.next().await?.bury().await?;
     Ok(consumer.leave().await?)
+}
+
+/// Declares a job for leap days, so that it does not run during a test.
+async fn write_periodic(jobs: &Jobs) -> Result<(), Box<dyn Error>> {
+    jobs.periodic("leap", Timing::cron("7 3 29 2 *", "Asia/Tokyo"), &7).skip_overlap(true).await?;
+    Ok(())
+}
+
+async fn read_periodic(from: &Clients, name: &str) -> Option<String> {
+    let job = Jobs::of(&from.kv, &from.log.topic(name)).periodic_job("leap").await.unwrap()?;
+    Some(format!("{job:?}"))
+}
+
+async fn write_result(jobs: &Jobs) -> Result<(), Box<dyn Error>> {
+    jobs.enqueue(&21).await?;
+    let group = jobs.topic().group(READER);
+    let mut consumer = group.member("ada").join().await?;
+    jobs.complete(consumer.next().await?, "42".into()).await?;
+    until("the acknowledgement", async || group.status().await.ok().filter(|it| it.lag == 0)).await;
+    Ok(consumer.leave().await?)
+}
+
+async fn read_result(from: &Clients, name: &str) -> Option<Reading> {
+    let mut page = from.kv.list(KeyRange::prefix(format!("_result/{name}/"))).await.unwrap();
+    let (entry, attributes) =
+        from.kv.get(page.entries.pop()?.key).with_attributes().await.unwrap()?;
+    Some(read_entry(from, &entry, attributes.expires_at).await)
 }
 
 async fn write_queue(topic: &Topic) -> Result<(), Box<dyn Error>> {

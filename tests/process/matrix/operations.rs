@@ -34,7 +34,13 @@ pub(super) async fn run(operation: Operation) -> Evidence {
     match operation {
         Operation::Dump => dump(&[&[]]).await,
         Operation::PrefixDump => {
-            dump(&[&["--prefix", OLD], &["--prefix", "_document"], &["--prefix", "_lock/"]]).await
+            dump(&[
+                &["--prefix", OLD],
+                &["--prefix", "_document"],
+                &["--prefix", "_lock/"],
+                &["--prefix", "_result/"],
+            ])
+            .await
         }
         Operation::Restore => restore(false).await,
         Operation::Merge => restore(true).await,

@@ -58,14 +58,15 @@ fn meaning(operation: Operation) -> &'static str {
         Operation::Dump => "What the file of [`zmesh dump`](../operating/backup.md) holds.",
         Operation::PrefixDump => {
             "The same with `--prefix`, for data under that prefix. The prefix of documents is \
-             `_document`, and that of locks `_lock/`."
+             `_document`, that of locks `_lock/`, and that of results `_result/`."
         }
         Operation::Restore => {
             "`zmesh restore` into an empty cluster. A cluster that has data refuses it."
         }
         Operation::Merge => {
             "`zmesh restore --merge` into a cluster that has other keys and documents of the same \
-             names, and the start of the topics. The dump's data is kept."
+             names, and the start of the topics. The dump's data is kept, except that an existing \
+             periodic job is not replaced."
         }
         Operation::Failover => {
             "A [mirror](../operating/mirrors.md) of the whole cluster catches up, the source is lost, \

@@ -17,6 +17,7 @@ mod dead_letters;
 pub(super) mod events;
 mod groups;
 mod idempotency;
+mod jobs;
 mod keys;
 mod leases;
 mod messages;
@@ -66,6 +67,10 @@ pub(super) async fn handle(
         HttpRoute::Feeds => outbox::feeds(mesh).await,
         HttpRoute::Outbox => outbox::backlogs(mesh).await,
         HttpRoute::OutboxTopic { topic } => outbox::pending(mesh, request, topic).await,
+        HttpRoute::Job { topic, id } => jobs::result(mesh, request, topic, id).await,
+        HttpRoute::Jobs { topic } => jobs::enqueue(mesh, request, topic).await,
+        HttpRoute::PeriodicJob { topic, name } => jobs::periodic(mesh, request, topic, name).await,
+        HttpRoute::PeriodicJobs { topic } => jobs::list_periodic(mesh, topic).await,
         HttpRoute::Key { key } => keys::one(mesh, request, key).await,
         HttpRoute::Keys => keys::list(mesh, request).await,
         HttpRoute::Lease { lease } => leases::one(mesh, request, lease).await,

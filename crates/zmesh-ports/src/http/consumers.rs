@@ -3,17 +3,21 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use zmesh_node::log::consumers::table::{ListOldest, ListPaused};
 
-use crate::codec::Row;
+use crate::codec::{Malformed, Row};
 use crate::log::NamePrefix;
 use crate::log::groups::{BATCH_MAX, GroupQuery, GroupResponse, GroupStatus};
-use crate::log::table::CountScheduled;
-use crate::log::{Answer, PAGE_ROWS_MAX, Query, TopicView};
+use crate::log::table::{CountScheduled, GetQueue, ReadRecords};
+use crate::log::{Answer, PAGE_ROWS_MAX, Query, QueueOptions, Read, TopicView};
+use crate::mirror::{Report, State, What};
 use crate::replica::{Client, Replica};
 
 /// The maximum number of topics that get their own series, to bound the cardinality. The same limit
 /// applies to consumer groups and to cursors.
 const ROWS_MAX: usize = 1_000;
+/// How much one scrape reads from topics to learn when their waiting jobs were appended.
+const AGES_BYTES_MAX: usize = 16 << 20;
 
 /// The topics, consumer groups and cursors to report.
 #[derive(Debug, Default)]
@@ -25,6 +29,15 @@ pub(super) struct Consumers {
     pub(super) cursors: Vec<(String, String, u64)>,
     /// The number of pending scheduled records of the topics that have any.
     pub(super) scheduled: BTreeMap<String, u64>,
+    /// The jobs that wait without a consumer, by topic and consumer group. The latter is empty for a
+    /// queue that has none.
+    pub(super) unattended: Vec<(String, String, u64)>,
+    /// The topic, the consumer group, and the ages of its oldest waiting and running job in seconds.
+    pub(super) ages: Vec<(String, String, [Option<u64>; 2])>,
+    /// The wall clock in milliseconds since the Unix epoch, if the ages are wanted.
+    pub(super) ages_at: Option<u64>,
+    /// See [`AGES_BYTES_MAX`].
+    pub(super) bytes_read: usize,
     /// Whether any topic, consumer group or cursor was omitted because of [`ROWS_MAX`].
     pub(super) is_cut: bool,
 }
@@ -40,21 +53,55 @@ pub(super) enum GroupSource {
 
 impl GroupSource {
     async fn ask(&self, query: Bytes) -> Option<Answer> {
+        Answer::decode(&self.response(query).await?).ok()
+    }
+
+    async fn query<R: Row>(&self, row: R) -> Option<R::Response> {
+        let query = row.request().ok()?;
+        R::response(&self.response(query).await?)
+    }
+
+    async fn query_groups<R: Row<Error = Malformed>>(
+        &self,
+        topic: &Bytes,
+        row: R,
+    ) -> Option<R::Response> {
+        let query = Query::Group { topic: topic.clone(), query: row.request().ok()? };
+        let Answer::Group(response) = ask(self, &query).await? else { return None };
+        R::response(&response)
+    }
+
+    async fn is_queue(&self, topic: &Bytes) -> bool {
+        let Ok(topic) = topic.clone().try_into() else { return false };
+        self.query(GetQueue { topic }).await.is_some_and(|it| it.options != QueueOptions::default())
+    }
+
+    async fn response(&self, query: Bytes) -> Option<Bytes> {
         let applied = match self {
             Self::Local(replica) => replica.read_stale(query).await.ok()?,
             Self::Remote(client) => client.query(query).await.ok()?.1,
         };
-        Answer::decode(&applied.response).ok()
+        Some(applied.response)
     }
 }
 
 impl Consumers {
     /// Queries the given Raft groups of the log, and skips those that do not respond.
-    pub(super) async fn of(sources: &[GroupSource]) -> Self {
-        let mut all = Self::default();
+    pub(super) async fn of(
+        sources: &[GroupSource],
+        mirrors: &[Report],
+        ages_at: Option<u64>,
+    ) -> Self {
+        let mut all = Self { ages_at, ..Self::default() };
         for source in sources {
             all.add_topics(source).await;
             all.add_scheduled(source).await;
+        }
+        // The consumers of a copy are at its source.
+        for mirror in mirrors.iter().filter(|it| it.state != State::Promoted) {
+            if let What::Topic(copy) = &mirror.status.what {
+                all.unattended.retain(|(topic, ..)| topic != copy);
+            }
         }
         all
     }
@@ -70,7 +117,7 @@ impl Consumers {
                     self.is_cut = true;
                     return;
                 }
-                self.add_groups(source, &name, view.first).await;
+                self.add_groups(source, &name, &view).await;
                 if view.cursors > 0 {
                     self.add_cursors(source, &name, &view).await;
                 }
@@ -90,16 +137,67 @@ impl Consumers {
         }
     }
 
-    async fn add_groups(&mut self, source: &GroupSource, topic: &Bytes, first: u64) {
+    async fn add_groups(&mut self, source: &GroupSource, topic: &Bytes, view: &TopicView) {
         #[expect(clippy::cast_possible_truncation, reason = "it is a small constant")]
         let query = GroupQuery::Groups { after: String::new(), max: BATCH_MAX as u32 };
         let query = Query::Group { topic: topic.clone(), query: query.encode() };
         let Some(Answer::Group(response)) = ask(source, &query).await else { return };
-        let Ok(GroupResponse::Groups(groups)) = GroupResponse::decode(&response) else { return };
+        let Ok(GroupResponse::Groups(mut groups)) = GroupResponse::decode(&response) else {
+            return;
+        };
         let room = ROWS_MAX - self.groups.len();
         self.is_cut |= groups.len() > room;
-        self.groups
-            .extend(groups.into_iter().take(room).map(|it| (text(topic), trimmed(it, first))));
+        let records = view.next - view.first;
+        if groups.is_empty() && records > 0 && view.cursors == 0 && source.is_queue(topic).await {
+            self.unattended.push((text(topic), String::new(), records));
+        }
+        groups.truncate(room);
+        self.add_unattended(source, topic, &groups).await;
+        if let Some(now) = self.ages_at.filter(|_| !groups.is_empty()) {
+            self.add_ages(source, topic, groups.len(), now).await;
+        }
+        self.groups.extend(groups.into_iter().map(|it| (text(topic), trimmed(it, view.first))));
+    }
+
+    async fn add_unattended(
+        &mut self,
+        source: &GroupSource,
+        topic: &Bytes,
+        groups: &[GroupStatus],
+    ) {
+        let mut paused = Vec::new();
+        if groups.iter().any(|it| it.members == 0 && it.lag > 0) {
+            paused = source.query_groups(topic, ListPaused {}).await.unwrap_or_default();
+        }
+        for group in groups {
+            let jobs =
+                if group.members > 0 || paused.contains(&group.name) { 0 } else { group.lag };
+            self.unattended.push((text(topic), group.name.clone(), jobs));
+        }
+    }
+
+    async fn add_ages(&mut self, source: &GroupSource, topic: &Bytes, groups: usize, now: u64) {
+        let all = source.query_groups(topic, ListOldest {}).await.unwrap_or_default();
+        for oldest in all.into_iter().take(groups) {
+            let appended = match oldest.waiting {
+                Some(offset) => self.timestamp(source, topic, offset).await,
+                None => Some(now),
+            };
+            let times = [appended, oldest.running_since.or(Some(now))];
+            let ages = times.map(|time| Some(now.saturating_sub(time?) / 1_000));
+            self.ages.push((text(topic), oldest.group, ages));
+        }
+    }
+
+    async fn timestamp(&mut self, source: &GroupSource, topic: &Bytes, from: u64) -> Option<u64> {
+        if self.bytes_read > AGES_BYTES_MAX {
+            return None;
+        }
+        let read = Read { topic: topic.clone(), id: 0, from, bytes_max: 1, records_max: 1 };
+        let page = source.query(ReadRecords { read, headers: Some(()) }).await?;
+        let batch = page.batches.first()?;
+        self.bytes_read += batch.records.len();
+        Some(batch.timestamp)
     }
 
     async fn add_cursors(&mut self, source: &GroupSource, topic: &Bytes, view: &TopicView) {

@@ -68,9 +68,11 @@ const GROUP_CHANGES: &[&str] = &[
     "backoff_jitter",
 ];
 
+const PERIODIC_OPTIONS: &[&str] = &["every", "cron", "zone", "skip_overlap", "key"];
 const QUEUE_OPTIONS: &[&str] = &["until_consumed", "rejects_when_full"];
 
 /// Returns the contract of each method of a route.
+#[expect(clippy::too_many_lines, reason = "a table with one row for each route")]
 fn contracts(route: HttpRoute<'_>) -> Vec<Contract> {
     let [get, put, post, delete] =
         [Method::GET, Method::PUT, Method::POST, Method::DELETE].map(|method| {
@@ -88,7 +90,7 @@ fn contracts(route: HttpRoute<'_>) -> Vec<Contract> {
             vec![get(&["from", "limit"]), post(&["offsets", "all"]), delete(&["offsets", "all"])]
         }
         HttpRoute::Deliveries { .. } => vec![post(&["member", "limit", "wait"])],
-        HttpRoute::Delivery { .. } => vec![post(&["verdict", "after"])],
+        HttpRoute::Delivery { .. } => vec![post(&["verdict", "after", "error"])],
         HttpRoute::Group { .. } => {
             vec![get(&[]), put(GROUP_OPTIONS), post(GROUP_CHANGES), delete(&[])]
         }
@@ -98,6 +100,10 @@ fn contracts(route: HttpRoute<'_>) -> Vec<Contract> {
         HttpRoute::Access | HttpRoute::Feeds | HttpRoute::Mirrors | HttpRoute::Outbox => {
             vec![get(&[])]
         }
+        HttpRoute::Job { .. } => vec![get(&["wait"])],
+        HttpRoute::Jobs { .. } => vec![post(&["key", "keep_result"]).guards(IDEMPOTENT).body()],
+        HttpRoute::PeriodicJob { .. } => vec![get(&[]), put(PERIODIC_OPTIONS).body(), delete(&[])],
+        HttpRoute::PeriodicJobs { .. } => vec![get(&[])],
         HttpRoute::Promotion => vec![post(&[])],
         HttpRoute::Queue { .. } => vec![get(&[]), put(QUEUE_OPTIONS), delete(&[])],
         HttpRoute::MonitorHistory => vec![get(&["node", "topic", "group"])],

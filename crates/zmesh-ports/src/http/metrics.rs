@@ -64,7 +64,7 @@ pub(super) async fn metrics(mesh: &Mesh, traffic: &RouteMetrics, format: Format)
             }
         }
     }
-    let consumers = Consumers::of(&log_leaders).await;
+    let consumers = Consumers::of(&log_leaders, &mirrors, Some(mesh.node.wall().unix_ms())).await;
     let disk_free = mesh.data_dir.as_ref().and_then(|dir| RealDisk.free_bytes(dir).ok().flatten());
     let mut numbers = Numbers { status, store, clock_skew_ms, consumers, mirrors, disk_free };
     numbers.restrict(&rights_of(&mesh.node));
@@ -105,6 +105,8 @@ impl Numbers {
         self.consumers.topics.retain(|(topic, _)| sees(topic));
         self.consumers.groups.retain(|(topic, _)| sees(topic));
         self.consumers.cursors.retain(|(topic, ..)| sees(topic));
+        self.consumers.unattended.retain(|(topic, ..)| sees(topic));
+        self.consumers.ages.retain(|(topic, ..)| sees(topic));
         self.consumers.scheduled.retain(|topic, _| sees(topic));
         self.mirrors.retain(|report| match &report.status.what {
             mirror::What::Keys(prefix) => rights.allows(Verb::Read, prefix),
@@ -229,7 +231,7 @@ impl Numbers {
     }
 
     fn consumers(&self, text: &mut MetricsText) {
-        let Consumers { topics, groups, cursors, scheduled, is_cut } = &self.consumers;
+        let Consumers { topics, groups, cursors, scheduled, is_cut, .. } = &self.consumers;
         if self.status.log.is_empty() {
             return;
         }
@@ -269,6 +271,27 @@ impl Numbers {
             let mut metric = text.gauge(name, help);
             for (topic, group) in groups {
                 metric.with(&[("topic", topic), ("group", &group.name)], value(group));
+            }
+        }
+        self.jobs(text);
+    }
+
+    fn jobs(&self, text: &mut MetricsText) {
+        let help = "Jobs that wait without a consumer; the group is empty if a queue has none.";
+        let mut unattended = text.gauge("zmesh_jobs_without_consumer", help);
+        for (topic, group, jobs) in &self.consumers.unattended {
+            unattended.with(&[("topic", topic), ("group", group)], *jobs);
+        }
+        let names = [
+            ("zmesh_group_oldest_waiting_seconds", "Age of the oldest waiting job, or 0."),
+            ("zmesh_group_oldest_running_seconds", "Age of the oldest delivery in flight, or 0."),
+        ];
+        for (at, (name, help)) in names.into_iter().enumerate() {
+            let mut metric = text.gauge(name, help);
+            for (topic, group, ages) in &self.consumers.ages {
+                if let Some(age) = ages[at] {
+                    metric.with(&[("topic", topic), ("group", group)], age);
+                }
             }
         }
     }

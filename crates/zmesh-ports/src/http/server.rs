@@ -236,7 +236,8 @@ impl HttpServer {
             Request { method, uri, prefix, headers, body, credentials, memory: memory.into() };
         // Records and locks must not be handed to a client that may have gone long before.
         let is_queued = matches!(route, HttpRoute::Deliveries { .. } | HttpRoute::Lock { .. });
-        let waits = is_queued && request.query().is_ok_and(|query| query.bytes("wait").is_some());
+        let may_wait = is_queued || matches!(route, HttpRoute::Job { .. });
+        let waits = may_wait && request.query().is_ok_and(|query| query.bytes("wait").is_some());
         if waits {
             half_close.rule_out();
         } else {

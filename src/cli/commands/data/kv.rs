@@ -32,7 +32,7 @@ mod outbox;
 mod prefix;
 mod print;
 mod read;
-mod review;
+pub(super) mod review;
 mod txn;
 mod typed;
 mod watch;

@@ -3,6 +3,8 @@
 //! Any node accepts requests and finds the leaders. Records are printed verbatim, one per line,
 //! prefixed with their offset, time and key on a terminal; `--json` prints all fields.
 
+use zmesh::jobs::{self, Jobs};
+use zmesh::kv::Kv;
 use zmesh::log::groups::GroupError;
 use zmesh::log::{Error, Log};
 use zmesh::{Effect, ErrorCode};
@@ -21,11 +23,16 @@ mod from;
 mod group_options;
 mod groups;
 mod input;
+mod periodic;
 mod print;
 mod queue;
 mod read;
+mod results;
 mod scheduled;
 mod topics;
+mod unprocessed;
+
+pub(crate) use unprocessed::unattended_remarks;
 
 /// The suggested next step when the outcome of a change is unknown.
 const CHECK_FIRST: &str = "check with `zmesh log topics` or `zmesh log read` before retrying";
@@ -63,6 +70,11 @@ pub(crate) enum Command {
     /// List and cancel the records that wait for their time; see `append --deliver-after`.
     #[command(subcommand)]
     Scheduled(scheduled::Command),
+    /// Manage periodic jobs, which the cluster appends at an interval or by a cron expression.
+    #[command(subcommand)]
+    Periodic(periodic::Command),
+    /// Wait for the result of a job from `append --result`, and print it.
+    Result(results::Args),
 }
 
 /// Runs `zmesh log`.
@@ -75,8 +87,10 @@ pub(crate) async fn run(command: &Command, context: &Context) -> Result<(), Fail
         Command::Cursors(command) => cursors::run(command, context).await,
         Command::Delete(args) => discard::delete(args, context).await,
         Command::Groups(command) => groups::run(command, context).await,
+        Command::Periodic(command) => periodic::run(command, context).await,
         Command::Queue(command) => queue::run(command, context).await,
         Command::Read(args) => read::read(args, context).await.map_err(Failure::unread),
+        Command::Result(args) => results::run(args, context).await.map_err(Failure::unread),
         Command::Scheduled(command) => scheduled::run(command, context).await,
         Command::Tail(args) => read::tail(args, context).await.map_err(Failure::unread),
         Command::Topics(args) => topics::list(args, context).await.map_err(Failure::unread),
@@ -101,6 +115,14 @@ impl LogSession {
     /// commands.
     fn long_running(&self) -> Log {
         Log::new(&self.client.node).with_timeout(self.client.timeout())
+    }
+
+    fn kv(&self) -> Kv {
+        Kv::new(&self.client.node).with_timeout(self.client.time_left())
+    }
+
+    fn jobs(&self, topic: &str) -> Jobs {
+        Jobs::of(&self.kv(), &self.log.topic(topic))
     }
 
     /// Awaits a read-only operation and closes the session.
@@ -220,6 +242,12 @@ impl From<Error> for LogFailure {
 
 impl From<GroupError> for LogFailure {
     fn from(error: GroupError) -> Self {
+        Self { code: error.code(), effect: error.effect(), message: error.to_string() }
+    }
+}
+
+impl From<jobs::Error> for LogFailure {
+    fn from(error: jobs::Error) -> Self {
         Self { code: error.code(), effect: error.effect(), message: error.to_string() }
     }
 }

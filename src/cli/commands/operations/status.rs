@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde::Serialize;
 use zmesh::config::{Period, Size};
 use zmesh::consensus::Role;
+use zmesh::log::Log;
 use zmesh::mirror;
 use zmesh::publish::Publications;
 use zmesh::replica::{CLOCK_SKEW_MAX, Divergence};
@@ -20,6 +21,7 @@ use zmesh_server::serve::allow_list::PROBLEM_LABEL;
 use super::unlinked;
 use crate::cli::commands::copies::backup;
 use crate::cli::commands::data::kv::WHEN_FULL;
+use crate::cli::commands::data::log::unattended_remarks;
 use crate::cli::connect::client::{self, Client, KnownNode, NodePlace};
 use crate::cli::output::failure::Failure;
 use crate::cli::output::{Output, TableRow};
@@ -50,7 +52,12 @@ pub(crate) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let overviews = fetch(args, &client).await;
     let has_leader = |it: &Overview| it.status.running().is_some_and(|it| it.leader.is_some());
     let wants_mirrors = !context.out.is_json() && overviews.iter().flatten().any(has_leader);
-    let mirrors = if wants_mirrors { mirror_remark(&client).await } else { None };
+    let mirrors = if wants_mirrors { mirror_reports(&client).await } else { None };
+    let has_log = overviews.iter().flatten().any(|it| !it.status.log.is_empty());
+    let mut remarks = Vec::from_iter(mirrors.as_deref().and_then(mirror_remark));
+    if let Some(mirrors) = mirrors.filter(|_| has_log) {
+        remarks.extend(unattended_remarks(&Log::new(&client.node), &mirrors).await);
+    }
     client.close().await;
     let rows = overviews?.into_iter().map(|overview| {
         let Overview {
@@ -95,13 +102,15 @@ pub(crate) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         }
     });
     print(&rows.collect::<Vec<_>>(), context.out)?;
-    mirrors.map_or(Ok(()), |remark| context.out.text(&remark))
+    remarks.iter().try_for_each(|remark| context.out.text(remark))
+}
+
+async fn mirror_reports(client: &Client) -> Option<Vec<mirror::Report>> {
+    tokio::time::timeout(MIRRORS_TIMEOUT, mirror::reports(&client.node)).await.ok()?.ok()
 }
 
 /// Says how far a standby is behind its source, or that a mirror has stopped.
-async fn mirror_remark(client: &Client) -> Option<String> {
-    let reports = tokio::time::timeout(MIRRORS_TIMEOUT, mirror::reports(&client.node));
-    let reports = reports.await.ok()?.ok()?;
+fn mirror_remark(reports: &[mirror::Report]) -> Option<String> {
     let has_stopped = reports.iter().any(|it| it.state == mirror::State::NoContact);
     let stopped =
         has_stopped.then(|| "warning: a mirror has stopped; see `zmesh mirror status`".to_owned());

@@ -106,13 +106,16 @@ async fn settle(
 }
 
 fn write(writer: &mut Writer<'_>, dead: &DeadRecord) {
-    let Some(stored) = &dead.stored else {
-        return writer
-            .json(&json!({ "offset": dead.offset, "removed": true, "tries": dead.tries }));
-    };
-    let mut json = fields(stored, &dead.headers);
+    let removed = || json!({ "offset": dead.offset, "removed": true });
+    let mut json = dead.stored.as_ref().map_or_else(removed, |it| fields(it, &dead.headers));
     json["tries"] = dead.tries.into();
-    writer.valued(json, stored.value());
+    if let Some(failure) = &dead.failure {
+        json["failure"] = json!(failure);
+    }
+    match &dead.stored {
+        Some(stored) => writer.valued(json, stored.value()),
+        None => writer.json(&json),
+    }
 }
 
 fn parse_offset(text: &str) -> Result<u64, HttpProblem> {

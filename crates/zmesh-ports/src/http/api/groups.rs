@@ -15,6 +15,8 @@ use crate::log::{NAME_BYTES_MAX, is_name};
 
 /// The maximum number of records per response.
 const FETCHED_MAX: u32 = 100;
+const VERDICTS: &str = "\"verdict\" must be ack, nack, retry, postpone, extend or bury; postpone \
+    needs \"after\" (max 24h), retry and bury accept \"error\", and nack accepts one of the two";
 
 /// Returns the consumer group that a path refers to.
 pub(super) fn named(mesh: &Mesh, topic: &str, group: &str) -> Result<Group, HttpProblem> {
@@ -30,6 +32,11 @@ pub(super) async fn one(request: &Request, group: Group) -> Result<Response<Body
         Method::GET | Method::HEAD => {
             let mut status = json!(group.status().await?);
             status["policy"] = json!(group.policy_status().await?);
+            // The ages need a record, which the caller may have no right to read.
+            let mut ages = group.topic().group_ages().await.into_iter().flatten();
+            let ages = ages.find(|it| it.group == group.name()).unwrap_or_default();
+            status["oldest_waiting_ms"] = json!(ages.waiting.map(|it| it.as_millis()));
+            status["oldest_running_ms"] = json!(ages.running.map(|it| it.as_millis()));
             return Ok(response::json(StatusCode::OK, &status));
         }
         Method::PUT => create(request, &group).await?,
@@ -136,25 +143,23 @@ pub(super) async fn settle(
     delivery: &str,
 ) -> Result<Response<Body>, HttpProblem> {
     let parameters = request.query()?;
-    let verdict = match (parameters.get("verdict")?.unwrap_or("ack"), parameters.duration("after")?)
-    {
-        ("ack", None) => Some(Verdict::Ack),
-        ("bury", None) => Some(Verdict::Bury),
-        ("extend", None) => Some(Verdict::Extend),
-        ("retry", None) => None,
-        ("nack", after) if after <= Some(TIMEOUT_MAX) => {
-            Some(Verdict::Again { after: after.unwrap_or_default() })
-        }
-        _ => {
-            let message = "\"verdict\" must be ack, nack, retry, extend or bury; only nack accepts \"after\" (max 24h)";
-            return Err(HttpProblem::invalid(message));
-        }
-    };
     let unknown = || HttpProblem::invalid("invalid delivery URL");
     let receipt = Receipt::parse(&decode_text(delivery)?).ok_or_else(unknown)?;
-    match verdict {
-        Some(verdict) => group.settle(receipt, verdict).await?,
-        None => group.retry(receipt).await?,
+    let verdict = parameters.get("verdict")?.unwrap_or("ack");
+    match (verdict, parameters.duration("after")?, parameters.get("error")?) {
+        ("ack", None, None) => group.settle(receipt, Verdict::Ack).await?,
+        ("bury", None, None) => group.settle(receipt, Verdict::Bury).await?,
+        ("bury", None, Some(error)) => receipt.fail(&group, error, true).await?,
+        ("extend", None, None) => group.settle(receipt, Verdict::Extend).await?,
+        ("nack", after, None) if after <= Some(TIMEOUT_MAX) => {
+            group.settle(receipt, Verdict::Again { after: after.unwrap_or_default() }).await?;
+        }
+        ("nack" | "retry", None, Some(error)) => receipt.fail(&group, error, false).await?,
+        ("postpone", Some(after), None) if after <= TIMEOUT_MAX => {
+            receipt.postpone(&group, after).await?;
+        }
+        ("retry", None, None) => group.retry(receipt).await?,
+        _ => return Err(HttpProblem::invalid(VERDICTS)),
     }
     Ok(response::empty(StatusCode::NO_CONTENT))
 }

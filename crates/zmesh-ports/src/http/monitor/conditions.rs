@@ -264,6 +264,15 @@ pub(super) fn group_behind(facts: &Facts<'_>) -> Vec<Finding> {
     behind.collect()
 }
 
+pub(super) fn no_consumer(facts: &Facts<'_>) -> Vec<Finding> {
+    let waiting = facts.lags.unattended.iter().filter(|(.., jobs)| *jobs > 0);
+    let found = waiting.map(|(topic, group, jobs)| match group.as_str() {
+        "" => Finding::new(&[("topic", topic)], format!("{jobs} with no consumer group")),
+        group => Finding::new(&[("topic", topic), ("group", group)], format!("{jobs} in {group}")),
+    });
+    found.collect()
+}
+
 pub(super) fn dead_letters(facts: &Facts<'_>) -> Vec<Finding> {
     groups_with_more(facts, "dead")
 }

@@ -15,6 +15,8 @@ use crate::time::Time;
 #[derive(Debug, Default)]
 pub(in crate::http) struct Lags {
     topics: BTreeMap<String, TopicLags>,
+    /// See [`Consumers::unattended`].
+    pub(super) unattended: Vec<(String, String, u64)>,
     /// Whether some topics or consumer groups are omitted.
     pub(in crate::http) is_cut: bool,
     /// When the last survey ended.
@@ -53,6 +55,7 @@ impl Lags {
     /// Applies the result of a survey.
     pub(super) fn update(&mut self, now: Time, found: Consumers) {
         (self.is_cut, self.surveyed) = (found.is_cut, now);
+        self.unattended = found.unattended;
         self.counts.clear();
         self.topics.clear();
         for (name, view) in found.topics {

@@ -259,6 +259,15 @@ pub(in crate::http) const RULES: &[AlertRule] = &[
         check: conditions::group_behind,
     },
     AlertRule {
+        alert: "ZmeshNoConsumer",
+        expr: "zmesh_jobs_without_consumer > 0",
+        for_seconds: 300,
+        severity: "warning",
+        summary: "Jobs of {{ $labels.topic }} wait without a consumer",
+        next: "Start a worker, or pause or delete an unused consumer group: zmesh log groups.",
+        check: conditions::no_consumer,
+    },
+    AlertRule {
         alert: "ZmeshDeadLetters",
         expr: "delta(zmesh_group_dead_records[15m]) > 0",
         for_seconds: 0,

@@ -11,7 +11,7 @@ use crate::http::consumers::{Consumers, GroupSource};
 use crate::log::{self, Log};
 use crate::mirror;
 use crate::node::{Node, RequestError};
-use crate::replica::Client;
+use crate::replica::{Client, Replica};
 use crate::status::{AskError, Build, Overview, overview};
 
 /// The timeout for a peer's response.
@@ -73,19 +73,25 @@ impl Surveyor {
 
     /// Returns the mirrors whose target is this cluster.
     pub(super) async fn mirrors(&self) -> Vec<MirrorFact> {
-        let reports = async {
-            match &self.host {
-                Some(host) => mirror::known(host.store(), self.node.wall().unix_ms()).await,
-                None => mirror::reports(&self.node).await.unwrap_or_default(),
-            }
-        };
         let fact = |it: mirror::Report| MirrorFact {
             has_stopped: it.state == mirror::State::NoContact,
             silent: it.status.silent,
             behind: it.behind,
         };
-        let reports = tokio::time::timeout(PEER_TIMEOUT, reports).await.unwrap_or_default();
-        reports.into_iter().map(fact).collect()
+        self.mirror_reports(&[]).await.into_iter().map(fact).collect()
+    }
+
+    /// A member reports the topics of a standby from its replicas in `log`.
+    async fn mirror_reports(&self, log: &[Replica]) -> Vec<mirror::Report> {
+        let reports = async {
+            match &self.host {
+                Some(host) => {
+                    mirror::known_with_log(host.store(), log, self.node.wall().unix_ms()).await
+                }
+                None => mirror::reports(&self.node).await.unwrap_or_default(),
+            }
+        };
+        tokio::time::timeout(PEER_TIMEOUT, reports).await.unwrap_or_default()
     }
 
     /// Returns the topics and consumer groups of the whole log.
@@ -99,7 +105,7 @@ impl Surveyor {
             });
             sources.extend(clients.map(Box::new).map(GroupSource::Remote));
         }
-        Consumers::of(&sources).await
+        Consumers::of(&sources, &self.mirror_reports(local).await, None).await
     }
 }
 

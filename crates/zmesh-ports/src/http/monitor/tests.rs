@@ -14,6 +14,7 @@ struct World {
     lag: u64,
     dead: u64,
     skipped: u64,
+    unattended: u64,
     has_mirror_stopped: bool,
     seconds_behind: u64,
 }
@@ -44,6 +45,7 @@ fn healthy(step: u64) -> World {
         lag: 20_000 - step,
         dead: 3,
         skipped: 2,
+        unattended: 0,
         has_mirror_stopped: false,
         seconds_behind: 60,
     }
@@ -55,7 +57,9 @@ fn sighting(status: &Value) -> Sighting {
     Sighting { node, labels, via: None, answer: Answer::Report(Box::new(report)) }
 }
 
-fn consumers(World { lag, dead, skipped, .. }: &World) -> crate::http::consumers::Consumers {
+fn consumers(
+    World { lag, dead, skipped, unattended, .. }: &World,
+) -> crate::http::consumers::Consumers {
     let options = TopicOptions::default();
     let view = TopicView { id: 1, options, first: 0, next: 0, bytes: 0, timestamp: 0, cursors: 0 };
     let group = GroupStatus {
@@ -72,7 +76,8 @@ fn consumers(World { lag, dead, skipped, .. }: &World) -> crate::http::consumers
         counts: Counts { skipped: *skipped, ..Counts::default() },
     };
     let (topics, groups) = (vec![("t".to_owned(), view)], vec![("t".to_owned(), group)]);
-    crate::http::consumers::Consumers { topics, groups, ..Default::default() }
+    let unattended = vec![("t".to_owned(), "g".to_owned(), *unattended)];
+    crate::http::consumers::Consumers { topics, groups, unattended, ..Default::default() }
 }
 
 fn at(step: u64) -> Time {
@@ -132,6 +137,7 @@ fn every_rule_warns_about_its_fault_and_no_other() {
         ("StandbyBehind", |it, _| it.seconds_behind = 61),
         ("Losses", |it, step| it.status["drops"]["expired"] = json!(11 * step)),
         ("GroupBehind", |it, _| it.lag = 10_001),
+        ("NoConsumer", |it, _| it.unattended = 1),
         ("DeadLetters", |it, step| it.dead += step.min(1)),
         ("RecordsSkipped", |it, step| it.skipped += step.min(1)),
         ("LinkMissing", |it, _| it.status["unlinked_members"] = json!(["a"])),

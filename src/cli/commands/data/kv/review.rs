@@ -25,22 +25,29 @@ pub(super) struct Review {
 impl Review {
     /// Announces a loss that the user may not intend, and fails if the user declines it.
     pub(super) fn confirm(&self, loss: &str) -> Result<(), Failure> {
-        if self.yes {
-            return Ok(());
-        }
-        if !io::stdin().is_terminal() || !terminal::stderr().is_terminal() {
-            tracing::warn!("this {loss}");
-            return Ok(());
-        }
-        let mut answer = String::new();
-        let asked = write!(terminal::stderr(), "This {loss}. Continue? [y/N] ");
-        let answered = asked.and_then(|()| io::stdin().read_line(&mut answer));
-        if answered.is_ok() && ["y", "yes"].contains(&answer.trim().to_lowercase().as_str()) {
-            Ok(())
-        } else {
-            Err(Failure::new(Exit::Usage, "not confirmed; nothing was done")
-                .next("use --yes to skip the prompt"))
-        }
+        if self.yes { Ok(()) } else { confirm(loss) }
+    }
+}
+
+/// Whether a user can be prompted.
+pub(crate) fn is_interactive() -> bool {
+    io::stdin().is_terminal() && terminal::stderr().is_terminal()
+}
+
+/// Like [`Review::confirm`], for a command with its own flags.
+pub(crate) fn confirm(loss: &str) -> Result<(), Failure> {
+    if !is_interactive() {
+        tracing::warn!("this {loss}");
+        return Ok(());
+    }
+    let mut answer = String::new();
+    let asked = write!(terminal::stderr(), "This {loss}. Continue? [y/N] ");
+    let answered = asked.and_then(|()| io::stdin().read_line(&mut answer));
+    if answered.is_ok() && ["y", "yes"].contains(&answer.trim().to_lowercase().as_str()) {
+        Ok(())
+    } else {
+        Err(Failure::new(Exit::Usage, "not confirmed; nothing was done")
+            .next("use --yes to skip the prompt"))
     }
 }
 

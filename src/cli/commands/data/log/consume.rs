@@ -10,15 +10,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::json;
-use tokio::io::AsyncWriteExt;
-use tokio::process::Command;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::process::{Child, Command};
 use tokio::sync::mpsc;
 use zmesh::ErrorCode;
 use zmesh::config::Period;
+use zmesh::jobs::{Jobs, ResultKey};
 use zmesh::kv::{Kv, OutboxTxn};
-use zmesh::log::Stored;
 use zmesh::log::groups::{Delivery, Group, GroupError, Job, JobError, Worker};
+use zmesh::log::{RECORD_BYTES_MAX, Stored};
 
 use super::{Effect, LogFailure, LogSession, print};
 use crate::cli::connect::development::Development;
@@ -26,7 +28,7 @@ use crate::cli::output::Output;
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::process::interrupt;
 use crate::cli::process::signals::Signals;
-use crate::cli::{Connect, Context};
+use crate::cli::{Connect, Context, period_above_zero};
 
 /// Interval between checks for remaining records.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -41,7 +43,9 @@ since 1970), ZMESH_KEY if the record has a key, and ZMESH_HEADERS (JSON) if it h
 Exit code 0 acknowledges the record. After any other exit code the record is redelivered, and it \
 becomes a dead letter when it reaches the consumer group's delivery limit: see `zmesh log groups \
 dead`. A record can be delivered more than once, so the command must be idempotent, or \
-acknowledge ZMESH_DELIVERY in a transaction: see `zmesh kv txn --help`.";
+acknowledge ZMESH_DELIVERY in a transaction: see `zmesh kv txn --help`.
+
+For a job from `zmesh log append --result`, the command's standard output is stored as the result.";
 
 /// Arguments of `zmesh log consume`.
 #[derive(Debug, clap::Args)]
@@ -68,6 +72,10 @@ pub(crate) struct Args {
     /// group's backoff].
     #[arg(long, value_name = "DURATION")]
     retry_after: Option<Period>,
+    /// Kill a command and its process group after this long, which fails the attempt [default: no
+    /// limit].
+    #[arg(long, value_name = "DURATION", value_parser = period_above_zero, requires = "command")]
+    time_limit: Option<Period>,
     /// Command to run for each record, with its arguments [default: print the records].
     #[arg(last = true, value_name = "COMMAND")]
     command: Vec<OsString>,
@@ -103,6 +111,7 @@ async fn consume(args: &Args, session: &LogSession, out: Output) -> Result<(), F
         command: args.command.clone(),
         development: args.connect.development.clone(),
         retry_after: args.retry_after.map(|period| period.0),
+        time_limit: args.time_limit,
         out,
         started: AtomicU64::new(0),
         fatal,
@@ -115,11 +124,13 @@ async fn consume(args: &Args, session: &LogSession, out: Output) -> Result<(), F
         Signals::listen().map_err(|error| Failure::from_error(Exit::Refused, &error))?;
     // This ends the process after a signal if its output is blocked.
     interrupt::install();
+    let starting = async {
+        warn_if_missing(&group).await?;
+        builder.start(move |job| Arc::clone(&shared).handle(job)).await
+    };
     let worker = tokio::select! {
         biased;
-        started = builder.start(move |job| Arc::clone(&shared).handle(job)) => {
-            started.map_err(failed)?
-        }
+        started = starting => started.map_err(failed)?,
         _ = signals.next() => return handler.interrupted(args),
     };
     let mut is_interrupted = false;
@@ -135,6 +146,18 @@ async fn consume(args: &Args, session: &LogSession, out: Output) -> Result<(), F
     };
     drain(&worker, &mut signals, is_interrupted).await?;
     failures.try_recv().map_or(end, Err)
+}
+
+/// A consumer of a mistyped topic would otherwise wait in silence.
+async fn warn_if_missing(group: &Group) -> Result<(), GroupError> {
+    match group.topic().view().await {
+        Err(error) if error.code() == ErrorCode::TopicUnknown => {
+            tracing::warn!("topic {} does not exist: creating it", group.topic().name())
+        }
+        Err(error) if error.is_retryable() => return Err(error.into()),
+        Ok(_) | Err(_) => {}
+    }
+    Ok(())
 }
 
 /// Waits until the consumer group has no records left.
@@ -194,6 +217,7 @@ struct RecordHandler {
     development: Development,
     /// `None` stands for the consumer group's backoff.
     retry_after: Option<Duration>,
+    time_limit: Option<Period>,
     out: Output,
     /// The number of jobs that have started.
     started: AtomicU64,
@@ -209,23 +233,35 @@ impl RecordHandler {
         let offset = delivery.offset;
         let processed = match self.command.split_first() {
             Some((program, arguments)) => self.execute(program, arguments, &delivery).await,
-            None => self.print(&delivery).map(|()| true),
+            None => self.print(&delivery).map(|()| Ok(None)),
         };
         let settled = match processed {
-            Ok(true) => self.ack(delivery).await,
-            Ok(false) => match self.retry_after {
-                Some(after) => delivery.nack(after).await,
-                None => delivery.retry().await,
-            },
+            Ok(Ok(None)) => self.ack(delivery).await.map_err(Into::into),
+            Ok(Ok(Some(result))) => {
+                Jobs::of(&self.kv, delivery.group().topic()).complete(delivery, result.into()).await
+            }
+            Ok(Err(status)) => self.fail(delivery, &status).await.map_err(Into::into),
             Err(failure) => {
                 let _not_the_first = self.fatal.try_send(failure);
-                delivery.nack(Duration::ZERO).await
+                delivery.nack(Duration::ZERO).await.map_err(Into::into)
             }
         };
         if let Err(error) = settled {
             tracing::warn!(offset, %error, "not settled: the record may be redelivered");
         }
         Ok(())
+    }
+
+    async fn fail(&self, delivery: Delivery, status: &str) -> Result<(), GroupError> {
+        let (offset, tries) = (delivery.offset, delivery.tries);
+        tracing::warn!(offset, tries, status, "the command failed");
+        // Only the error of the last attempt is kept, and only the others need a delay.
+        if let Some(after) = self.retry_after
+            && !delivery.group().status().await.is_ok_and(|it| tries >= it.options.tries_max)
+        {
+            return delivery.nack(after).await;
+        }
+        delivery.fail(format!("the command failed: {status}")).await
     }
 
     /// Acknowledges a record, unless a transaction of the command has done that.
@@ -249,13 +285,13 @@ impl RecordHandler {
         print::records(self.out, &[(stored, delivery.headers().clone())], |_| None)
     }
 
-    /// Runs the command, and returns whether it succeeded.
+    /// Runs the command for one record.
     async fn execute(
         &self,
         program: &OsStr,
         arguments: &[OsString],
         delivery: &Delivery,
-    ) -> Result<bool, Failure> {
+    ) -> Result<CommandOutcome, Failure> {
         let offset = delivery.offset;
         let mut command = Command::new(program);
         command.args(arguments).kill_on_drop(true).stdin(Stdio::piped());
@@ -273,23 +309,60 @@ impl RecordHandler {
             headers if headers.is_empty() => command.env_remove("ZMESH_HEADERS"),
             headers => command.env("ZMESH_HEADERS", json!(headers).to_string()),
         };
-        let mut child = command.spawn().map_err(|error| {
+        if ResultKey::of(&self.topic, delivery.headers()).is_some() {
+            command.stdout(Stdio::piped());
+        }
+        if self.time_limit.is_some() {
+            // The children of a script must not run beside the next attempt.
+            command.process_group(0);
+        }
+        let child = command.spawn().map_err(|error| {
             let message = format!("cannot start {}: {error}", program.to_string_lossy());
             Failure::new(Exit::Usage, message).next("the record was returned to the consumer group")
         })?;
-        let (input, value) = (child.stdin.take(), delivery.record.value.clone());
-        let feeding = async move {
-            if let Some(mut input) = input {
-                // Not every command reads its input.
-                let _ignored = input.write_all(&value).await;
-            }
+        let Some(limit) = self.time_limit else { return Ok(finish(child, delivery).await) };
+        let mut group = KillOnDrop(child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)));
+        let Ok(attempt) = tokio::time::timeout(limit.0, finish(child, delivery)).await else {
+            return Ok(Err(format!("the time limit of {limit} was exceeded")));
         };
-        let (status, ()) = tokio::join!(child.wait(), feeding);
-        let is_done = status.as_ref().is_ok_and(|status| status.success());
-        if !is_done {
-            let status = status.map_or_else(|error| error.to_string(), |status| status.to_string());
-            tracing::warn!(offset, tries = delivery.tries, status, "the command failed");
+        group.0.take();
+        Ok(attempt)
+    }
+}
+
+/// The output of a command if its job wants a result, or why it has failed.
+type CommandOutcome = Result<Option<Vec<u8>>, String>;
+
+/// Passes a record to a command, and waits for its end.
+async fn finish(mut child: Child, delivery: &Delivery) -> CommandOutcome {
+    let (input, output) = (child.stdin.take(), child.stdout.take());
+    let feeding = async move {
+        if let Some(mut input) = input {
+            // Not every command reads its input.
+            let _ignored = input.write_all(&delivery.record.value).await;
         }
-        Ok(is_done)
+    };
+    let reading = async move {
+        let Some(output) = output else { return Ok(None) };
+        let mut result = Vec::new();
+        match output.take(RECORD_BYTES_MAX as u64 + 1).read_to_end(&mut result).await {
+            Ok(0..=RECORD_BYTES_MAX) => Ok(Some(result)),
+            Ok(_) => Err("its output is too large for a result".to_owned()),
+            Err(error) => Err(error.to_string()),
+        }
+    };
+    let (status, (), result) = tokio::join!(child.wait(), feeding, reading);
+    let (result, status) = (result?, status.map_err(|error| error.to_string())?);
+    if status.success() { Ok(result) } else { Err(status.to_string()) }
+}
+
+/// The process group of an unfinished command.
+struct KillOnDrop(Option<Pid>);
+
+impl Drop for KillOnDrop {
+    fn drop(&mut self) {
+        if let Some(group) = self.0 {
+            let _already_gone = kill_process_group(group, Signal::KILL);
+        }
     }
 }

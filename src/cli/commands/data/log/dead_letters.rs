@@ -1,10 +1,16 @@
 //! The commands of `zmesh log groups` that list, inspect, requeue and discard dead letters.
 
+use std::collections::BTreeMap;
+
 use serde::Serialize;
 use serde_json::json;
-use zmesh::log::groups::{BATCH_MAX, DeadLetter, DeadRecord, Group, GroupError, Outcome};
+use zmesh::log::groups::{
+    BATCH_MAX, DeadLetter, DeadRecord, Group, GroupError, JobFailure, Outcome,
+};
 
-use super::{Effect, ErrorCode, LogFailure, LogSession};
+use super::unprocessed::{Consent, counted};
+use super::{Effect, ErrorCode, LogFailure, LogSession, print};
+use crate::cli::commands::data::kv::review;
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::output::terminal::one_line;
 use crate::cli::output::{Output, TableRow};
@@ -27,16 +33,30 @@ pub(crate) struct OffsetArgs {
     connect: Connect,
 }
 
+/// Arguments of `zmesh log groups drop`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct DropArgs {
+    #[command(flatten)]
+    pub(super) consent: Consent,
+    #[command(flatten)]
+    pub(super) letters: OffsetArgs,
+}
+
 /// The action to apply to dead letters.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Settle {
-    Drop,
+pub(super) enum Settle<'a> {
+    Drop(&'a Consent),
     Requeue,
 }
 
-/// Prints the offsets and attempts of dead letters.
-pub(super) fn print(letters: Vec<DeadLetter>, context: &Context) -> Result<(), Failure> {
-    context.out.table_or_json(&letters.into_iter().map(Dead).collect::<Vec<_>>())
+/// Returns all dead letters with their last failures.
+pub(super) async fn list(group: &Group) -> Result<Vec<Dead>, GroupError> {
+    let (letters, mut failures) = (group.all_dead_letters().await?, BTreeMap::new());
+    for page in letters.chunks(BATCH_MAX) {
+        failures.extend(group.failures(page[0].offset, BATCH_MAX).await?);
+    }
+    let dead = |letter: DeadLetter| Dead { letter, failure: failures.remove(&letter.offset) };
+    Ok(letters.into_iter().map(dead).collect())
 }
 
 /// Prints the selected dead letters with their records.
@@ -64,22 +84,23 @@ pub(super) async fn inspect(args: &OffsetArgs, context: &Context) -> Result<(), 
 }
 
 fn print_record(dead: &DeadRecord, out: Output) -> Result<(), Failure> {
-    let DeadRecord { offset, tries, stored, headers, .. } = dead;
+    let DeadRecord { offset, tries, stored, headers, failure, .. } = dead;
     if out.is_json() {
         let removed = || json!({ "offset": offset, "removed": true });
         let mut fields = stored.as_ref().map_or_else(removed, |it| it.to_json_with(headers));
         fields["tries"] = json!(tries);
+        if let Some(failure) = failure {
+            fields["failure"] = json!(failure);
+        }
         return out.json(&fields);
     }
     let mut lines = vec![format!("offset  {offset}"), format!("tries   {tries}")];
+    if let Some(JobFailure { error, consumer, time, .. }) = failure {
+        lines.push(format!("failed  {} in consumer {consumer}", print::time(*time)));
+        lines.push(format!("error   {}", one_line(error)));
+    }
     match stored {
-        Some(stored) => {
-            lines.extend(stored.key().map(|key| format!("key     {}", one_line(key))));
-            for (name, value) in headers.iter() {
-                lines.push(format!("header  {}", one_line(format!("{name}: {value}").as_bytes())));
-            }
-            lines.push(format!("value   {}", one_line(stored.value())));
-        }
+        Some(stored) => lines.extend(print::fields(&stored.record, headers)),
         None => lines.push("the record was removed by compaction or retention".to_owned()),
     }
     out.text(&(lines.join("\n") + "\n\n"))
@@ -88,11 +109,22 @@ fn print_record(dead: &DeadRecord, out: Output) -> Result<(), Failure> {
 /// Requeues or discards the selected dead letters.
 pub(super) async fn settle(
     args: &OffsetArgs,
-    settle: Settle,
+    settle: Settle<'_>,
     context: &Context,
 ) -> Result<(), Failure> {
     let session = LogSession::open(&args.connect).await?;
     let group = session.log.topic(args.topic.clone()).group(args.group.clone());
+    let session = match settle {
+        // A script gets the number in the output.
+        Settle::Drop(consent) if review::is_interactive() => {
+            let (session, status) = session.check(group.status()).await?;
+            let count =
+                if args.all { status.dead } else { status.dead.min(args.offsets.len() as u64) };
+            let letters = (count > 0).then(|| counted(count, "dead letter"));
+            consent.confirm(session, "discards", letters.as_slice()).await?
+        }
+        Settle::Drop(_) | Settle::Requeue => session,
+    };
     let outcomes = session.change(settle.apply(&group, args)).await?;
     let rows: Vec<_> =
         outcomes.into_iter().map(|(offset, outcome)| SettledRow { offset, outcome }).collect();
@@ -111,16 +143,16 @@ pub(super) async fn settle(
     find(Outcome::Stale).map_or(Ok(()), |stale| Err(not_dead(args, stale.offset)))
 }
 
-impl Settle {
+impl Settle<'_> {
     async fn apply(
         self,
         group: &Group,
         args: &OffsetArgs,
     ) -> Result<Vec<(u64, Outcome)>, GroupError> {
         let outcomes = match (self, args.all) {
-            (Self::Drop, true) => return group.drop_all_dead().await,
+            (Self::Drop(_), true) => return group.drop_all_dead().await,
             (Self::Requeue, true) => return group.requeue_all().await,
-            (Self::Drop, false) => group.drop_dead(&args.offsets).await?,
+            (Self::Drop(_), false) => group.drop_dead(&args.offsets).await?,
             (Self::Requeue, false) => group.requeue(&args.offsets).await?,
         };
         Ok(args.offsets.iter().copied().zip(outcomes).collect())
@@ -134,14 +166,25 @@ fn not_dead(args: &OffsetArgs, offset: u64) -> Failure {
 }
 
 #[derive(Debug, Serialize)]
-#[serde(transparent)]
-struct Dead(DeadLetter);
+pub(super) struct Dead {
+    #[serde(flatten)]
+    letter: DeadLetter,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    failure: Option<JobFailure>,
+}
 
 impl TableRow for Dead {
-    const COLUMNS: &'static [&'static str] = &["offset", "tries"];
+    const COLUMNS: &'static [&'static str] = &["offset", "tries", "failed", "consumer", "error"];
 
     fn cells(&self) -> Vec<String> {
-        vec![self.0.offset.to_string(), self.0.tries.to_string()]
+        let failure = self.failure.as_ref().map_or_else(
+            || ["-"; 3].map(str::to_owned),
+            |it| [print::time(it.time), it.consumer.clone(), one_line(&it.error).to_string()],
+        );
+        [self.letter.offset.to_string(), self.letter.tries.to_string()]
+            .into_iter()
+            .chain(failure)
+            .collect()
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! Discarded records cannot be recovered. Each command therefore reads the topic first, and
 //! describes the loss: instead of the change with `--dry-run`, and otherwise on a terminal.
+//! Unprocessed jobs are announced before the change, and a terminal is prompted.
 
 use std::io::Write;
 use std::time::Duration;
@@ -9,9 +10,11 @@ use std::time::Duration;
 use serde_json::json;
 use zmesh::ErrorCode;
 use zmesh::config::{Period, Size};
+use zmesh::jobs::Jobs;
 use zmesh::kv::Kv;
 use zmesh::log::{Error, Topic, TopicOptions, TopicView};
 
+use super::unprocessed::{self, Consent};
 use super::{LogSession, topics};
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::output::terminal;
@@ -24,6 +27,8 @@ pub(crate) struct ConfigureArgs {
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
+    consent: Consent,
+    #[command(flatten)]
     options: topics::CreateArgs,
 }
 
@@ -35,6 +40,8 @@ pub(crate) struct DeleteArgs {
     /// Print what would be discarded, and change nothing.
     #[arg(long)]
     dry_run: bool,
+    #[command(flatten)]
+    consent: Consent,
     #[command(flatten)]
     connect: Connect,
 }
@@ -50,6 +57,8 @@ pub(crate) struct TrimArgs {
     /// Print what would be discarded, and change nothing.
     #[arg(long)]
     dry_run: bool,
+    #[command(flatten)]
+    consent: Consent,
     #[command(flatten)]
     connect: Connect,
 }
@@ -69,10 +78,17 @@ pub(super) async fn configure(args: &ConfigureArgs, context: &Context) -> Result
     let session = LogSession::open(&args.options.connect).await?;
     let topic = session.log.topic(name.clone());
     let (session, view) = session.check(topic.view()).await?;
-    let loss = TopicLoss { topic: name, parts: by_options(&view, &options) };
+    let parts = by_options(&view, &options);
+    // Only a limit on the number of records says in advance where the topic is cut.
+    let is_by_count = by_options(&view, &TopicOptions { records: None, ..options }).is_empty();
+    let kept = if is_by_count { options.records.unwrap_or(END) } else { 0 };
+    let (session, jobs) =
+        session.check(unprocessed::below(&topic, view.next.saturating_sub(kept))).await?;
+    let loss = TopicLoss { topic: name, parts };
     if args.dry_run {
         return loss.preview(session, context).await;
     }
+    let session = args.consent.confirm(session, "may discard", &jobs).await?;
     let view = session.change(topic.configure(options)).await?;
     loss.report(context);
     if context.out.is_json() {
@@ -88,8 +104,15 @@ pub(super) async fn delete(args: &DeleteArgs, context: &Context) -> Result<(), F
     let topic = session.log.topic(args.topic.clone());
     let (session, found) = session.check(find(&topic)).await?;
     let mut parts = found.map(|(view, scheduled)| whole(&view, scheduled)).unwrap_or_default();
+    let (session, mut jobs) = session.check(unprocessed::below(&topic, END)).await?;
+    parts.extend_from_slice(&jobs);
+    jobs.extend(
+        found.filter(|it| it.1 > 0).map(|it| unprocessed::counted(it.1, "scheduled record")),
+    );
     // The deletion needs neither the store nor the right to read it.
-    let feeds = Kv::new(&session.client.node).with_timeout(FEEDS_TIMEOUT).feeds().await;
+    let kv = Kv::new(&session.client.node).with_timeout(FEEDS_TIMEOUT);
+    let of_topic = Jobs::of(&kv, &topic);
+    let (feeds, periodic) = tokio::join!(kv.feeds(), of_topic.periodic_jobs());
     let feeds = feeds.into_iter().flatten().filter(|feed| feed.topic == args.topic);
     parts.extend(feeds.map(|it| {
         format!("the destination of feed {}, whose changes then fill the outbox", it.name)
@@ -98,7 +121,11 @@ pub(super) async fn delete(args: &DeleteArgs, context: &Context) -> Result<(), F
     if args.dry_run {
         return loss.preview(session, context).await;
     }
+    let session = args.consent.confirm(session, "discards", &jobs).await?;
     session.change(topic.delete()).await?;
+    if periodic.is_ok_and(|it| !it.is_empty()) {
+        tracing::warn!("its periodic jobs remain: see `zmesh log periodic list {}`", args.topic);
+    }
     loss.report(context);
     if context.out.is_json() {
         context.out.json(&json!({ "topic": args.topic, "deleted": true }))
@@ -122,11 +149,13 @@ pub(super) async fn trim(args: &TrimArgs, context: &Context) -> Result<(), Failu
             .adding("nothing was changed")
             .next("check the topic, the offset and the cluster: zmesh log topics"));
     }
-    let loss =
-        TopicLoss { topic: &args.topic, parts: records(&view, before).into_iter().collect() };
+    let (session, jobs) = session.check(unprocessed::below(&topic, before)).await?;
+    let parts = records(&view, before).into_iter().chain(jobs.clone()).collect();
+    let loss = TopicLoss { topic: &args.topic, parts };
     if args.dry_run {
         return loss.preview(session, context).await;
     }
+    let session = args.consent.confirm(session, "discards", &jobs).await?;
     let first = session.change(topic.trim(before)).await?;
     loss.report(context);
     if context.out.is_json() {

@@ -9,10 +9,12 @@ use zmesh::log::Topic;
 use zmesh::log::groups::{Backoff, Bounds, Group, GroupPolicy, PolicyStatus, Start};
 use zmesh::log::groups::{GroupError, GroupOptions, GroupStatus, MemberStatus};
 
-use super::dead_letters::{self, OffsetArgs, Settle};
+use super::dead_letters::{self, DropArgs, OffsetArgs, Settle};
 use super::from::StartPosition;
 use super::group_options::GroupOptionArgs;
-use super::{LogSession, count};
+use super::unprocessed::{self, Consent};
+use super::{ErrorCode, LogSession, count, topics};
+use crate::cli::commands::data::kv::review;
 use crate::cli::output::TableRow;
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::{Connect, Context};
@@ -20,11 +22,11 @@ use crate::cli::{Connect, Context};
 /// Subcommands of `zmesh log groups`.
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum Command {
-    /// List the consumer groups of a topic.
+    /// List the consumer groups of a topic, or of all topics.
     List(ListArgs),
     /// Show a consumer group and its consumers.
     Show(GroupArgs),
-    /// List dead letters: records that exceeded the delivery limit.
+    /// List dead letters: records that exceeded the delivery limit, with their last errors.
     Dead(GroupArgs),
     /// Show dead letters with their keys, headers and values.
     Inspect(OffsetArgs),
@@ -32,7 +34,7 @@ pub(crate) enum Command {
     #[command(alias = "redrive")]
     Requeue(OffsetArgs),
     /// Discard dead letters; the records stay in the topic.
-    Drop(OffsetArgs),
+    Drop(DropArgs),
     /// Create a consumer group; succeeds if it already exists with the same options.
     Create(CreateArgs),
     /// Change the given options while consumers run; the position and the dead letters stay.
@@ -43,15 +45,15 @@ pub(crate) enum Command {
     Resume(GroupArgs),
     /// Continue at another offset or time; every record from there on runs again.
     Move(MoveArgs),
-    /// Delete a consumer group but not its records; succeeds if it does not exist.
-    Delete(GroupArgs),
+    /// Delete a consumer group, if it exists; a queue discards the jobs that only it still needed.
+    Delete(DeleteArgs),
 }
 
 /// Arguments of `zmesh log groups list`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ListArgs {
-    /// Topic name.
-    topic: String,
+    /// Topic name [default: all topics].
+    topic: Option<String>,
     #[command(flatten)]
     connect: Connect,
 }
@@ -65,6 +67,15 @@ pub(crate) struct GroupArgs {
     group: String,
     #[command(flatten)]
     connect: Connect,
+}
+
+/// Arguments of `zmesh log groups delete`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct DeleteArgs {
+    #[command(flatten)]
+    consent: Consent,
+    #[command(flatten)]
+    group: GroupArgs,
 }
 
 /// Arguments of `zmesh log groups create`.
@@ -125,26 +136,20 @@ pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Fail
         Command::Create(args) => create(args, context).await,
         Command::Dead(args) => {
             let (session, group) = args.open().await?;
-            dead_letters::print(session.read(group.all_dead_letters()).await?, context)
+            context.out.table_or_json(&session.read(dead_letters::list(&group)).await?)
         }
-        Command::Delete(args) => {
+        Command::Delete(DeleteArgs { consent, group: args }) => {
             let (session, group) = args.open().await?;
+            let (session, jobs) = session.check(unprocessed::of_group(&group)).await?;
+            let session = consent.confirm(session, "discards", &jobs).await?;
             session.change(group.delete()).await?;
             print_done(&args.group, context)
         }
-        Command::Drop(args) => dead_letters::settle(args, Settle::Drop, context).await,
-        Command::Inspect(args) => dead_letters::inspect(args, context).await,
-        Command::List(args) => {
-            let session = LogSession::open(&args.connect).await?;
-            let topic = session.log.topic(args.topic.clone());
-            let within = session.client.time_left() / 2;
-            let rows = session.read(async {
-                let mut rows = topic.groups().await?;
-                count_lags(&topic, &mut rows, within).await?;
-                Ok::<_, GroupError>(rows)
-            });
-            context.out.table_or_json(&rows.await?.into_iter().map(Row).collect::<Vec<_>>())
+        Command::Drop(args) => {
+            dead_letters::settle(&args.letters, Settle::Drop(&args.consent), context).await
         }
+        Command::Inspect(args) => dead_letters::inspect(args, context).await,
+        Command::List(args) => list(args, context).await,
         Command::Move(args) => move_to(args, context).await,
         Command::Pause(args) => {
             let (session, group) = args.open().await?;
@@ -163,14 +168,64 @@ pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Fail
             let group = topic.group(args.group.clone());
             let within = session.client.time_left() / 2;
             let found = session.read(async {
-                let mut status = group.status().await?;
-                count_lags(&topic, std::slice::from_mut(&mut status), within).await?;
-                Ok::<_, GroupError>((status, group.policy_status().await?, group.members().await?))
+                let row = rows(&topic, vec![group.status().await?], within).await?.remove(0);
+                Ok::<_, GroupError>((row, group.policy_status().await?, group.members().await?))
             });
-            let (status, policy, members) = found.await?;
-            show(&status, &policy, &members, context)
+            let (row, policy, members) = found.await?;
+            show(&row, &policy, &members, context)
         }
     }
+}
+
+async fn list(args: &ListArgs, context: &Context) -> Result<(), Failure> {
+    let session = LogSession::open(&args.connect).await?;
+    let (log, within) = (session.log.clone(), session.client.time_left() / 2);
+    let of_topic = async |name: &str| {
+        let topic = log.topic(name);
+        rows(&topic, topic.groups().await?, within).await
+    };
+    if let Some(topic) = &args.topic {
+        return context.out.table_or_json(&session.read(of_topic(topic)).await?);
+    }
+    let all = session.read(async {
+        let mut all = Vec::new();
+        for topics::Row { topic, .. } in topics::all_rows(&log, "").await? {
+            let rows = match of_topic(&topic).await {
+                // The caller may only append to it, or it has just been deleted.
+                Err(it) if [ErrorCode::Refused, ErrorCode::TopicUnknown].contains(&it.code()) => {
+                    continue;
+                }
+                rows => rows?,
+            };
+            all.extend(rows.into_iter().map(|row| RowWithTopic { topic: topic.clone(), row }));
+        }
+        Ok::<_, GroupError>(all)
+    });
+    context.out.table_or_json(&all.await?)
+}
+
+/// Returns one row for each of these consumer groups.
+async fn rows(
+    topic: &Topic,
+    mut groups: Vec<GroupStatus>,
+    within: Duration,
+) -> Result<Vec<Row>, GroupError> {
+    let mut ages = Vec::new();
+    if groups.iter().any(|it| it.lag > 0) {
+        count_lags(topic, &mut groups, within).await?;
+        // The ages need a record, which the caller may have no right to read.
+        ages = topic.group_ages().await.unwrap_or_default();
+    }
+    let millis = |age: Option<Duration>| u64::try_from(age?.as_millis()).ok();
+    let row = |status: GroupStatus| {
+        let ages = ages.iter().find(|it| it.group == status.name);
+        Row {
+            status,
+            oldest_waiting_ms: ages.and_then(|it| millis(it.waiting)),
+            oldest_running_ms: ages.and_then(|it| millis(it.running)),
+        }
+    };
+    Ok(groups.into_iter().map(row).collect())
 }
 
 /// Subtracts the records removed by compaction from each consumer group's lag. If the count times
@@ -237,8 +292,12 @@ async fn move_to(args: &MoveArgs, context: &Context) -> Result<(), Failure> {
         format!("up to {repeated} jobs {verb} run again, and up to {skipped} {verb} be skipped")
     };
     if repeated + skipped > 0 && !args.yes {
-        let failure = Failure::new(Exit::Usage, format!("{}; nothing was done", effect("would")));
-        return Err(failure.next("use --yes if that is intended"));
+        if !review::is_interactive() {
+            let failure =
+                Failure::new(Exit::Usage, format!("{}; nothing was done", effect("would")));
+            return Err(failure.next("use --yes if that is intended"));
+        }
+        review::confirm(&format!("means that {}", effect("will")))?;
     }
     session.change(group.move_to(Start::Offset(offset))).await?;
     if context.out.is_json() {
@@ -249,17 +308,18 @@ async fn move_to(args: &MoveArgs, context: &Context) -> Result<(), Failure> {
 }
 
 fn show(
-    status: &GroupStatus,
+    row: &Row,
     policy: &PolicyStatus,
     members: &[MemberStatus],
     context: &Context,
 ) -> Result<(), Failure> {
     if context.out.is_json() {
-        let mut value = serde_json::to_value(status).unwrap_or_default();
+        let mut value = serde_json::to_value(row).unwrap_or_default();
         value["policy"] = json!(policy);
         value["members"] = json!(members);
         return context.out.json(&value);
     }
+    let (status, [waiting, running]) = (&row.status, row.ages());
     let GroupStatus { floor, next, lag, in_flight, available, delayed, dead, .. } = status;
     let (options, counts) = (&status.options, &status.counts);
     let PolicyStatus { policy, blocked_keys, blocked_records, is_paused, .. } = policy;
@@ -275,6 +335,7 @@ fn show(
          offsets    floor {floor}, next {next}, lag {lag}\n\
          pending    {in_flight} in flight, {available} available, {delayed} delayed, \
          of at most {}\n\
+         oldest     waiting {waiting}, running {running}\n\
          dead       {dead}\n\
          tries      at most {}, {} each, {} silence\n\
          backoff    {} times {factor}, at most {}, jitter {jitter}\n\
@@ -313,15 +374,27 @@ fn print_done(group: &str, context: &Context) -> Result<(), Failure> {
 }
 
 #[derive(Debug, Serialize)]
-#[serde(transparent)]
-struct Row(GroupStatus);
+struct Row {
+    #[serde(flatten)]
+    status: GroupStatus,
+    oldest_waiting_ms: Option<u64>,
+    oldest_running_ms: Option<u64>,
+}
+
+impl Row {
+    fn ages(&self) -> [String; 2] {
+        // A space would split the column for scripts.
+        let text = |ms: u64| Period(Duration::from_secs(ms / 1_000)).to_string().replace(' ', "");
+        [self.oldest_waiting_ms, self.oldest_running_ms]
+            .map(|age| age.map_or_else(|| "-".to_owned(), text))
+    }
+}
 
 impl TableRow for Row {
-    const COLUMNS: &'static [&'static str] =
-        &["group", "lag", "floor", "next", "in flight", "waiting", "dead", "members"];
+    const COLUMNS: &'static [&'static str] = RowWithTopic::COLUMNS.split_at(1).1;
 
     fn cells(&self) -> Vec<String> {
-        let status = &self.0;
+        let status = &self.status;
         let numbers = [
             status.lag,
             status.floor,
@@ -333,6 +406,34 @@ impl TableRow for Row {
         ];
         std::iter::once(status.name.clone())
             .chain(numbers.map(|number| number.to_string()))
+            .chain(self.ages())
             .collect()
+    }
+}
+
+#[derive(Debug, Serialize)]
+struct RowWithTopic {
+    topic: String,
+    #[serde(flatten)]
+    row: Row,
+}
+
+impl TableRow for RowWithTopic {
+    const COLUMNS: &'static [&'static str] = &[
+        "topic",
+        "group",
+        "lag",
+        "floor",
+        "next",
+        "in flight",
+        "waiting",
+        "dead",
+        "members",
+        "oldest waiting",
+        "oldest running",
+    ];
+
+    fn cells(&self) -> Vec<String> {
+        std::iter::once(self.topic.clone()).chain(self.row.cells()).collect()
     }
 }

@@ -3,7 +3,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use zmesh::Headers;
-use zmesh::log::{Bookmark, Stored};
+use zmesh::log::{Bookmark, Record, Stored};
 
 use crate::cli::output::Output;
 use crate::cli::output::failure::Failure;
@@ -37,6 +37,19 @@ pub(super) fn records(
 fn for_terminal(stored: &Stored) -> String {
     let key = stored.key().map_or_else(|| "-".into(), |key| one_line(key).to_string());
     let value = one_line(stored.value());
-    let time = UNIX_EPOCH + Duration::from_millis(stored.timestamp);
-    format!("{:>8}  {}  {key}  {value}", stored.offset, humantime::format_rfc3339_seconds(time))
+    format!("{:>8}  {}  {key}  {value}", stored.offset, time(stored.timestamp))
+}
+
+/// Formats milliseconds since the Unix epoch.
+pub(super) fn time(unix_ms: u64) -> String {
+    // RFC 3339 ends with the year 9999.
+    let time = UNIX_EPOCH + Duration::from_millis(unix_ms.min(253_402_300_799_000));
+    humantime::format_rfc3339_seconds(time).to_string()
+}
+
+/// Returns a line for the key, each header and the value of a record.
+pub(super) fn fields(record: &Record, headers: &Headers) -> Vec<String> {
+    let key = record.key.iter().map(|key| format!("key     {}", one_line(key)));
+    let headers = headers.iter().map(|(name, it)| format!("header  {name}: {}", one_line(it)));
+    key.chain(headers).chain([format!("value   {}", one_line(&record.value))]).collect()
 }

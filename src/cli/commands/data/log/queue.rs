@@ -1,9 +1,11 @@
 //! `zmesh log queue`: makes a topic a job queue, and shows what keeps its records.
 
 use serde_json::json;
-use zmesh::log::{HolderKind, QueueOptions, QueueStatus};
+use zmesh::log::groups::GroupError;
+use zmesh::log::{HolderKind, QueueOptions, QueueStatus, Topic};
 
 use super::LogSession;
+use super::unprocessed::{self, Consent};
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::{Connect, Context};
 
@@ -13,7 +15,7 @@ pub(crate) enum Command {
     /// Discard finished records, and reject appends at the topic's size limit; creates the topic.
     Enable(EnableArgs),
     /// Make it a plain topic again, whose size limit drops the oldest records.
-    Disable(TopicArgs),
+    Disable(DisableArgs),
     /// Print the queue options, and what keeps the oldest record.
     Status(TopicArgs),
     /// Discard the finished records that are kept for a dump or a mirror that has stopped for good.
@@ -23,6 +25,8 @@ pub(crate) enum Command {
 #[derive(Debug, clap::Args)]
 pub(crate) struct EnableArgs {
     #[command(flatten)]
+    consent: Consent,
+    #[command(flatten)]
     of: TopicArgs,
     /// Keep the records that all consumer groups and cursors have finished.
     #[arg(long, conflicts_with = "drop_when_full")]
@@ -30,6 +34,14 @@ pub(crate) struct EnableArgs {
     /// At the size limit, drop the oldest records even if they are unprocessed.
     #[arg(long)]
     drop_when_full: bool,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct DisableArgs {
+    #[command(flatten)]
+    consent: Consent,
+    #[command(flatten)]
+    of: TopicArgs,
 }
 
 #[derive(Debug, clap::Args)]
@@ -51,11 +63,17 @@ pub(crate) struct TopicArgs {
 /// Runs `zmesh log queue`.
 pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Failure> {
     let (Command::Enable(EnableArgs { of: args, .. })
-    | Command::Disable(args)
+    | Command::Disable(DisableArgs { of: args, .. })
     | Command::Release(ReleaseArgs { of: args, .. })
     | Command::Status(args)) = command;
-    let session = LogSession::open(&args.connect).await?;
+    let mut session = LogSession::open(&args.connect).await?;
     let (topic, plain) = (session.log.topic(args.topic.clone()), QueueOptions::default());
+    if let Command::Disable(DisableArgs { consent, .. })
+    | Command::Enable(EnableArgs { consent, drop_when_full: true, .. }) = command
+    {
+        let (checked, jobs) = session.check(protected_jobs(&topic)).await?;
+        session = consent.confirm(checked, "lets retention discard", &jobs).await?;
+    }
     let status = match command {
         Command::Enable(EnableArgs { keep_finished, drop_when_full, .. }) => {
             let options = plain.until_consumed(!keep_finished).rejects_when_full(!drop_when_full);
@@ -85,6 +103,15 @@ pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Fail
     let mut found = json!(status);
     found["topic"] = args.topic.as_str().into();
     context.out.json(&found)
+}
+
+/// Describes the jobs of a full queue, which only its options keep from retention.
+async fn protected_jobs(topic: &Topic) -> Result<Vec<String>, GroupError> {
+    match topic.queue_status().await {
+        Ok(status) if status.is_full => unprocessed::below(topic, u64::MAX).await,
+        Err(error) if error.is_retryable() => Err(error.into()),
+        Ok(_) | Err(_) => Ok(Vec::new()),
+    }
 }
 
 fn describe(QueueStatus { options, is_full, held_by, .. }: &QueueStatus) -> String {

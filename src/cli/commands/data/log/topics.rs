@@ -103,7 +103,7 @@ async fn all(log: &Log, prefix: &str, within: Duration) -> Result<Vec<Row>, zmes
     Ok(rows)
 }
 
-async fn all_rows(log: &Log, prefix: &str) -> Result<Vec<Row>, zmesh::log::Error> {
+pub(super) async fn all_rows(log: &Log, prefix: &str) -> Result<Vec<Row>, zmesh::log::Error> {
     let mut rows: Vec<Row> = Vec::new();
     loop {
         let after = rows.last().map_or("", |row| &row.topic);
@@ -194,7 +194,7 @@ fn compaction(args: &CreateArgs) -> Compaction {
 /// One topic in the table.
 #[derive(Debug, Serialize)]
 pub(super) struct Row {
-    topic: String,
+    pub(super) topic: String,
     #[serde(flatten)]
     view: TopicView,
     /// The number of records; in a compacted topic or a queue, fewer than the number of offsets.

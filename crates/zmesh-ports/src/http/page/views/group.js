@@ -4,13 +4,16 @@ import { get, path, send } from "../api.js";
 import { query } from "../bytes.js";
 import { charts } from "../chart.js";
 import { h } from "../dom.js";
-import { count, duration, plural, rate } from "../format.js";
+import { count, duration, moment, plural, rate } from "../format.js";
 import { badge, button, card, confirmed, facts, form, heading, href, link, quiet, table, tiles, topicLink } from "../parts.js";
 import { warningList } from "./alerts.js";
 import { groupsOf } from "./groups.js";
 import { recordColumns } from "./topic.js";
 
 const PAGE = 50;
+
+const age = (ms) => duration((ms ?? NaN) / 1000);
+const failure = ({ error, time, consumer }) => [h("div", null, error), quiet(`${moment(time)}, ${consumer}`)];
 
 export function group(app, { topic = "", group = "", from = 0 }) {
   const graphs = charts(app, { topic, group });
@@ -76,6 +79,7 @@ export function group(app, { topic = "", group = "", from = 0 }) {
     ];
     return card("Dead letters", tools, table(dead.records, (it) => it.offset, [
       ...recordColumns(topic),
+      ["Last error", (it) => (it.failure ? failure(it.failure) : "–"), "failure"],
       ["Tries", (it) => count(it.tries), "number"],
       ["Actions", (it) => h("div.tools", null, actions(it.offset)), "number"],
     ], "No dead letters."));
@@ -92,6 +96,7 @@ export function group(app, { topic = "", group = "", from = 0 }) {
         ["Lag", count(it?.lag), it && `done below offset ${count(it.floor)}`,
           it && href("topic", { topic, from: it.floor })],
         ["In flight", count(it?.in_flight), it && `with ${plural(it.members, "consumer")}`],
+        ["Oldest waiting", age(status?.oldest_waiting_ms), `oldest running: ${age(status?.oldest_running_ms)}`],
         ["Retrying", count(it?.available + it?.delayed), it && `${count(it.delayed)} in backoff`],
         ["Scheduled", count(surveyed?.scheduled), "in the topic", href("topic", { topic })],
         ["Dead letters", count(it?.dead), it && `after ${count(it.options.tries_max)} tries`]),

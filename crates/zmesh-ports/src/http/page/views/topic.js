@@ -33,7 +33,7 @@ export function topic(app, { topic = "", ...position }) {
   const base = () => path`v1/topics/${topic}`;
   const read = async (from, limit) => (await get(`${base()}/records`, { from, limit })).records;
   const from = position.from === undefined ? null : Number(position.from);
-  let view, selected, may = [], scheduled = [], records = [];
+  let view, selected, may = [], scheduled = [], periodic = [], records = [];
 
   async function load() {
     await graphs.load();
@@ -53,6 +53,7 @@ export function topic(app, { topic = "", ...position }) {
     }
     const pending = view.scheduled && (await get(`${base()}/scheduled`, { limit: PAGE, records: true }));
     scheduled = pending.scheduled ?? [];
+    ({ periodic } = await get(`${base()}/periodic`));
   }
 
   /** Finds the first record at or after a time, by binary search. */
@@ -104,6 +105,20 @@ export function topic(app, { topic = "", ...position }) {
       ["Held back by", held_by && holder(topic, held_by)]));
   }
 
+  function periodicCard() {
+    const remove = async (name) => (await confirmed(`Delete the periodic job ${name}?`, "Delete")) &&
+      app.act(() => send("DELETE", base() + path`/periodic/${name}`).then(() => `Deleted ${name}.`));
+    return card("Periodic jobs", null, table(periodic, (it) => it.name, [
+      ["Name", (it) => it.name],
+      ["Timing", (it) => [timing(it.timing), it.skip_overlap && quiet(", no overlap")]],
+      ["Next", (it) => moment(it.next)],
+      ["Runs", (it) => count(it.runs), "number"],
+      ["Missed", (it) => count(it.missed), "number"],
+      ["Skipped", (it) => count(it.skipped), "number"],
+      ["Actions", (it) => may.includes("append") && button("Delete", () => remove(it.name)), "number"],
+    ]));
+  }
+
   function render() {
     const groups = groupsOf(app).filter((it) => it.topic === topic);
     return [
@@ -118,6 +133,7 @@ export function topic(app, { topic = "", ...position }) {
         card(`Record ${position.offset}`, link("topic", { topic, from }, "Close"), recordDetails(selected)),
       view && recordCard(),
       groups.length > 0 && card("Consumer groups", null, groupTable(app, groups)),
+      periodic.length > 0 && periodicCard(),
       view?.queue && queueCard(view.queue),
       view?.cursors.length > 0 && card("Cursors", null, cursorTable(topic, view)),
       scheduled.length > 0 && card("Scheduled records", quiet(`${scheduled.length} of ${count(view.scheduled)}`),
@@ -126,6 +142,15 @@ export function topic(app, { topic = "", ...position }) {
   }
 
   return { load, render, section: "topics" };
+}
+
+const UNITS = [["d", 86_400_000], ["h", 3_600_000], ["min", 60_000], ["s", 1000], ["ms", 1]];
+
+/** An interval is exact, unlike an age. */
+function timing({ cron, every }) {
+  if (cron) return [code(cron.expression), ` ${cron.zone}`];
+  const [unit, length] = UNITS.find(([, length]) => every.millis % length === 0);
+  return `every ${count(every.millis / length)} ${unit}`;
 }
 
 const HOLDERS = { dead_letter: "a dead letter of ", group: "consumer group ", cursor: "cursor ", copy: "the copy " };

@@ -1,0 +1,88 @@
+//! Periodic jobs, results, time limits, and what the commands say about unprocessed jobs.
+
+use serde_json::json;
+
+use super::nodes::{Served, done};
+use super::{Run, finish};
+
+fn serve() -> Served {
+    Served::start(&["--data-dir", "data", "--log-groups", "1"])
+}
+
+fn log(served: &Served, line: &str) -> Run {
+    served.run(&Vec::from_iter(["log"].into_iter().chain(line.split(' '))))
+}
+
+#[track_caller]
+fn assert_says(run: &Run, exit: i32, text: &str) {
+    assert!(run.exit == exit && run.stderr.contains(text), "{run:?}");
+}
+
+#[test]
+fn periodic_job_runs_until_it_is_deleted() {
+    let served = serve();
+    for printed in ["OK\n", "OK unchanged\n"] {
+        assert_eq!(log(&served, "periodic set t tick 7 --every 100ms --key k"), done(printed));
+    }
+    assert_eq!(log(&served, "consume t g --count 2").stdout, "7\n7\n");
+    assert_says(&log(&served, "periodic set t bad --cron x"), 1, "nothing was changed");
+    assert_eq!(
+        served.json(&["log", "periodic", "list"])["timing"],
+        json!({ "every": { "millis": 100 } })
+    );
+    assert!(log(&served, "periodic show t tick").stdout.ends_with("key     k\nvalue   7\n"));
+    assert_eq!(log(&served, "periodic delete t tick"), done("OK\n"));
+    assert_says(&log(&served, "periodic show t tick"), 1, "NOT_FOUND");
+    assert_says(&served.run(&["queue"]), 2, "`zmesh log`");
+}
+
+#[test]
+fn producer_gets_the_output_or_the_error_of_a_command() {
+    let served = serve();
+    log(&served, "groups create t g --tries-max 1");
+    let job = |limit, script| {
+        let result = format!("result t {}", log(&served, "append t in --result").stdout.trim());
+        assert_says(&log(&served, &format!("{result} --wait 0s")), 3, "may still run");
+        let mut consume = served.command(&["log", "consume", "t", "g", "--count", "1"]);
+        finish(consume.args(["--time-limit", limit, "--", "sh", "-c", script]));
+        log(&served, &result)
+    };
+    assert_eq!(job("1h", "tr a-z A-Z"), done("IN"));
+    assert_says(&job("1h", "exit 7"), 1, "exit status: 7");
+    // A surviving `sleep` would keep the consumer's standard error open.
+    assert_says(&job("100ms", "sleep 600; true"), 1, "time limit of 100ms");
+    assert_says(&log(&served, "consume typo g --until-empty"), 0, "typo does not exist");
+}
+
+#[test]
+fn unprocessed_jobs_are_reported_and_scripts_continue() {
+    let served = serve();
+    let status = || served.run(&["status"]).stdout;
+    log(&served, "queue enable t");
+    log(&served, "append t a b c d e");
+    assert!(status().contains("queue t has 5 jobs and no consumer group"));
+    log(&served, "groups create t g");
+    assert!(status().contains("g of t has 5 jobs and no consumer"));
+    assert!(served.json(&["log", "groups", "list"])["oldest_waiting_ms"].is_u64());
+    log(&served, "groups pause t g");
+    assert!(!status().contains("no consumer"));
+    assert_eq!(log(&served, "trim t --before 1 --yes"), done("OK first offset 1\n"));
+    assert_says(&log(&served, "trim t --before 2"), 0, "1 unprocessed job of consumer group g");
+    assert_says(&log(&served, "groups delete t g"), 0, "discards 3 unprocessed jobs");
+    assert_says(&log(&served, "delete t"), 0, "discards 3 unprocessed jobs");
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn terminal_is_asked_before_jobs_are_discarded() {
+    let served = serve();
+    log(&served, "groups create t g");
+    log(&served, "append t a b");
+    let mut terminal = super::terminal::Terminal::open(served.dir());
+    for (answer, outcome) in [("n\n", "nothing was done"), ("y\n", "OK")] {
+        terminal.press("$BINARY log groups delete t g --connect ipc://socket --timeout 30s\n");
+        terminal.wait_for("2 unprocessed jobs of consumer group g. Continue?");
+        terminal.press(answer);
+        assert!(terminal.until_prompt().contains(outcome));
+    }
+}
