@@ -170,3 +170,15 @@ async fn message_of_a_transaction_arrives_before_a_later_unsubscription() {
         assert_eq!(subscriber.read().await, "unsubscribe news 0");
     }
 }
+
+#[tokio::test]
+async fn message_of_a_transaction_arrives_before_the_reply_to_a_later_command() {
+    let mesh = Mesh::start().await;
+    let mut publisher = mesh.client(0).await;
+    for command in ["PING", "RESET", "QUIT"].repeat(5) {
+        let mut subscriber = mesh.client(0).await;
+        subscriber.call("SUBSCRIBE news").await;
+        publisher.call("MULTI; INCR n; PUBLISH news last; EXEC").await;
+        assert_eq!(subscriber.call(command).await, "message news last", "{command}");
+    }
+}

@@ -191,6 +191,28 @@ async fn administrator_replaces_its_own_token() {
     machines.voters(2).await;
 }
 
+/// Its revocation would cut the mirror off, and so never reach the standby.
+#[tokio::test]
+async fn standby_lacks_the_rotated_token_with_which_its_mirror_reads_the_source() {
+    let (source, mut standby) = (one_member().await, Machines::new());
+    standby.init();
+    let rotated = source.ok("access rotate operator --timeout 3s");
+    source.write("a/admin.token", &rotated);
+    source.ok("token create --name orders");
+    standby.write("source.token", &rotated);
+    let mut mirror = tokio::process::Command::from(super::zmesh(standby.dir.path()));
+    mirror.args(
+        "mirror --all --from-token-file source.token --join-token-file a/admin.token".split(' '),
+    );
+    let _mirror = mirror.args(["--from", &source.address("a")]).kill_on_drop(true).spawn().unwrap();
+    until("the key is copied", async || (standby.run("kv get colour").exit == 0).then_some(()))
+        .await;
+    let tokens = [&source, &standby].map(|it| it.ok("token list --json"));
+    let named =
+        tokens.each_ref().map(|it| ["\"orders\"", "\"admin\""].map(|word| it.contains(word)));
+    assert_eq!(named, [[true, true], [true, false]], "{tokens:?}");
+}
+
 #[tokio::test]
 async fn token_is_reported_while_the_members_leave_its_addresses() {
     let mut machines = Machines::new();

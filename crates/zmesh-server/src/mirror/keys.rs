@@ -8,10 +8,10 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::sync::mpsc;
 use zmesh_base::feature::Feature;
 
 use super::checkpoint::{self, MirrorCheckpoint, Promoted};
@@ -30,13 +30,16 @@ use crate::kv::command::edit::Step;
 use crate::kv::mirror::is_of_system;
 use crate::kv::whole::{EditMark, Key, KeyContent, PinnedView, Writer, expire_step};
 use crate::kv::{
-    self, EventQuery, Failure, KeyRange, Kv, PAGE_BYTES_MAX, PAGE_LIMIT_MAX, Position, Revision,
+    self, EventQuery, Events, Failure, KeyRange, Kv, PAGE_BYTES_MAX, PAGE_LIMIT_MAX, Position,
+    Revision,
 };
 
 /// The longest collection that is copied from the source's history, without pinning it first.
 const UNPINNED_LENGTH_MAX: usize = 10_000;
 /// How many keys of a window have their elements read ahead together.
 const AHEAD_KEYS_MAX: usize = 256;
+/// How many pages of changes are read while the earlier ones are written.
+const AHEAD_PAGES: usize = 8;
 
 /// How often the outbox is checked while no key changes. Mirrors of topics wait for that.
 const OUTBOX_INTERVAL: Duration = Duration::from_millis(200);
@@ -302,6 +305,27 @@ impl KeyMirror<'_> {
 
     /// Copies every change after `from`.
     async fn follow(&mut self, from: Revision) -> Result<Infallible, MirrorError> {
+        let query = EventQuery {
+            range: self.range.clone(),
+            from: Position::after(from.number),
+            limit: PAGE_LIMIT_MAX,
+            bytes_max: PAGE_BYTES_MAX,
+            wants_previous: true,
+        };
+        let (sender, pages) = mpsc::channel(AHEAD_PAGES);
+        tokio::select! {
+            biased;
+            never = read_changes(self.source.clone(), query.clone(), sender) => match never {},
+            ended = Box::pin(self.copy_changes(from, query, pages)) => ended,
+        }
+    }
+
+    async fn copy_changes(
+        &mut self,
+        from: Revision,
+        mut query: EventQuery,
+        mut pages: mpsc::Receiver<Result<Events, kv::Error>>,
+    ) -> Result<Infallible, MirrorError> {
         // Expired keys are copied like any other: the target decides that they have expired.
         let mut time = LogTime { now: 0, ..self.source.usage().await?.time };
         let mut tracker = KeyTracker::new(self.range.clone());
@@ -311,19 +335,10 @@ impl KeyMirror<'_> {
         }
         self.check_chain().await?;
         self.review_outbox(&PinnedView::of_history(&self.source, from, time)).await?;
-        let source = self.source.clone();
-        let mut query = EventQuery {
-            range: self.range.clone(),
-            from: Position::after(from.number),
-            limit: PAGE_LIMIT_MAX,
-            bytes_max: PAGE_BYTES_MAX,
-            wants_previous: true,
-        };
         let (mut events, mut position) = (Vec::new(), from);
         loop {
-            let mut poll = pin!(source.next_row_changes(query.clone()));
             let mut has_news = false;
-            let page = loop {
+            let mut page = loop {
                 if has_news || self.is_report_due() {
                     self.catch_up(
                         &mut position,
@@ -333,11 +348,15 @@ impl KeyMirror<'_> {
                     .await?;
                 }
                 let wait = if self.holder.is_busy() { OUTBOX_INTERVAL } else { REPORT_INTERVAL };
-                if let Ok(page) = tokio::time::timeout(wait, &mut poll).await {
+                if let Ok(Some(page)) = tokio::time::timeout(wait, pages.recv()).await {
                     break page?;
                 }
                 has_news = self.holder.is_busy() && self.holder.has_news().await?;
             };
+            // A round asks the source about its outbox, so it takes all pages that have arrived.
+            while let Ok(next) = pages.try_recv() {
+                events.extend(std::mem::replace(&mut page, next?).events);
+            }
             events.extend(page.events);
             query.from = page.next;
             // Some changes of the last revision may not have arrived yet.
@@ -522,6 +541,22 @@ impl KeyMirror<'_> {
             mark.value = self.checkpoint.to_bytes();
         }
     }
+}
+
+/// Reads one page after another, up to the first error.
+async fn read_changes(
+    source: Kv,
+    mut query: EventQuery,
+    pages: mpsc::Sender<Result<Events, kv::Error>>,
+) -> Infallible {
+    while let Ok(slot) = pages.reserve().await {
+        let page = source.next_row_changes(query.clone()).await;
+        let next = page.as_ref().map(|page| page.next).ok();
+        slot.send(page);
+        let Some(next) = next else { break };
+        query.from = next;
+    }
+    std::future::pending().await
 }
 
 /// Returns the last revision up to `end` that `position` reaches without passing a change that

@@ -135,7 +135,7 @@ pub(super) async fn is_current(source: &Node, memo: &[u8]) -> Result<bool, Mirro
     Ok(policy.revision == PolicyMemo::of(memo).revision)
 }
 
-/// Fails if the source's policy would expose what the target sets aside.
+/// Fails if the source's policy would expose what the target sets aside, or end a credential for good.
 pub(super) async fn check_replacement(source: &Node, target: &Node) -> Result<(), MirrorError> {
     let [source, target] = [source, target].map(|it| it.access().with_timeout(OPERATION_TIMEOUT));
     let (source, target) = (source.read().await?, target.read().await?);
@@ -143,7 +143,23 @@ pub(super) async fn check_replacement(source: &Node, target: &Node) -> Result<()
         let reason = "it enforces access rules, and the source does not, which would expose the replaced data";
         return Err(MirrorError::Unfit(reason.to_owned()));
     }
-    Ok(())
+    let Some(name) = role_conflict(&target, &source) else { return Ok(()) };
+    Err(MirrorError::Unfit(format!(
+        "{name} has another role in the source, and an undo could not restore its credentials: give \
+         it the same role with `zmesh access add`, or remove it with `zmesh access remove`"
+    )))
+}
+
+/// An identity of `own` that has another role in the source, and credentials which that does not know.
+fn role_conflict<'a>(own: &'a Definition, source: &Definition) -> Option<&'a NodeId> {
+    own.identities.iter().find_map(|(name, ours)| {
+        let theirs = source.identities.get(name).filter(|it| it.role != ours.role)?;
+        let is_unknown = |key| !theirs.keys.contains(key) && !source.revoked_keys.contains(key);
+        let would_lose =
+            ours.keys.iter().filter(|it| !ours.temporary_keys.contains(it)).any(is_unknown)
+                || ours.tokens.keys().any(|hash| !theirs.tokens.contains_key(hash));
+        (would_lose && ![ours.role, theirs.role].contains(&Role::Revoked)).then_some(name)
+    })
 }
 
 /// Brings back the policy from before a replacement, if the memo has one. What was revoked stays so.
