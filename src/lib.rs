@@ -125,7 +125,7 @@ pub use zmesh_node::node::{
     RequestError, Response, Source, StartError, TickError, TickWait, Undecoded, Unlinked,
     WaitError, route,
 };
-pub use zmesh_node::{access, call, join, publish, replica, site, status};
+pub use zmesh_node::{access, call, jobs, join, publish, replica, site, status};
 #[cfg(feature = "http")]
 pub use zmesh_ports::http as gateway;
 #[cfg(feature = "tcp")]

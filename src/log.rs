@@ -60,6 +60,7 @@ pub mod groups {
     pub use zmesh_node::log::groups::{Backoff, GroupPolicy, PolicyStatus};
     pub use zmesh_node::log::groups::{Consumer, ConsumerBuilder, Member, MemberBuilder};
     pub use zmesh_node::log::groups::{DeadRecord, Job, JobError, Worker, WorkerBuilder};
+    pub use zmesh_node::log::groups::{GroupAges, JobFailure};
     #[cfg(feature = "replica")]
     pub use zmesh_server::log::groups::{AlarmChange, GroupAlarm, Groups};
 }

@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use zmesh::access::{AUDIT_TOPIC, Account, Change, JoinToken, Redemption};
 use zmesh::consensus;
 use zmesh::host::Host;
+use zmesh::jobs::{Jobs, Timing};
 use zmesh::keys::{PublicKey, Role};
 use zmesh::kv::{Kv, Limits, Operation};
 use zmesh::link::greeting::Heartbeat;
@@ -187,6 +188,28 @@ impl Year {
         jobs.append(job(format!("blocked-{day}"))).await.unwrap();
     }
 
+    /// Each day has another periodic job, a result and a dead letter.
+    async fn reports_are_built(&self, day: u32) {
+        let jobs = Jobs::of(&self.kv(), &self.log().topic("reports"));
+        jobs.topic().configure_queue(QueueOptions::JOBS).await.unwrap();
+        let (group, half_day) = (jobs.topic().group("builders"), Duration::from_secs(30));
+        group
+            .create(Start::First, GroupOptions { tries_max: 1, ..GroupOptions::default() })
+            .await
+            .unwrap();
+        group.drop_all_dead().await.unwrap();
+        jobs.periodic(&day.to_string(), Timing::every(half_day), &true).await.unwrap();
+        jobs.delete_periodic(&day.wrapping_sub(1).to_string()).await.unwrap();
+        let build =
+            async |_, works: bool| works.then(|| "x".repeat(1_000)).ok_or_else(|| "no data".into());
+        let worker = jobs.worker("builders").serve(build).await.unwrap();
+        for works in [false, true] {
+            let job = jobs.enqueue(&works).keep_result(half_day).await.unwrap();
+            assert_eq!(job.result::<String>(half_day).await.is_ok(), works);
+        }
+        worker.drain().await.unwrap();
+    }
+
     /// Transactions work off a queue that has no limit, beside a key that the first job has blocked.
     async fn queue_is_worked_off(&self, day: u32) {
         let (queue, policy) =
@@ -337,6 +360,7 @@ async fn age(jobs: u32) -> BTreeMap<&'static str, String> {
         year.queues_work(day).await;
         if has_queues {
             year.queue_is_worked_off(day).await;
+            year.reports_are_built(day).await;
         }
         year.tokens_are_issued(day).await;
         year.programs_start(day).await;

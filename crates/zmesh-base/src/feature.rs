@@ -116,6 +116,8 @@ features! {
     ListGaps = 6,
     /// Stream reads that end only at their count, larger scripts, and unsigned `BITFIELD` overflow.
     ExactRedis = 6,
+    /// Periodic and postponed jobs, the errors of dead letters, and fences of moved consumer groups.
+    JobControl = 6,
 }
 
 impl Feature {

@@ -11,6 +11,7 @@ use crate::access::{self, Access, Change};
 pub use crate::cut_clients::{CutSource, cut_clients};
 pub use crate::join::replacements::{follow_replacements, member_to_dial};
 use crate::log::groups::Job;
+pub use crate::log::typed::split as split_job_payload;
 pub use crate::mirror::MirrorRequest;
 use crate::node::Builder;
 pub use crate::publish::turns::Turns;

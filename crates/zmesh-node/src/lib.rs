@@ -15,6 +15,7 @@ mod cut_clients;
 #[cfg(feature = "document")]
 pub mod document;
 mod guard;
+pub mod jobs;
 pub mod join;
 pub mod kv;
 pub mod log;

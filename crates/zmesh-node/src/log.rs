@@ -22,6 +22,7 @@ pub use batch::Batch;
 pub use command::answer::{Answer, Dirty, InvalidAnswer, Page, TopicView};
 /// The client side of consumer groups.
 pub mod groups {
+    pub use super::client::consumers::ages::GroupAges;
     pub use super::client::consumers::dead_letters::DeadRecord;
     pub use super::client::consumers::delivery::Delivery;
     pub use super::client::consumers::error::GroupError;
@@ -31,6 +32,7 @@ pub mod groups {
     pub use super::client::consumers::receipt::{Fetched, Receipt};
     pub use super::client::consumers::worker::job::{Job, JobError};
     pub use super::client::consumers::worker::{Worker, WorkerBuilder};
+    pub use super::consumers::failure::JobFailure;
     pub use super::consumers::policy::{Backoff, GroupPolicy, PolicyStatus};
     pub use super::consumers::{
         BATCH_MAX, Bounds, Counts, DeadLetter, Delivered, GROUPS_MAX, GroupCommand, GroupOptions,
@@ -44,6 +46,7 @@ pub use bookmark::{Bookmark, InvalidBookmark};
 pub use client::ScheduleCommand;
 #[doc(hidden)]
 pub use client::consumers::claim::{Claim, ClaimedJob, GroupId};
+pub(crate) use client::typed;
 pub use client::{
     Accepted, Appended, Cursor, Lag, Log, OnLag, ReadLimits, Records, Stored, Tail, Topic,
 };

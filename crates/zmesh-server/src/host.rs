@@ -257,6 +257,7 @@ impl Host {
         let replicas: Vec<_> = Service::all(log_groups).map(start).collect::<Result<_, _>>()?;
         zmesh_node::join::serve(node, log_groups)?;
         spawn_leader_task(&replicas[0], HistoryCutter::default);
+        crate::scheduler::start(node, &replicas[0]);
         let _relay = Arc::new(Relay::start(node, &replicas[0], &replicas[1..]));
         let membership = Membership::start(node, (&replicas[0], &replicas[1..]), policies);
         let services = Vec::from_iter(Service::all(log_groups).zip(replicas.clone()));

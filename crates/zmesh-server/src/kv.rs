@@ -1,5 +1,6 @@
 //! The state machine of the key-value store. Commands and client are re-exported from `zmesh-node`.
 
+pub(crate) mod due_times;
 pub(crate) mod history_cutter;
 #[allow(missing_docs, clippy::missing_errors_doc, clippy::missing_panics_doc, reason = "no API")]
 pub mod layout;

@@ -15,6 +15,7 @@ pub mod mutant;
 mod policy_copy;
 mod relay;
 mod restriction;
+mod scheduler;
 pub mod serve;
 #[cfg(feature = "testing")]
 pub mod testing;

@@ -136,7 +136,11 @@ fn records_kept(rows: Vec<Value>) -> Vec<Value> {
 fn shorten(value: &mut Value) {
     match value {
         Value::Array(values) => values.iter_mut().for_each(shorten),
-        Value::Object(fields) => fields.values_mut().for_each(shorten),
+        Value::Object(fields) => {
+            // The ages of jobs differ between two readings.
+            fields.retain(|name, _| !["oldest_running_ms", "oldest_waiting_ms"].contains(&&**name));
+            fields.values_mut().for_each(shorten);
+        }
         Value::String(text) if text.len() > TEXT_MAX => {
             *text = format!("{} bytes, crc32c {:08x}", text.len(), crc32c::crc32c(text.as_bytes()));
         }

@@ -8,38 +8,36 @@
 //! ZMESH_SEEDS=10000 cargo test --profile optimized --test sim cluster::standby::seeds
 //! ```
 
+mod restores;
+
 use std::collections::BTreeSet;
 use std::error::Error;
-use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use zmesh::access::{Account, Change};
 use zmesh::dump::{Export, Import, ImportError, Reader};
-use zmesh::host::Host;
 use zmesh::keys::Role;
 use zmesh::kv::{self, Eviction, KeyRange, Kv, KvMachine, Limits, Operation, Txn};
 use zmesh::log::{self, Compaction, Log, LogMachine, Record, TopicOptions};
 use zmesh::mirror::{self, ClusterMirror, MirrorError, State, What};
 use zmesh::replica::session::IdempotencyKey;
-use zmesh::replica::{Client, FEATURE_LEVEL, ReplicaSettings, understand_only};
-use zmesh::transport::Options;
-use zmesh::transport::memory::{Faults, Network};
-use zmesh::wal::MemoryDisk;
-use zmesh::{Address, Node, NodeId, Time, Wall};
+use zmesh::replica::{Client, FEATURE_LEVEL, understand_only};
+use zmesh::transport::memory::Faults;
+use zmesh::{Node, NodeId, Time, Wall};
 use zmesh_testkit::fuzz::Traffic;
 use zmesh_testkit::plan::ms;
 use zmesh_testkit::scale;
 use zmesh_testkit::trace::Trace;
 
 use super::seeds::Simulation;
+use super::site::{MEMBERS, Site};
 
 type Failure = Box<dyn Error + Send + Sync>;
 
 /// Seeds of the full tier.
 const SEEDS: u64 = 60;
-const MEMBERS: usize = 3;
 /// The limit of each wait, in virtual time.
 const TIMEOUT: Duration = Duration::from_secs(90);
 /// The keys of each transaction in the sequence, which then spans several entries of a standby.
@@ -72,15 +70,6 @@ struct Turns {
     steps: u64,
 }
 
-/// A cluster on a network of its own.
-struct Site {
-    network: Network,
-    wall: Wall,
-    groups: u16,
-    disks: Vec<MemoryDisk>,
-    members: Vec<(Node, Host)>,
-}
-
 struct MirrorProcess {
     nodes: [Node; 2],
     task: JoinHandle<MirrorError>,
@@ -92,50 +81,6 @@ struct Story {
     /// The source, and the standby.
     sites: [Site; 2],
     turns: Turns,
-}
-
-fn address(member: usize) -> Address {
-    Address::tcp("memory", 7_000 + u16::try_from(member).unwrap())
-}
-
-impl Site {
-    fn start(wall: &Wall, rng: &mut fastrand::Rng) -> Self {
-        let (network, groups) = (Network::new(rng.u64(..)), rng.u16(1..4));
-        let disks = (0..MEMBERS).map(|_| MemoryDisk::new()).collect();
-        let mut site = Self { network, wall: wall.clone(), groups, disks, members: Vec::new() };
-        site.members = (0..MEMBERS).map(|member| site.member(member, rng)).collect();
-        site
-    }
-
-    fn node(&self, name: String, rng: &mut fastrand::Rng) -> zmesh::node::Builder {
-        let node = Node::builder(name).seed(rng.u64(..)).wall(self.wall.clone());
-        node.transport(self.network.transport(Options::default()))
-    }
-
-    fn member(&self, member: usize, rng: &mut fastrand::Rng) -> (Node, Host) {
-        let node = self.node(format!("n{member}"), rng).bind(address(member));
-        let others = (0..MEMBERS).filter(|other| *other != member);
-        let node = others.fold(node, |node, other| node.connect(address(other))).start().unwrap();
-        let all = (0..MEMBERS).map(|it| NodeId::new(&format!("n{it}")).unwrap()).collect();
-        let mut settings = ReplicaSettings::new("/data", all);
-        (settings.wal.segment_bytes, settings.wal.reserve_bytes) = (1 << 20, 0);
-        // Restarts and catch-ups then load snapshots of a standby.
-        settings.options.snapshot_entries = 200;
-        let disk = Arc::new(self.disks[member].clone());
-        (node.clone(), Host::start_on(disk, &node, &settings, self.groups).unwrap())
-    }
-
-    fn client(&self, rng: &mut fastrand::Rng) -> Node {
-        let node = self.node(format!("c{}", rng.u32(..)), rng);
-        (0..MEMBERS).fold(node, |node, member| node.connect(address(member))).start().unwrap()
-    }
-
-    /// The links end first, so the member hands nothing over.
-    async fn kill(&self, member: usize) {
-        let (node, host) = &self.members[member];
-        node.stop().await;
-        host.close().await;
-    }
 }
 
 impl MirrorProcess {
@@ -470,6 +415,23 @@ async fn comparison_covers_every_earlier_write() {
         mirror::compare(&source, &standby).await.unwrap().differing,
         ["keys", "credentials"]
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn replacement_that_would_end_a_credential_for_good_is_refused() {
+    let mut story = Story::new(0, Trace::default());
+    let [wrong, own] = story.sites.each_ref().map(|site| site.client(&mut story.rng));
+    for (node, role) in [(&wrong, Role::Admin), (&own, Role::Client)] {
+        write_some(node, "key").await;
+        let mut account = Account::new(role);
+        account.keys.insert(zmesh::keys::KeyPair::generate().unwrap().public());
+        let added = Change::AddIdentity(NodeId::new("billing").unwrap(), account);
+        node.access().change([added]).await.unwrap();
+    }
+    let before = own.access().read().await.unwrap();
+    let error = timeout(TIMEOUT, story.mirror(true).task).await.unwrap().unwrap();
+    assert!(error.to_string().contains("billing has another role"), "{error}");
+    assert_eq!(own.access().read().await.unwrap(), before);
 }
 
 #[tokio::test(start_paused = true)]

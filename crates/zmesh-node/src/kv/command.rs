@@ -25,6 +25,8 @@ mod range;
 #[allow(missing_docs, reason = "not exported by `zmesh`")]
 pub mod replies;
 mod response;
+#[allow(missing_docs, reason = "not exported by `zmesh`")]
+pub mod schedules;
 mod transaction;
 mod usage;
 

@@ -25,6 +25,9 @@ use super::command::outbox::{
 };
 use super::command::policy::PolicyCommand;
 use super::command::replies::{Granted, KvDone, LeaseList, Lookup, Pinned};
+use super::command::schedules::{
+    ScheduleId, SchedulePage, ScheduleProgress, StoredSchedule, Timing,
+};
 use super::command::{
     EventQuery, Events, Eviction, InvalidCommand, Limits, PAGE_LIMIT_MAX, Page, Response,
     Selection, Settled, State, Transaction, Usage, check_key, check_pair,
@@ -169,6 +172,20 @@ zmesh_protocol::table! {
         #[wire(invalid = Malformed)] topic: Bytes as ValidName
     } -> OutboxResponse;
 
+    /// Creates or changes a schedule, and counts 1 if it did. One that `is_restored` keeps its progress,
+    /// and replaces none.
+    [33, 0] JobControl => DeclareSchedule { source: u64, is_restored: bool, schedule: StoredSchedule }
+        -> OutboxResponse;
+    /// Deletes a schedule.
+    [33, 1] JobControl => DeleteSchedule { id: ScheduleId } -> OutboxResponse;
+    /// Records due times, and emits the record of a run, if the schedule still has this revision.
+    [33, 2] JobControl => AdvanceSchedule {
+        id: ScheduleId, revision: u64, progress: ScheduleProgress, run: Option<Parcel>
+    } -> OutboxResponse;
+    /// Has the next transactions for a consumer group's name check their jobs in the log.
+    #[wire(check = |it: &Self| check_group(&it.group))]
+    [33, 3] JobControl => FenceGroup { group: GroupId } -> OutboxResponse;
+
     /// Changes the access policy, and returns its revision.
     [24] AccessPolicy => ChangePolicy {
         command: PolicyCommand as Json
@@ -248,6 +265,15 @@ zmesh_protocol::table! {
 
     /// Lists the topics for which transactions have scheduled records, with their number.
     [27] JobTransactions => CountDelayed {} -> Vec<(String, u64)> as Tagged<27, List<(Name, Plain)>>;
+
+    /// Lists the schedules whose key has a prefix, and that have changed after a revision.
+    [33, 0] JobControl => ListSchedules {
+        prefix: Bytes as Key, from: Bytes as Key, changed_after: u64, with_records: bool
+    } -> SchedulePage;
+    /// The revision of the last declaration, or 0 in a standby. As a waiting query, it waits for another.
+    [33, 1] JobControl => LastDeclaration { seen: u64 } -> u64 as Tagged<33, Tagged<1>>;
+    /// Says what is wrong with a timing, if anything.
+    [33, 2] JobControl => CheckTiming { timing: Timing } -> String as Tagged<33, Tagged<2, Rest>>;
 
     /// Gets the rows of processed jobs at a revision, as they are stored, and whether some are left
     /// out. Those are the ones that have not changed for longest.

@@ -31,7 +31,7 @@ mod relayed;
 mod schedule;
 mod tail;
 mod topic;
-mod typed;
+pub(crate) mod typed;
 
 pub use appended::{Accepted, Appended};
 pub use appending::Appending;
@@ -71,8 +71,8 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// ```
 #[derive(Clone, Debug)]
 pub struct Log {
-    node: Node,
-    timeout: Duration,
+    pub(crate) node: Node,
+    pub(crate) timeout: Duration,
     /// The level that writes wait for.
     acks: Acks,
     /// The replicas running on this node, indexed by Raft group.
@@ -82,7 +82,7 @@ pub struct Log {
     clients: Arc<Mutex<Vec<Option<Client>>>>,
     lookups: Arc<relayed::RelayLookups>,
     /// The identity under which operations are checked, if not that of the node.
-    behalf: Option<Identity>,
+    pub(crate) behalf: Option<Identity>,
 }
 
 impl Log {

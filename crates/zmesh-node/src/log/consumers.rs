@@ -3,6 +3,7 @@
 //! Pure.
 
 pub mod command;
+pub mod failure;
 pub mod fields;
 mod legacy;
 pub mod options;

@@ -219,7 +219,7 @@ pub(super) fn encode_borrowed(
 /// # Errors
 ///
 /// [`InvalidRecord`]: the input is malformed.
-pub(super) fn decode(bytes: &Bytes, count: u32) -> Result<Vec<WithHeaders>, InvalidRecord> {
+pub(crate) fn decode(bytes: &Bytes, count: u32) -> Result<Vec<WithHeaders>, InvalidRecord> {
     let mut records = Vec::with_capacity(bytes.len().min(count as usize * 64) / 64);
     walk(bytes, count, LEVEL_MAX, |record| records.push(record))?;
     Ok(records)

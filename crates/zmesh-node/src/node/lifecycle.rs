@@ -10,9 +10,12 @@
 pub(super) mod pending_count;
 
 use std::any::Any;
-use std::pin::Pin;
+use std::future::poll_fn;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Weak};
+use std::task::Poll;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -276,4 +279,15 @@ impl Node {
         }
         all.push(participant);
     }
+}
+
+/// Runs `future`, and returns the message of its panic if it has one.
+pub(crate) async fn catch_panic<F: Future>(future: F) -> Result<F::Output, String> {
+    let mut future = pin!(future);
+    // The caller discards all that the future has borrowed mutably, so nothing sees a broken state.
+    poll_fn(|cx| match catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(cx))) {
+        Ok(poll) => poll.map(Ok),
+        Err(panic) => Poll::Ready(Err(panic_message(panic.as_ref()).to_owned())),
+    })
+    .await
 }

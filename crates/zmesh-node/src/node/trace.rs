@@ -76,6 +76,18 @@ impl Span {
         span!("publish", "producer", "publish {subject}").injected_into(headers)
     }
 
+    /// Adds the current trace to the headers of a record. Unlike a message, a record starts none.
+    pub(crate) fn continue_in(headers: &mut Headers) {
+        if is_tracing_enabled() && headers.get(TRACEPARENT).is_none() {
+            Self::of(tracing::Span::current()).injected_into(headers);
+        }
+    }
+
+    /// The span of a worker's handler.
+    pub(crate) fn job(topic: &str, headers: &Headers) -> Self {
+        span!("job", "consumer", "process {topic}").with_parent_from(|| headers.clone())
+    }
+
     /// The span from a command's proposal to its commit.
     #[cfg(feature = "replica")]
     pub(crate) fn commit() -> Self {

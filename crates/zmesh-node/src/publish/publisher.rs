@@ -225,7 +225,9 @@ impl Publisher {
         gone.iter().for_each(|node| self.forget(node));
         for (node, link) in linked.iter().filter(|(_, link)| link.subscribes > 0) {
             if !self.peers.contains_key(node) {
-                self.expected.entry(node.clone()).or_insert_with(|| ExpectedInterest::new(now, link));
+                self.expected
+                    .entry(node.clone())
+                    .or_insert_with(|| ExpectedInterest::new(now, link));
             }
         }
     }

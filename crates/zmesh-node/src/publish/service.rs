@@ -415,8 +415,7 @@ impl Publishing {
         let interests = || earliest(self.table.expects_until(now), self.table.next_lookup());
         let routes =
             self.links.awaits_relay.filter(|until| now < *until).and_then(|_| node.awaits_relay());
-        let until =
-            routes.map(|_| now + ROUTES_POLL_INTERVAL).or_else(interests);
+        let until = routes.map(|_| now + ROUTES_POLL_INTERVAL).or_else(interests);
         until.or_else(|| self.awaits_policy(now)).map_or(Ok(()), Err)
     }
 

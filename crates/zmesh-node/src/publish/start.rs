@@ -11,7 +11,9 @@ use super::legacy::{PublishPath, RELAYED_MAX};
 use super::screening::Screening;
 use super::sending::publish;
 use super::service::Service;
-use super::wire::{BURST, INTEREST, Interest, LOOKUP, MESSAGE, Publication, PublishEnvelope, RELAY};
+use super::wire::{
+    BURST, INTEREST, Interest, LOOKUP, MESSAGE, Publication, PublishEnvelope, RELAY,
+};
 use crate::codec::{Malformed, Reader};
 use crate::error::ErrorCode;
 use crate::id::Incarnation;

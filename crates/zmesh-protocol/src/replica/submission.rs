@@ -114,6 +114,11 @@ impl IdempotencyKey {
         Self { name, alias: None, content }
     }
 
+    /// A number that is the same for each repetition of a write.
+    pub const fn digest(self) -> u128 {
+        self.name ^ self.content as u128
+    }
+
     /// Derives the key for one step of a multi-step write.
     pub const fn step(self, number: u32) -> Self {
         let alias = match self.alias {

@@ -290,7 +290,9 @@ impl Export {
             Some((log, cut)) => has_cursors(log, cut).await?,
             None => false,
         };
-        let version = if has_cursors {
+        let has_jobs = outbox.as_ref().is_some_and(|it| it.has_schedules)
+            || cut.is_some_and(|cut| cut.groups.has_failures());
+        let version = if has_cursors || has_jobs {
             VERSION_MAX
         } else if has_queues || outbox.as_ref().is_some_and(OutboxExport::has_delayed) {
             QUEUES_VERSION

@@ -1,5 +1,6 @@
 //! Shell: A consumer group in a dump, as it is written, read and restored.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -8,11 +9,15 @@ use crate::kv::command::outbox::GroupId;
 use crate::kv::{self, Kv};
 use crate::log::control::{self, MirrorAction, MirrorControl};
 use crate::log::groups::{Backoff, DeadLetter, GroupOptions, GroupPolicy};
+use crate::log::position::client::restore_failures;
 use crate::log::position::{GroupPosition, KeyBacklog};
 use crate::log::{self, Log, is_name, request};
+use zmesh_node::log::consumers::failure::JobFailure;
 
 /// The most runs of processed offsets in one line, which is then half as long as a reader accepts.
 const LINE_RUNS_MAX: usize = 500_000;
+/// The same for the failures of dead letters.
+const LINE_FAILURES_MAX: usize = 4_096;
 
 /// A consumer group with what its transactions have processed.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -22,6 +27,7 @@ pub(super) struct DumpedGroup {
     pub(super) is_paused: bool,
     /// As of the keys, and so possibly ahead of the position.
     pub(super) processed: Vec<Range<u64>>,
+    pub(super) failures: BTreeMap<u64, JobFailure>,
 }
 
 impl DumpedGroup {
@@ -61,15 +67,25 @@ impl DumpedGroup {
                 "the names, options or position of the consumer group are invalid".to_owned()
             );
         }
-        Ok(Self { topic: line.topic, position, is_paused: line.paused, processed: line.processed })
+        let failures = line.failures.into_iter();
+        let failures =
+            failures.map(|(at, it)| (at, JobFailure::new(&it.error, it.consumer, it.time)));
+        let (is_paused, processed) = (line.paused, line.processed);
+        Ok(Self { topic: line.topic, position, is_paused, processed, failures: failures.collect() })
     }
 
     /// The line of the consumer group. It is repeated if one cannot hold all that was processed.
     pub(super) fn into_lines(mut self) -> Vec<GroupLine> {
         let processed = std::mem::take(&mut self.processed);
-        let mut parts = processed.chunks(LINE_RUNS_MAX);
-        let parts = [parts.next().unwrap_or_default()].into_iter().chain(parts);
-        parts.map(|part| Self { processed: part.to_vec(), ..self.clone() }.into_line()).collect()
+        let failures = Vec::from_iter(std::mem::take(&mut self.failures));
+        let (mut runs, mut failures) =
+            (processed.chunks(LINE_RUNS_MAX), failures.chunks(LINE_FAILURES_MAX));
+        let lines = (0..runs.len().max(failures.len()).max(1)).map(|_| GroupLine {
+            processed: runs.next().unwrap_or_default().to_vec(),
+            failures: failures.next().unwrap_or_default().to_vec(),
+            ..self.clone().into_line()
+        });
+        lines.collect()
     }
 
     fn into_line(self) -> GroupLine {
@@ -101,6 +117,7 @@ impl DumpedGroup {
             dead: dead.iter().map(|letter| (letter.offset, letter.tries)).collect(),
             keys: keys.into_iter().map(backlog).collect(),
             processed: self.processed,
+            failures: self.failures.into_iter().collect(),
         }
     }
 
@@ -116,6 +133,7 @@ impl DumpedGroup {
         let limit = log::CONSUMER_GROUPS_MAX as u64;
         let lineage = topic.lineage(&name).await?;
         let lineage = lineage.ok_or(log::Error::Refused(log::Refusal::GroupsFull { limit }))?;
+        restore_failures(&topic, &name, self.failures).await?;
         if self.is_paused && is_placed {
             topic.group(&name).pause().await?;
         }

@@ -11,9 +11,11 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{Counts, Header};
+use crate::kv::command::schedules::{ScheduleProgress, Timing};
 use crate::kv::layout::{self, Row};
 use crate::log::Compaction;
 use crate::protocol::headers::Headers;
+use zmesh_node::log::consumers::failure::JobFailure;
 
 /// The maximum size of a string after JSON escaping. A larger string is written as base64, which is
 /// more compact, because other readers of version 1 accept lines of only up to 16 MiB.
@@ -82,6 +84,7 @@ pub(super) enum Line {
     Queue(QueueLine),
     Outbox(PendingLine),
     Feed(FeedLine),
+    Periodic(Box<PeriodicLine>),
     End(End),
 }
 
@@ -110,6 +113,19 @@ pub(super) struct GroupLine {
     pub(super) dead: Vec<(u64, u32)>,
     pub(super) keys: Vec<BacklogLine>,
     pub(super) processed: Vec<Range<u64>>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) failures: Vec<(u64, JobFailure)>,
+}
+
+#[derive(Debug, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct PeriodicLine {
+    pub(super) topic: String,
+    pub(super) name: String,
+    pub(super) timing: Timing,
+    pub(super) skip_overlap: bool,
+    pub(super) record: RecordLine,
+    pub(super) progress: ScheduleProgress,
 }
 
 /// A cursor. Its offset counts the dump's records of the topic from 0.

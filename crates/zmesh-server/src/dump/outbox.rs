@@ -3,12 +3,14 @@
 use bytes::Bytes;
 
 use super::group::DumpedGroup;
-use super::line::{Blob, CursorLine, FeedLine, PendingLine, QueueLine, RecordLine};
-use crate::codec::Wire;
+use super::line::{Blob, CursorLine, FeedLine, PendingLine, PeriodicLine, QueueLine, RecordLine};
+use crate::codec::{Row, Wire};
 use crate::feed_repair;
+use crate::kv::command::Response;
 use crate::kv::command::outbox::{Feed, Lane};
+use crate::kv::command::schedules::{ScheduleId, StoredSchedule};
 use crate::kv::outbox::{SOURCE, entry_row, number};
-use crate::kv::table::AddFeed;
+use crate::kv::table::{AddFeed, DeclareSchedule};
 use crate::kv::{self, KeyRange, Kv, OutboxCommand};
 use crate::log::position::client::note_deleted;
 use crate::log::relayed::{Parcel, sequence};
@@ -22,6 +24,7 @@ pub(super) enum OutboxPart {
     Feed(Feed),
     Group(Box<DumpedGroup>),
     Pending(Parcel, EntryOrigin),
+    Periodic(Box<StoredSchedule>),
     Queue(QueueLine),
 }
 
@@ -47,6 +50,17 @@ impl OutboxPart {
         feed.check().map(|()| Self::Feed(feed)).map_err(|error| error.to_string())
     }
 
+    pub(super) fn of_periodic(line: PeriodicLine) -> Result<Self, String> {
+        let PeriodicLine { topic, name, timing, skip_overlap, record, progress } = line;
+        let id = Some(ScheduleId { topic, name })
+            .filter(ScheduleId::is_valid)
+            .ok_or("a name is invalid")?;
+        let record = log::record::encode(&[record_of(record)?]).map_err(|it| it.to_string())?;
+        Ok(Self::Periodic(
+            StoredSchedule { id, timing, skips_overlap: skip_overlap, record, progress }.into(),
+        ))
+    }
+
     pub(super) fn of_queue(line: QueueLine) -> Result<Self, String> {
         let are_names =
             line.deleted_groups.iter().chain([&line.topic]).all(|it| is_name(it.as_bytes()));
@@ -63,11 +77,7 @@ impl OutboxPart {
         let store = u64::from_str_radix(&line.store, 16).map_err(|_| "the store id is invalid")?;
         let sequence = sequence(line.revision, line.ordinal);
         let origin = EntryOrigin { store, sequence, topic_id: line.topic_id, due: line.due };
-        let record = |RecordLine { key, value, headers }| -> Result<_, String> {
-            let key = key.map(Blob::bytes).transpose()?;
-            Ok(Record { key, value: value.bytes()? }.with_headers(headers))
-        };
-        let records = line.records.into_iter().map(record).collect::<Result<Vec<_>, _>>()?;
+        let records = line.records.into_iter().map(record_of).collect::<Result<Vec<_>, _>>()?;
         let parcel = Parcel::new(Bytes::from(line.topic), line.existing, &records);
         parcel.map(|parcel| Self::Pending(parcel, origin)).map_err(|error| error.to_string())
     }
@@ -79,6 +89,7 @@ impl OutboxPart {
             Self::Group(group) if is_compact => group.processed.len() * 4 + group.topic.len(),
             Self::Group(group) => group.processed.len() * (150 + group.topic.len()),
             Self::Cursor(_) | Self::Queue(_) => return 0,
+            Self::Periodic(schedule) => schedule.size() + schedule.id.size(),
             Self::Pending(parcel, _) => parcel.records.len() + 2 * parcel.topic.len(),
         };
         bytes as u64 + 150
@@ -122,6 +133,11 @@ impl OutboxPart {
                     .await?;
                 }
                 return Ok(count.into());
+            }
+            Self::Periodic(schedule) => {
+                let command = DeclareSchedule { source, is_restored: true, schedule: *schedule };
+                let (_, applied) = kv.client().command(command.request()?).await?;
+                Response::decode(&applied.response).ok().map(Response::accepted).transpose()?;
             }
             Self::Queue(line) => restore_queue(log, line).await?,
         }
@@ -176,4 +192,9 @@ pub(super) async fn source_of(kv: &Kv) -> Result<Option<u64>, kv::Error> {
 
 async fn row_value(kv: &Kv, row: Bytes) -> Result<Option<Bytes>, kv::Error> {
     Ok(kv.rows().list(KeyRange::key(row)).await?.entries.pop().map(|row| row.value))
+}
+
+fn record_of(RecordLine { key, value, headers }: RecordLine) -> Result<log::WithHeaders, String> {
+    Ok(Record { key: key.map(Blob::bytes).transpose()?, value: value.bytes()? }
+        .with_headers(headers))
 }

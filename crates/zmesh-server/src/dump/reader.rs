@@ -236,8 +236,8 @@ impl<R: BufRead> Reader<R> {
                 self.rename(&mut group.topic);
                 Piece::Outbox(outbox::OutboxPart::Group(DumpedGroup::of_line(*group)?.into()))
             }
-            Line::Cursor(_) if self.header.version < VERSION_MAX => {
-                return Err(format!("cursors need version {VERSION_MAX}"));
+            Line::Cursor(_) | Line::Periodic(_) if self.header.version < VERSION_MAX => {
+                return Err(format!("cursors and periodic jobs need version {VERSION_MAX}"));
             }
             Line::Cursor(mut cursor) => {
                 self.rename(&mut cursor.topic);
@@ -247,6 +247,7 @@ impl<R: BufRead> Reader<R> {
                 self.rename(&mut queue.topic);
                 Piece::Outbox(outbox::OutboxPart::of_queue(queue)?)
             }
+            Line::Periodic(line) => Piece::Outbox(outbox::OutboxPart::of_periodic(*line)?),
             Line::Feed(feed) => Piece::Outbox(outbox::OutboxPart::of_feed(feed)?),
             Line::Outbox(pending) => {
                 self.tally.counts.records += pending.records.len() as u64;
@@ -292,6 +293,7 @@ impl<R: BufRead> Reader<R> {
                 | Line::Cursor(_)
                 | Line::Feed(_)
                 | Line::Outbox(_)
+                | Line::Periodic(_)
                 | Line::Queue(_)
         );
         if std::mem::replace(&mut self.has_outbox, is_of_outbox) && !is_of_outbox {

@@ -11,8 +11,10 @@
 //! p | group | epoch u64 | start u64    the end of a run of processed offsets, u64; from feature
 //!                           level 5 on, then the steps to further runs, as MessagePack numbers
 //! q | lane | sequence u128  an entry
+//! r | topic 0 | name 0      the schedule of a periodic job
 //! s                         the store's id in the log, u64
 //! t | log time u64 | sequence u128     an entry that is not due yet; its time is the due time
+//! v                         the revision at which a schedule was last declared, u64
 //! ```
 //!
 //! Numbers in row names that must sort are big endian. Fields are encoded as in
@@ -37,6 +39,8 @@ pub(crate) const FEEDS: &[u8] = b"\xffredis/of";
 pub(crate) const FORGOTTEN: &[u8] = b"\xffredis/og";
 pub(crate) const PROCESSED: &[u8] = b"\xffredis/op";
 pub(crate) const QUEUES: &[u8] = b"\xffredis/oq";
+pub(crate) const SCHEDULES: &[u8] = b"\xffredis/or";
+pub(crate) const DECLARED: &[u8] = b"\xffredis/ov";
 pub(crate) const SOURCE: &[u8] = b"\xffredis/os";
 
 pub(crate) const DELAYED: &[u8] = b"\xffredis/ot";

@@ -16,6 +16,7 @@ mod clock;
 mod compacted;
 mod dead_letters;
 mod group;
+mod job_notes;
 pub(super) mod keys;
 mod legacy;
 mod machine;

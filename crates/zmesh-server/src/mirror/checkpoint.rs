@@ -76,7 +76,7 @@ pub(super) struct OutboxCheckpoint {
     pub(super) waiting: u64,
     /// In a mirror of keys, the jobs that were processed as of its position, and whether there are
     /// too many to note all.
-    pub(super) jobs: Vec<Jobs>,
+    pub(super) jobs: Vec<NotedJobs>,
     pub(super) lacks_jobs: bool,
     /// In a mirror of a topic, the source's revision up to which the copy has the outbox's records,
     /// the id of the copy, and the source's consumer groups.
@@ -103,7 +103,7 @@ pub(super) struct OutboxCheckpoint {
 
 /// What one consumer group of the source has processed.
 #[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize)]
-pub(super) struct Jobs {
+pub(super) struct NotedJobs {
     pub(super) topic: String,
     pub(super) group: String,
     pub(super) id: u64,
@@ -111,7 +111,7 @@ pub(super) struct Jobs {
     pub(super) runs: Vec<Run>,
 }
 
-/// The runs of [`Jobs`]. Every edit writes them, so many take the short form, which releases lack.
+/// The runs of [`NotedJobs`]. Every edit writes them, so many take the short form, which releases lack.
 #[derive(Deserialize, Serialize)]
 #[serde(untagged)]
 enum StoredRuns {

@@ -7,7 +7,7 @@ use bytes::BytesMut;
 use zmesh_base::feature::Feature;
 
 use super::REPORT_INTERVAL;
-use super::checkpoint::{Jobs, OutboxCheckpoint};
+use super::checkpoint::{NotedJobs, OutboxCheckpoint};
 use super::standby::Standby;
 use crate::kv::command::outbox::{GroupId, Lane};
 use crate::kv::outbox::{PROCESSED, SOURCE, entry_of, entry_rows, number};
@@ -98,7 +98,7 @@ pub(super) async fn note_jobs(
     source: &Node,
 ) -> Result<(), kv::Error> {
     let ((own, has_more), copied) = (view.newest_processed().await?, standby.jobs(source).await?);
-    let jobs = |(GroupId { topic, name, id }, runs): (GroupId, Vec<Run>)| Jobs {
+    let jobs = |(GroupId { topic, name, id }, runs): (GroupId, Vec<Run>)| NotedJobs {
         topic: String::from_utf8_lossy(&topic).into_owned(),
         group: name,
         id,

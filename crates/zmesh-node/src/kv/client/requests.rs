@@ -24,16 +24,16 @@ pub(super) enum Respondent<'a> {
 
 /// The response to a request that has succeeded.
 #[derive(Debug)]
-pub(super) struct StoreAnswer<T> {
+pub(crate) struct StoreAnswer<T> {
     pub(super) node: NodeId,
     pub(super) applied: Applied,
     pub(super) annotations: Annotations,
-    pub(super) found: T,
+    pub(crate) found: T,
 }
 
 impl Kv {
     /// Submits a command once the members have its feature, and waits until it is applied.
-    pub(super) async fn command<R>(&self, row: &R) -> Result<StoreAnswer<R::Response>, Error>
+    pub(crate) async fn command<R>(&self, row: &R) -> Result<StoreAnswer<R::Response>, Error>
     where
         R: Row<Table = StoreCommand, Error = InvalidCommand>,
     {
@@ -67,7 +67,7 @@ impl Kv {
     }
 
     /// Sends a query to the leader. Returns `None` if that runs a release without it.
-    pub(super) async fn query<R>(&self, row: &R) -> Result<Option<R::Response>, Error>
+    pub(crate) async fn query<R>(&self, row: &R) -> Result<Option<R::Response>, Error>
     where
         R: Row<Table = StoreQuery, Error = InvalidCommand>,
     {

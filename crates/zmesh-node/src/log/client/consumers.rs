@@ -1,5 +1,6 @@
 //! The client side of consumer groups.
 
+pub(in crate::log) mod ages;
 mod changes;
 pub(in crate::log) mod claim;
 mod consumer;

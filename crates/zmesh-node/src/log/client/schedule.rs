@@ -119,7 +119,8 @@ impl Scheduling {
     }
 
     async fn run(self) -> Result<Scheduled, Error> {
-        let Self { topic, records, due, key, acks } = self;
+        let Self { topic, mut records, due, key, acks } = self;
+        topic.add_trace(&mut records).await?;
         let count = u32::try_from(records.len()).map_err(|_| InvalidRecord::Count)?;
         let (records, must_exist) = (record::encode(&records)?, topic.must_exist);
         let add = ScheduleRecords { topic: topic.valid_name()?, must_exist, due, count, records };

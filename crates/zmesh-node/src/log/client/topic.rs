@@ -23,6 +23,8 @@ use crate::log::options::TopicOptions;
 use crate::log::record::{InvalidRecord, Record, WithHeaders};
 use crate::log::request;
 use crate::log::table::{ConfigureTopic, CreateTopic, DeleteTopic, TrimTopic};
+use crate::node::context::Context;
+use crate::node::trace::Span;
 use crate::protocol::headers::Headers;
 use crate::protocol::json;
 use crate::replica::session::IdempotencyKey;
@@ -136,9 +138,13 @@ impl Topic {
     // ---- appending -------------------------------------------------------------------------
 
     /// Queues records for the next batch, and waits for their offsets.
-    pub(super) async fn append_now(&self, records: Vec<WithHeaders>) -> Result<Appended, Error> {
+    pub(super) async fn append_now(
+        &self,
+        mut records: Vec<WithHeaders>,
+    ) -> Result<Appended, Error> {
         let node = &self.log.node;
         let pending = node.admit_write().ok_or(ClientError::Stopped { effect: Effect::None })?;
+        self.add_trace(&mut records).await?;
         let bytes = self.check_records(&records).await?;
         let permit = self.batcher.reserve(bytes, self.log.timeout).await.ok_or_else(full)?;
         let put = |departure| self.batcher.put(node, self, records, departure, permit, pending);
@@ -238,9 +244,22 @@ impl Topic {
     where
         R: Clone + Into<WithHeaders>,
     {
-        let records: Vec<WithHeaders> = records.iter().cloned().map(Into::into).collect();
+        let mut records: Vec<WithHeaders> = records.iter().cloned().map(Into::into).collect();
+        self.add_trace(&mut records).await?;
         self.check_records(&records).await?;
         Ok(Append::with_headers(self.name_bytes(), self.unix_ms(), &records)?)
+    }
+
+    /// Has the jobs of these records continue the caller's trace, if it has one.
+    pub(crate) async fn add_trace(&self, records: &mut [WithHeaders]) -> Result<(), Error> {
+        let mut trace = Headers::default();
+        Span::continue_in(&mut trace);
+        Context::current().propagate(&mut trace);
+        if !trace.is_empty() && Box::pin(self.takes_headers()).await? {
+            let context = Context::of(self.clock(), None, trace);
+            records.iter_mut().for_each(|record| context.propagate(&mut record.headers));
+        }
+        Ok(())
     }
 
     /// Checks that the records form a valid batch that the replicas support, and returns its size.
@@ -506,7 +525,7 @@ impl Topic {
         self.log.node.clock()
     }
 
-    pub(super) fn log(&self) -> &Log {
+    pub(crate) fn log(&self) -> &Log {
         &self.log
     }
 }

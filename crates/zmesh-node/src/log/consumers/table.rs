@@ -6,10 +6,12 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::fields::GroupText;
+use super::failure::{FailedDelivery, JobFailure, JobState, OldestJobs};
+use super::fields::{GroupText, RoundedUp};
 use super::legacy::WheelKind;
 use super::options::{BATCH_MAX, GroupOptions, Start, TIMEOUT_MAX, check_name};
 use super::policy::{GroupPolicy, PolicyStatus};
@@ -92,6 +94,19 @@ zmesh_protocol::table! {
     /// Like [`FetchRecords`], and responds with the [revocations](JobCheck::revocations) too.
     [24] JobTransactions => FetchJobs { fetch: FetchRecords }
         -> (Vec<Delivered>, Option<u64>) as Tagged<24, (Plain, Plain)>;
+    /// Like [`RetryRecords`], or with `buries` like [`Verdict::Bury`]. A dead letter keeps its error.
+    [26] JobControl => FailRecords {
+        group: String as GroupText, member: u64, buries: bool, deliveries: Vec<FailedDelivery>
+    } -> Vec<Outcome> as AsOutcomes;
+    /// Redelivers records after a delay, and does not count their present attempt.
+    [27] JobControl => PostponeRecords {
+        group: String as GroupText, member: u64, after: Duration as RoundedUp,
+        deliveries: Vec<Settlement>
+    } -> Vec<Outcome> as AsOutcomes;
+    /// Gives restored dead letters their failures.
+    [28] JobControl => RestoreFailures {
+        group: String as GroupText, failures: Vec<(u64, JobFailure)> as List<(Plain, Plain)>
+    } -> () as AsDone;
 }
 
 zmesh_protocol::table! {
@@ -123,6 +138,13 @@ zmesh_protocol::table! {
     /// What a transaction must know about the record that it acknowledges.
     [97] JobTransactions => CheckJob { group: String as GroupText, offset: u64 }
         -> JobCheck as Tagged<97>;
+    /// A page of the failures of dead letters, from an offset on.
+    [99] JobControl => ListFailures { group: String as GroupText, from: u64, max: u32 }
+        -> Vec<(u64, JobFailure)> as Tagged<99, List<(Plain, Plain)>>;
+    /// The oldest jobs of all consumer groups.
+    [100] JobControl => ListOldest {} -> Vec<OldestJobs> as Tagged<100>;
+    /// What has become of a record.
+    [101] JobControl => GetJobState { offset: u64 } -> JobState as Tagged<101>;
 }
 
 /// The state of a record in a consumer group, for a transaction that acknowledges it.
@@ -156,6 +178,7 @@ impl ConsumerCommand {
             | Self::ConfigureGroup(ConfigureGroup { group, .. })
             | Self::DeleteGroup(DeleteGroup { group })
             | Self::DropDead(DropDead { group, .. })
+            | Self::FailRecords(FailRecords { group, .. })
             | Self::FetchJobs(FetchJobs { fetch: FetchRecords { group, .. } })
             | Self::FetchRecords(FetchRecords { group, .. })
             | Self::JoinGroup(JoinGroup { group, .. })
@@ -165,6 +188,8 @@ impl ConsumerCommand {
             | Self::MoveGroup(MoveGroup { group, .. })
             | Self::NoteDeleted(NoteDeleted { group })
             | Self::PauseGroup(PauseGroup { group, .. })
+            | Self::PostponeRecords(PostponeRecords { group, .. })
+            | Self::RestoreFailures(RestoreFailures { group, .. })
             | Self::RenewMember(RenewMember { group, .. })
             | Self::RequeueDead(RequeueDead { group, .. })
             | Self::RetryRecords(RetryRecords { group, .. })
@@ -193,10 +218,14 @@ impl ConsumerCommand {
             Self::JoinGroup(it) => check_name(&it.name),
             Self::JoinUnlessDeleted(it) => check_name(&it.name),
             Self::SettleRecords(SettleRecords { verdict: Verdict::Again { after }, .. })
+            | Self::PostponeRecords(PostponeRecords { after, .. })
                 if *after > TIMEOUT_MAX =>
             {
                 Err(Refusal::InvalidOptions)
             }
+            Self::FailRecords(it) => check_count(it.deliveries.len()),
+            Self::PostponeRecords(it) => check_count(it.deliveries.len()),
+            Self::RestoreFailures(it) => check_count(it.failures.len()),
             Self::SettleRecords(it) => check_count(it.deliveries.len()),
             Self::DeleteGroup(_)
             | Self::FetchJobs(_)
@@ -229,8 +258,11 @@ impl ConsumerQuery {
             | Self::HasRecords(HasRecords { group, .. })
             | Self::ListConsumers(ListConsumers { group, .. })
             | Self::ListDead(ListDead { group, .. })
+            | Self::ListFailures(ListFailures { group, .. })
             | Self::ListGroups(ListGroups { after: group, .. }) => check_name(group)?,
-            Self::ListDeleted(_)
+            Self::GetJobState(_)
+            | Self::ListDeleted(_)
+            | Self::ListOldest(_)
             | Self::ListPaused(_)
             | Self::ListPolicies(_)
             | Self::NextPosition(_) => {}

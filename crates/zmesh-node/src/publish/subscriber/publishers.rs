@@ -150,7 +150,7 @@ impl Subscriber {
 
     /// Reports the publishers that have not returned, and forgets the oldest.
     pub(super) fn report_vanished(&mut self, now: Time) {
-        let Departed { records, recent, earlier } = &mut self.departed;
+        let Departed { records, recent, earlier, .. } = &mut self.departed;
         while let Some(&(left, incarnation)) = recent.front()
             && now >= left + RETURN_GRACE
         {

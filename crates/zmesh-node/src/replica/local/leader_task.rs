@@ -4,11 +4,7 @@
 //! leads, and cancels it when the term ends. After an error it backs off, after a panic it also
 //! recreates the task, and it reports failures that persist in the log output and in the status.
 
-use std::future::poll_fn;
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::pin::pin;
 use std::sync::Arc;
-use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,7 +17,7 @@ use zmesh_replica::__private::DiskShortage;
 use super::handle::{Replica, WeakReplica};
 use super::task_failures::TaskFailure;
 use crate::member::Role;
-use crate::node::lifecycle::panic_message;
+use crate::node::lifecycle::catch_panic;
 use crate::replica::ack::Applied;
 
 /// The delay before a failed step is repeated.
@@ -178,15 +174,4 @@ impl Leader {
         let handle = self.replica().ok()?.handle;
         Some(handle.task_failures.report(handle.shared.name, handle.node.clock().now(), failure))
     }
-}
-
-/// Runs `future`, and returns the message of its panic if it has one.
-async fn catch_panic<F: Future>(future: F) -> Result<F::Output, String> {
-    let mut future = pin!(future);
-    // The caller discards all that the future has borrowed mutably, so nothing sees a broken state.
-    poll_fn(|cx| match catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(cx))) {
-        Ok(poll) => poll.map(Ok),
-        Err(panic) => Poll::Ready(Err(panic_message(panic.as_ref()).to_owned())),
-    })
-    .await
 }

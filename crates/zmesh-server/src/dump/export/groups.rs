@@ -13,8 +13,8 @@ use crate::kv::command::outbox::GroupId;
 use crate::kv::whole::concurrently;
 use crate::kv::{self, Kv};
 use crate::log::control::MARK;
-use crate::log::position::client::{paused, positions};
-use crate::log::position::{GroupPosition, HOLD};
+use crate::log::position::HOLD;
+use crate::log::position::client::{failures, paused, positions};
 use crate::log::relayed::{Lineage, Run};
 use crate::log::{self, Log, PAGE_ROWS_MAX, Refusal, Topic, TopicView};
 
@@ -56,11 +56,20 @@ impl DumpedGroups {
                 } else {
                     Vec::new()
                 };
-                let group = |(lineage, position): (_, GroupPosition)| {
+                let mut groups = Vec::new();
+                for (lineage, position) in found.into_iter().flatten() {
+                    let failures = if position.dead.is_empty() {
+                        BTreeMap::new()
+                    } else {
+                        failures(&topic, &position.name).await?
+                    };
                     let (topic, is_paused) = (name.clone(), paused.contains(&position.name));
-                    (lineage, DumpedGroup { topic, position, is_paused, processed: Vec::new() })
-                };
-                let groups = Vec::from_iter(found.into_iter().flatten().map(group));
+                    let processed = Vec::new();
+                    groups.push((
+                        lineage,
+                        DumpedGroup { topic, position, is_paused, processed, failures },
+                    ));
+                }
                 Ok::<_, kv::Error>((name, (view.id, groups)))
             }
         };
@@ -92,6 +101,10 @@ impl DumpedGroups {
 
     pub(super) fn has_paused(&self) -> bool {
         self.0.values().flat_map(|(_, groups)| groups).any(|(_, group)| group.is_paused)
+    }
+
+    pub(super) fn has_failures(&self) -> bool {
+        self.0.values().flat_map(|(_, groups)| groups).any(|(_, group)| !group.failures.is_empty())
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -136,16 +149,15 @@ impl Numbering<'_> {
             let passed = self.numbers.get(self.offsets.partition_point(|it| *it < offset));
             passed.copied().unwrap_or(self.records)
         };
-        let renumbered = |(_, DumpedGroup { topic, position, is_paused, processed }): &(
-            Lineage,
-            DumpedGroup,
-        )| {
+        let renumbered = |(_, group): &(Lineage, DumpedGroup)| {
+            let DumpedGroup { topic, position, is_paused, processed, failures } = group;
             let processed = processed.iter().map(|range| number(range.start)..number(range.end));
             let processed = processed.filter(|range| !range.is_empty()).collect();
             DumpedGroup {
                 topic: topic.clone(),
                 position: position.renumbered(number),
                 is_paused: *is_paused,
+                failures: failures.iter().map(|(at, it)| (number(*at), it.clone())).collect(),
                 processed,
             }
         };

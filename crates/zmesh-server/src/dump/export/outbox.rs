@@ -8,10 +8,11 @@ use std::io::Write;
 use super::{Cut, ExportError};
 use crate::codec::Wire;
 use crate::dump::Writer;
-use crate::dump::line::{Blob, FeedLine, Line, PendingLine, RecordLine};
+use crate::dump::line::{Blob, FeedLine, Line, PendingLine, PeriodicLine, RecordLine};
 use crate::kv::KeyRange;
 use crate::kv::command::outbox::{Feed, Lane, LaneEntry};
-use crate::kv::outbox::{DELAYED, FEEDS, QUEUES, delayed_of, entry_of, entry_rows};
+use crate::kv::command::schedules::{ScheduleId, StoredSchedule};
+use crate::kv::outbox::{DELAYED, FEEDS, QUEUES, SCHEDULES, delayed_of, entry_of, entry_rows};
 use crate::kv::whole::PinnedView;
 use crate::log::relayed::{revision_of, sequence};
 use crate::log::{self, WithHeaders};
@@ -23,6 +24,7 @@ pub(super) struct OutboxExport<'a> {
     view: PinnedView,
     cut: &'a Cut,
     feeds: Vec<Feed>,
+    pub(super) has_schedules: bool,
     /// The lanes that have records at that revision.
     lanes: BTreeSet<Lane>,
     /// The records that are not due yet, and those that a standby holds for its topics.
@@ -59,7 +61,16 @@ impl<'a> OutboxExport<'a> {
         }
         let is_empty =
             feeds.is_empty() && lanes.is_empty() && waiting.is_empty() && placed.is_empty();
-        Ok((!is_empty).then(|| Self { view: view.clone(), cut, feeds, lanes, waiting, placed }))
+        let has_schedules = view.rows([KeyRange::prefix(SCHEDULES)]).next().await?.is_some();
+        Ok((!is_empty || has_schedules).then(|| Self {
+            view: view.clone(),
+            cut,
+            feeds,
+            has_schedules,
+            lanes,
+            waiting,
+            placed,
+        }))
     }
 
     pub(super) fn has_delayed(&self) -> bool {
@@ -100,6 +111,11 @@ impl<'a> OutboxExport<'a> {
                 copying,
             }))?;
         }
+        let mut rows = self.view.rows([KeyRange::prefix(SCHEDULES)]);
+        while let Some(row) = rows.next().await? {
+            let line = StoredSchedule::from_bytes(row.value).ok().and_then(periodic_line);
+            line.iter().try_for_each(|line| writer.line(line))?;
+        }
         Ok(())
     }
 
@@ -110,11 +126,7 @@ impl<'a> OutboxExport<'a> {
     ) -> Result<(), ExportError> {
         let WaitingEntry { origin, sequence: number, due, ref parcel } = *entry;
         let records = parcel.decode_records().map_err(log::Error::from)?;
-        let records = records.into_iter().map(|it| RecordLine {
-            key: it.record.key.as_deref().map(Blob::of),
-            value: Blob::of(&it.record.value),
-            headers: it.headers,
-        });
+        let records = records.into_iter().map(record_line);
         let topic = String::from_utf8_lossy(&parcel.topic).into_owned();
         let revision = revision_of(number);
         writer.tally.counts.records += u64::from(parcel.count);
@@ -149,4 +161,17 @@ async fn delayed(view: &PinnedView, origin: u64) -> Result<Vec<WaitingEntry>, Ex
     }
     all.sort_unstable_by_key(|entry| entry.sequence);
     Ok(all)
+}
+
+fn periodic_line(schedule: StoredSchedule) -> Option<Line> {
+    let (record, skip_overlap) = (record_line(schedule.decoded()?), schedule.skips_overlap);
+    let StoredSchedule { id: ScheduleId { topic, name }, timing, progress, .. } = schedule;
+    Some(Line::Periodic(
+        PeriodicLine { topic, name, timing, skip_overlap, record, progress }.into(),
+    ))
+}
+
+fn record_line(it: WithHeaders) -> RecordLine {
+    let (key, value) = (it.record.key.as_deref().map(Blob::of), Blob::of(&it.record.value));
+    RecordLine { key, value, headers: it.headers }
 }

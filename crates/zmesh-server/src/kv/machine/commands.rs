@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::capacity::SpacePriority;
 use super::draft::{DraftAccess, RowChanges};
-use super::leases::Timing;
+use super::leases::LeaseTiming;
 use super::moment::Moment;
 use super::notifications::GENERIC;
 use super::redis::batch::RedisBatch;
@@ -92,6 +92,10 @@ impl KvMachine {
                 it.answer(|it| self.restore_parcel(revision, it.restore, Some(it.due)))
             }
             C::DiscardDelayed(it) => it.answer(|it| self.discard_delayed(revision, &it.topic)),
+            C::DeclareSchedule(it) => it.answer(|it| self.declare_schedule(revision, it)),
+            C::DeleteSchedule(it) => it.answer(|it| self.delete_schedule(revision, &it.id)),
+            C::AdvanceSchedule(it) => it.answer(|it| self.advance_schedule(revision, it)),
+            C::FenceGroup(it) => it.answer(|it| self.fence_group(revision, &it.group)),
             C::AddFeed(it) => it.answer(|it| self.add_feed(revision, &it)),
             C::DeleteFeed(it) => it.answer(|it| self.delete_feed(revision, &it.name)),
             C::CopyKeys(it) => it.answer(|it| self.copy_keys(revision, &it.topic)),
@@ -148,7 +152,7 @@ impl KvMachine {
         ttl: Duration,
         effects: &mut Effects,
     ) -> Result<Granted, Response> {
-        let timing = Timing { now: self.time.now, timers: &mut self.index.timers, effects };
+        let timing = LeaseTiming { now: self.time.now, timers: &mut self.index.timers, effects };
         let owner = owner(self.restriction.as_ref());
         let lease = self.leases.grant(revision, owner, ttl, timing).map_err(failed)?;
         Ok(Granted { revision: self.revision(), lease })
@@ -161,7 +165,7 @@ impl KvMachine {
         effects: &mut Effects,
     ) -> Result<Granted, Response> {
         self.check_lease(lease)?;
-        let timing = Timing { now: self.time.now, timers: &mut self.index.timers, effects };
+        let timing = LeaseTiming { now: self.time.now, timers: &mut self.index.timers, effects };
         let lease = self.leases.keep(revision, lease, timing).map_err(failed)?;
         Ok(Granted { revision: self.revision(), lease })
     }
@@ -182,7 +186,7 @@ impl KvMachine {
         lease: u64,
         effects: &mut Effects,
     ) -> Result<KvDone, Response> {
-        let timing = Timing { now: self.time.now, timers: &mut self.index.timers, effects };
+        let timing = LeaseTiming { now: self.time.now, timers: &mut self.index.timers, effects };
         let attached = self.leases.end(lease, timing).map_err(failed)?;
         if self.features().has(Feature::LogicalKeys) {
             let moment = Moment::new(self.time, None);

@@ -112,6 +112,7 @@ pub(super) fn disk_use(command: &Bytes) -> DiskUse {
         Ok(
             C::ClearKey(_)
             | C::CompactHistory(_)
+            | C::DeleteSchedule(_)
             | C::DiscardDelayed(_)
             | C::DoomScript(_)
             | C::DropSpooled(_)

@@ -17,6 +17,7 @@ use super::restricted::DENIED;
 use crate::codec::{Feature, Row, Wire};
 use crate::kv::command::edit::{KvEdit, Step};
 use crate::kv::command::outbox::Output;
+use crate::kv::command::schedules::ScheduleId;
 use crate::kv::command::{Failure, KeyRange, Operation, Response, is_internal};
 use crate::kv::mirror::MARKS;
 use crate::kv::table::{
@@ -42,7 +43,7 @@ impl Inspector for StoreInspector {
         if inspection.rights().is_unrestricted()
             && !matches!(
                 StoreCommand::feature(command),
-                Some(Feature::JobTransactions | Feature::Outbox)
+                Some(Feature::JobControl | Feature::JobTransactions | Feature::Outbox)
             )
         {
             return Ok(None);
@@ -136,6 +137,10 @@ impl RightsCheck<'_, '_> {
 
             C::TransactOutbox(it) => self.edit(&it.edit).and_then(|()| self.outputs(&it.outputs)),
             C::TransactJobs(it) => self.jobs(&it),
+            C::DeclareSchedule(it) => self.schedule(&it.schedule.id, it.is_restored),
+            C::DeleteSchedule(it) => self.schedule(&it.id, false),
+            C::AdvanceSchedule(it) => self.schedule(&it.id, true),
+            C::FenceGroup(it) => self.inspection.require(Manage, &it.group.topic),
             C::DiscardDelayed(it) => self.inspection.require(Manage, &it.topic),
             C::AddFeed(AddFeed { feed, .. }) | C::CheckFeed(CheckFeed { feed }) => {
                 self.range(Read, &KeyRange::prefix(feed.prefix))?;
@@ -164,6 +169,11 @@ impl RightsCheck<'_, '_> {
             | C::RunSpooledPrepared(_) => self.unknown(Write),
         };
         checked.map(|()| None)
+    }
+
+    fn schedule(&mut self, id: &ScheduleId, sets_progress: bool) -> Result<(), Denied> {
+        self.inspection.require(Append, id.topic.as_bytes())?;
+        if sets_progress { self.administrator(Write, "the progress of a schedule") } else { Ok(()) }
     }
 
     fn jobs(&mut self, command: &TransactJobs) -> Result<(), Denied> {

@@ -52,14 +52,14 @@ pub(super) struct LeaseTerms {
 }
 
 /// What times the leases.
-pub(super) struct Timing<'a> {
+pub(super) struct LeaseTiming<'a> {
     /// Log time, or 0 while the store has no clock.
     pub(super) now: u64,
     pub(super) timers: &'a mut ExpiryTimers,
     pub(super) effects: &'a mut Effects,
 }
 
-impl Timing<'_> {
+impl LeaseTiming<'_> {
     /// Starts or restarts the TTL of a lease.
     fn start(&mut self, lease: u64, terms: &mut LeaseTerms) {
         if self.now == 0 {
@@ -91,7 +91,7 @@ impl LeaseTable {
         index: u64,
         owner: u64,
         ttl: Duration,
-        mut timing: Timing<'_>,
+        mut timing: LeaseTiming<'_>,
     ) -> Result<Lease, Failure> {
         let is_counted = !Feature::UncountedState.is_enabled_at(timing.effects.level());
         if is_counted && self.open.len() >= LEASES_MAX {
@@ -108,7 +108,7 @@ impl LeaseTable {
         &mut self,
         index: u64,
         lease: u64,
-        mut timing: Timing<'_>,
+        mut timing: LeaseTiming<'_>,
     ) -> Result<Lease, Failure> {
         let terms = self.open.get_mut(&lease).ok_or(Failure::LeaseUnknown { lease })?;
         terms.kept = index;
@@ -118,7 +118,7 @@ impl LeaseTable {
     }
 
     /// Restarts the TTL of every lease, on the store's clock.
-    pub(super) fn restart(&mut self, mut timing: Timing<'_>) {
+    pub(super) fn restart(&mut self, mut timing: LeaseTiming<'_>) {
         for (lease, mut terms) in Vec::from_iter(self.open.iter().map(|(id, terms)| (*id, *terms)))
         {
             timing.stop(lease, terms);
@@ -132,7 +132,7 @@ impl LeaseTable {
     pub(super) fn end(
         &mut self,
         lease: u64,
-        mut timing: Timing<'_>,
+        mut timing: LeaseTiming<'_>,
     ) -> Result<Vec<Bytes>, Failure> {
         let (_, terms) = self.open.remove(&lease).ok_or(Failure::LeaseUnknown { lease })?;
         timing.stop(lease, terms);

@@ -23,6 +23,11 @@ impl Moment {
         Self { time, logged: logged.now, is_ahead_of_log: Cell::new(false) }
     }
 
+    /// The time in milliseconds since the Unix epoch.
+    pub(super) fn wall(&self) -> u64 {
+        self.time.to_wall(self.time.now)
+    }
+
     /// The features for a query, which changes nothing and so may use all.
     pub(super) fn features(&self) -> StoreFeatures {
         StoreFeatures::at(self.time, zmesh_base::feature::LEVEL_MAX)

@@ -8,6 +8,7 @@
 
 pub(super) mod delayed;
 pub(super) mod processed;
+mod schedules;
 
 use bytes::Bytes;
 
@@ -67,6 +68,7 @@ impl Outputs<'_> {
         }
         for (ordinal, job) in (0..).zip(jobs) {
             let run = Run { epoch: job.epoch, offsets: job.offset..job.offset.saturating_add(1) };
+            processed::fence_predecessors(draft, &job.group, stamp.revision);
             processed::insert(draft, &job.group, &run);
             draft.enqueue(stamp, ordinal, LaneItem::Ack(job.clone()));
         }
@@ -190,6 +192,10 @@ impl KvMachine {
 
     pub(super) fn forget(&mut self, revision: u64, group: &GroupId) -> Maintained {
         self.maintain(revision, |_, draft| Ok(processed::forget(draft, group, revision)))
+    }
+
+    pub(super) fn fence_group(&mut self, revision: u64, group: &GroupId) -> Maintained {
+        self.maintain(revision, |_, draft| Ok(processed::fence(draft, group, revision)))
     }
 
     pub(super) fn discard(&mut self, revision: u64, command: DiscardRecords) -> Maintained {

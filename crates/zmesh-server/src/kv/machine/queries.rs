@@ -23,6 +23,7 @@ use crate::kv::command::{
     Annotation, Annotations, Failure, InvalidCommand, KeyRange, LogTime, PAGE_BYTES_MAX,
     PAGE_LIMIT_MAX, Page, Response, Selection, State, Usage,
 };
+use crate::kv::due_times::DueTimes;
 use crate::kv::outbox::PROCESSED;
 use crate::kv::table::{AtLeast, GetEntries, GetEntry, GetEvents, GetValue, ListKeys, StoreQuery};
 use crate::restriction::Restriction;
@@ -131,6 +132,13 @@ impl KvMachine {
 
             Q::ListBacklogs(it) => it.answer(|it| Ok(reader.backlogs(it.after))),
             Q::CountDelayed(it) => it.answer(|_| Ok(reader.delayed())),
+            Q::ListSchedules(it) => {
+                it.answer(|it| Ok(self.list_schedules(&it, moment.wall(), restriction)))
+            }
+            Q::LastDeclaration(it) => it.answer(|_| Ok(self.last_declaration())),
+            Q::CheckTiming(it) => {
+                it.answer(|it| Ok(DueTimes::mistake(&it.timing, moment.wall()).unwrap_or_default()))
+            }
             Q::ReadLane(it) => it.answer(|it| Ok(self.read_lane(&it.lane, it.after))),
             Q::ListFeeds(it) => it.answer(|_| Ok(reader.feeds())),
             Q::ListProcessed(it) => it.answer(|it| reader.processed(it.revision)),
@@ -174,6 +182,9 @@ impl KvMachine {
             // The relay of a standby forgets what it has seen, and then waits for the promotion.
             let has_news = || self.has_backlog_after(query.after);
             return self.standby.as_ref().map_or_else(has_news, |_| query.after > 0);
+        }
+        if let StoreQuery::LastDeclaration(query) = query {
+            return self.last_declaration() != query.seen;
         }
         self.revision() >= at_least
     }

@@ -10,7 +10,7 @@ use zmesh_base::feature::Feature;
 
 use super::KvMachine;
 use super::draft::DraftAccess;
-use super::leases::Timing;
+use super::leases::LeaseTiming;
 use super::moment::Moment;
 use super::notifications::EXPIRED;
 use super::timers::ExpiryTimer;
@@ -40,7 +40,7 @@ impl KvMachine {
         self.spool.expire(self.time.now);
         if is_step {
             self.time.ahead = stamp.step.unwrap_or(0).min(self.time.now);
-            self.leases.restart(Timing {
+            self.leases.restart(LeaseTiming {
                 now: self.time.now,
                 timers: &mut self.index.timers,
                 effects,
@@ -62,7 +62,7 @@ impl KvMachine {
                 ExpiryTimer::Lease(_) if leased.len() >= TICK_ROWS => break,
                 ExpiryTimer::Lease(lease) => {
                     let timing =
-                        Timing { now: self.time.now, timers: &mut self.index.timers, effects };
+                        LeaseTiming { now: self.time.now, timers: &mut self.index.timers, effects };
                     leased.extend(self.leases.end(lease, timing).unwrap_or_default());
                 }
                 ExpiryTimer::Key(key) => expired.push(Bytes::copy_from_slice(key.bytes())),

@@ -34,6 +34,8 @@ impl GroupState {
     pub(super) fn moved(&self, id: u64, next: u64, bounds: Bounds) -> Self {
         let mut moved = Self::new(id, self.options, self.policy, next);
         moved.dead = self.dead.range(..next).map(|(offset, tried)| (*offset, *tried)).collect();
+        moved.failures = self.failures.range(..next).map(|(at, it)| (*at, it.clone())).collect();
+        moved.ahead = self.ahead;
         let placed = || KeyOrder::placed(moved.dead.keys().copied(), Vec::new(), &[]);
         moved.order = self.policy.ordered_by_key.then(placed);
         (moved.deliveries, moved.counts) = (self.deliveries, self.counts);

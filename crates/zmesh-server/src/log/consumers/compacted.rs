@@ -46,7 +46,7 @@ impl GroupState {
     /// Takes in the keys of a range of records, if the consumer group is ordered.
     pub(super) fn learn(&mut self, keys: &ScannedKeys) {
         for offset in self.order.as_ref().map_or_else(Vec::new, |order| order.missing(keys)) {
-            if self.dead.remove(&offset).is_some() {
+            if self.take_dead(offset).is_some() {
                 self.count_skipped(offset);
             }
         }

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use super::clock::GroupTimer;
 use super::group::{Delayed, DeliveryHistory, GroupState};
-use super::{Bounds, DeadLetter, Outcome};
+use super::table::{FailRecords, PostponeRecords};
+use super::{Bounds, DeadLetter, Outcome, Verdict};
 
 impl GroupState {
     /// Schedules a failed delivery for retry, or makes it a dead letter if its attempts are used
@@ -33,6 +34,33 @@ impl GroupState {
         self.counts.buried += 1;
     }
 
+    pub(super) fn fail(&mut self, command: &FailRecords, bounds: Bounds) -> Vec<Outcome> {
+        let FailRecords { member, buries, ref deliveries, .. } = *command;
+        let verdict = if buries { Verdict::Bury } else { Verdict::Again { after: Duration::ZERO } };
+        let settlements = Vec::from_iter(deliveries.iter().map(|it| it.settlement));
+        let outcomes = self.settle(member, verdict, true, &settlements, bounds);
+        for (failed, _) in deliveries.iter().zip(&outcomes).filter(|it| *it.1 == Outcome::Done) {
+            self.note_failure(failed.settlement.offset, member, &failed.error);
+        }
+        outcomes
+    }
+
+    pub(super) fn postpone(&mut self, command: &PostponeRecords, bounds: Bounds) -> Vec<Outcome> {
+        let PostponeRecords { member, after, ref deliveries, .. } = *command;
+        let outcomes = self.settle(member, Verdict::Release, false, deliveries, bounds);
+        for (released, _) in deliveries.iter().zip(&outcomes).filter(|it| *it.1 == Outcome::Done) {
+            if let Some(tried) = self.available.remove(&released.offset) {
+                self.put_back(released.offset, tried, after);
+            }
+        }
+        outcomes
+    }
+
+    pub(super) fn take_dead(&mut self, offset: u64) -> Option<DeliveryHistory> {
+        self.failures.remove(&offset);
+        self.dead.remove(&offset)
+    }
+
     /// Makes dead letters available again, with their attempt counts reset.
     pub(super) fn requeue(&mut self, offsets: &[u64], bounds: Bounds) -> Vec<Outcome> {
         self.trim(bounds.first);
@@ -45,13 +73,14 @@ impl GroupState {
             self.dead.insert(offset, tried);
             return Outcome::Full;
         }
+        self.failures.remove(&offset);
         self.available.insert(offset, DeliveryHistory { tries: 0, ..tried });
         Outcome::Done
     }
 
     /// Discards dead letters.
     pub(super) fn drop_dead(&mut self, offsets: &[u64]) -> Vec<Outcome> {
-        let drop_one = |offset: &u64| match self.dead.remove(offset) {
+        let drop_one = |offset: &u64| match self.take_dead(*offset) {
             Some(_) => {
                 self.counts.dropped += 1;
                 self.finish(*offset);

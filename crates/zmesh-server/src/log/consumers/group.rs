@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::clock::{GroupClock, GroupTimer};
+use super::failure::JobFailure;
 use super::fields::GroupText;
 use super::options::{BATCH_MAX, Bounds, GroupOptions, MEMBERS_MAX};
 use super::order::KeyOrder;
@@ -58,6 +59,9 @@ pub(super) struct GroupState {
     /// had finished.
     pub(super) repeats: u64,
     pub(super) revocations: Revocations,
+    /// Present once it takes [notes](super::job_notes): how far log time is ahead of the wall clocks.
+    pub(super) ahead: Option<u64>,
+    pub(super) failures: BTreeMap<u64, Arc<JobFailure>>,
 }
 
 /// The delivery history of a record.
@@ -83,6 +87,9 @@ pub(super) struct InFlightRecord {
     pub(super) tried: DeliveryHistory,
     /// The time of the ack timeout.
     pub(super) time: u64,
+    /// When it was delivered, in milliseconds since the Unix epoch; 0 if that was not noted.
+    #[wire(skip)]
+    pub(super) since: u64,
 }
 
 /// A record waiting for a delayed redelivery.
@@ -135,6 +142,8 @@ impl GroupState {
             counts: Counts::default(),
             repeats: 0,
             revocations: Revocations::default(),
+            ahead: None,
+            failures: BTreeMap::new(),
         }
     }
 
@@ -159,7 +168,7 @@ impl GroupState {
 
     /// Removes a consumer, if present, and makes its records available.
     pub(super) fn leave(&mut self, member: u64) {
-        self.remove_member(member, |_, _| Duration::ZERO);
+        self.remove_member(member, |_, _| Duration::ZERO, "the consumer left or was restarted");
         self.stop_idle_wheels();
     }
 
@@ -249,6 +258,7 @@ impl GroupState {
         skipped += cut(&mut self.available, first) + cut(&mut self.dead, first);
         skipped += self.order.as_mut().map_or(0, |order| order.trim(first));
         self.add_skipped(skipped);
+        cut(&mut self.failures, first);
         while self.revocations.contested.first().is_some_and(|offset| *offset < first) {
             self.revocations.contested.pop_first();
         }
@@ -351,7 +361,8 @@ impl GroupState {
         }
         let tried = DeliveryHistory { tries: tries + 1, delivery: self.deliveries, is_suspect };
         let time = self.start_timer(GroupTimer::Ack(offset), self.options.ack_timeout);
-        self.in_flight.insert(offset, InFlightRecord { member, tried, time });
+        let since = self.wall().unwrap_or(0);
+        self.in_flight.insert(offset, InFlightRecord { member, tried, time, since });
         if let Some(member) = self.members.get_mut(&member) {
             member.in_flight += 1;
         }
@@ -385,6 +396,7 @@ impl GroupState {
                 self.available.insert(offset, tried);
             }
         }
+        self.note_failure(offset, record.member, "the consumer rejected it without a reason");
         Outcome::Done
     }
 
@@ -400,7 +412,7 @@ impl GroupState {
         }
         self.available.remove(&offset);
         self.take_delayed(offset);
-        self.dead.remove(&offset);
+        self.take_dead(offset);
         self.count_acked(offset);
         Outcome::Done
     }
@@ -423,15 +435,18 @@ impl GroupState {
         &mut self,
         member: u64,
         delay: fn(&Self, DeliveryHistory) -> Duration,
+        reason: &str,
     ) {
-        let Some(removed) = self.members.remove(&member) else { return };
+        let Some(removed) = self.members.get(&member) else { return };
         self.cancel_timer(GroupTimer::Session(member), removed.time);
         let assigned = self.in_flight.iter().filter(|(_, record)| record.member == member);
         let assigned: Vec<_> = assigned.map(|(offset, record)| (*offset, record.tried)).collect();
         for (offset, tried) in assigned {
             self.take_in_flight(offset);
             self.abandon(offset, tried, delay(self, tried));
+            self.note_failure(offset, member, reason);
         }
+        self.members.remove(&member);
     }
 
     /// Takes a record from its consumer.

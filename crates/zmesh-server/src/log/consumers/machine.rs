@@ -13,7 +13,8 @@ use super::keys::ScannedKeys;
 use super::legacy::{AlarmChange, GroupAlarm, alarms_of, compare};
 use super::order::KeyOrder;
 use super::table::{
-    ConsumerCommand, FetchRecords, RetryRecords, SettleRecords, SkipRecords, TurnWheel,
+    ConsumerCommand, FetchRecords, PostponeRecords, RetryRecords, SettleRecords, SkipRecords,
+    TurnWheel,
 };
 use super::{
     BATCH_MAX, Bounds, DeadLetter, Delivered, GROUPS_MAX, GroupCommand, GroupOptions, GroupPolicy,
@@ -137,14 +138,31 @@ impl Groups {
     /// consumer group. Consumer ids can: an id is the log index of the join, so it is lower than
     /// the id of any consumer group created later.
     pub(in crate::log) fn refuse_former(&self, command: &ConsumerCommand) -> Option<Bytes> {
-        let (ConsumerCommand::RetryRecords(RetryRecords { group, member, deliveries })
-        | ConsumerCommand::SettleRecords(SettleRecords { group, member, deliveries, .. })
-        | ConsumerCommand::SkipRecords(SkipRecords { group, member, deliveries, .. })) = command
-        else {
+        let (group, member, count) = if let ConsumerCommand::FailRecords(it) = command {
+            (&it.group, &it.member, it.deliveries.len())
+        } else if let ConsumerCommand::RetryRecords(RetryRecords { group, member, deliveries })
+        | ConsumerCommand::PostponeRecords(PostponeRecords {
+            group,
+            member,
+            deliveries,
+            ..
+        })
+        | ConsumerCommand::SettleRecords(SettleRecords {
+            group,
+            member,
+            deliveries,
+            ..
+        })
+        | ConsumerCommand::SkipRecords(SkipRecords {
+            group, member, deliveries, ..
+        }) = command
+        {
+            (group, member, deliveries.len())
+        } else {
             return None;
         };
         let is_former = self.groups.get(group).is_some_and(|group| *member < group.id);
-        is_former.then(|| GroupResponse::Settled(vec![Outcome::Stale; deliveries.len()]).encode())
+        is_former.then(|| GroupResponse::Settled(vec![Outcome::Stale; count]).encode())
     }
 
     /// Answers a query.
@@ -339,7 +357,10 @@ impl Groups {
 
     /// Encodes all consumer groups. Equal states produce equal bytes.
     pub fn encode(&self) -> Bytes {
-        snapshot::encode_all(&self.groups, &[self.paused(), self.deleted.clone()])
+        snapshot::with_notes(
+            &self.groups,
+            snapshot::encode_all(&self.groups, &[self.paused(), self.deleted.clone()]),
+        )
     }
 
     /// Decodes the output of [`encode`](Self::encode).
@@ -348,7 +369,7 @@ impl Groups {
     ///
     /// [`InvalidSnapshot`]: the input is malformed or describes an inconsistent state.
     pub fn decode(bytes: &[u8]) -> Result<Self, InvalidSnapshot> {
-        let (groups, [paused, deleted]) = snapshot::decode_all(bytes)?;
+        let (groups, [paused, deleted]) = snapshot::decode_noted(bytes)?;
         Ok(Self { groups, paused: paused.into_iter().collect(), deleted })
     }
 
@@ -376,6 +397,9 @@ impl Groups {
             ConsumerCommand::DropDead(it) => {
                 respond(it, || Ok(self.group(name, now)?.drop_dead(&it.offsets)))
             }
+            ConsumerCommand::FailRecords(it) => {
+                respond(it, || Ok(self.group(name, now)?.fail(it, bounds)))
+            }
             ConsumerCommand::FetchJobs(it) => respond(it, || self.fetch(context, &it.fetch)),
             ConsumerCommand::FetchRecords(it) => respond(it, || Ok(self.fetch(context, it)?.0)),
             ConsumerCommand::JoinGroup(it) => respond(it, || self.join(context, name, &it.name)),
@@ -397,6 +421,12 @@ impl Groups {
                 Ok(())
             }),
             ConsumerCommand::PauseGroup(it) => respond(it, || self.pause(name, it.is_paused)),
+            ConsumerCommand::PostponeRecords(it) => {
+                respond(it, || Ok(self.group(name, now)?.postpone(it, bounds)))
+            }
+            ConsumerCommand::RestoreFailures(it) => respond(it, || {
+                self.group(name, now).map(|group| group.restore_failures(&it.failures))
+            }),
             ConsumerCommand::RenewMember(it) => respond(it, || {
                 let group = self.group(name, now)?;
                 group.keep_alive(it.member).map(|()| group.options)

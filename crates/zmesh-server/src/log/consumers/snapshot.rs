@@ -1,6 +1,8 @@
 //! The snapshot format of a topic's consumer groups.
 //!
 //! ```text
+//! noted      4 u8 | notes list | marked or groups                                  if the list has items
+//! notes      name text | ahead u64 | list of each delivery's start u64 | list of offset u64 and failure
 //! marked     3 u8 | paused name list | deleted name list | revoked list | groups   if a list has items
 //! revoked    name text | acked u64 | contested offset list
 //! groups     version u8 | group list, by name
@@ -28,6 +30,7 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use super::failure::JobFailure;
 use super::fields::GroupText;
 use super::group::Revocations;
 use super::group::{GroupMap, GroupState};
@@ -45,9 +48,53 @@ const POLICY_VERSION: u8 = 2;
 
 /// The version that wraps one of the others, with the names of paused and deleted consumer groups.
 const MARKED_VERSION: u8 = 3;
+const NOTED_VERSION: u8 = 4;
 
 /// The names of the paused consumer groups, and of the deleted ones.
 type MarkedNames = [Vec<String>; 2];
+
+/// Puts the [notes](super::job_notes) before the rest of a snapshot.
+pub(super) fn with_notes(groups: &GroupMap, rest: Bytes) -> Bytes {
+    let noted = Vec::from_iter(groups.iter().filter_map(|(name, it)| Some((name, it.ahead?, it))));
+    if noted.is_empty() {
+        return rest;
+    }
+    let mut out = BytesMut::from(&[NOTED_VERSION][..]);
+    out.put_list(&noted, |out, (name, ahead, group)| {
+        GroupText::write(name, out);
+        ahead.write(out);
+        Vec::from_iter(group.in_flight.values().map(|it| it.since)).write(out);
+        out.put_list(&Vec::from_iter(&group.failures), |out, (offset, failure)| {
+            offset.write(out);
+            failure.write(out);
+        });
+    });
+    out.extend_from_slice(&rest);
+    out.freeze()
+}
+
+pub(super) fn decode_noted(bytes: &[u8]) -> Result<(GroupMap, MarkedNames), InvalidSnapshot> {
+    let Some(rest) = bytes.strip_prefix(&[NOTED_VERSION]) else { return decode_all(bytes) };
+    let invalid = || InvalidSnapshot::new("the notes of a consumer group are invalid");
+    let mut input = Bytes::copy_from_slice(rest);
+    let noted = input.list(|it| {
+        Ok((GroupText::read(it)?, it.u64()?, it.list(Reader::u64)?, read_map::<JobFailure>(it)?))
+    });
+    let noted = noted.ok().filter(|it| !it.is_empty() && it.is_sorted_by(|a, b| a.0 < b.0));
+    let (noted, (mut groups, marked)) = (noted.ok_or_else(invalid)?, decode_all(&input)?);
+    for (name, ahead, starts, failures) in noted {
+        let group = groups.get_mut(&name).map(Arc::make_mut).ok_or_else(invalid)?;
+        if starts.len() != group.in_flight.len()
+            || !failures.keys().all(|it| group.dead.contains_key(it))
+        {
+            return Err(invalid());
+        }
+        group.in_flight.values_mut().zip(starts).for_each(|(record, since)| record.since = since);
+        group.failures = failures.into_iter().map(|(offset, it)| (offset, it.into())).collect();
+        group.ahead = Some(ahead);
+    }
+    Ok((groups, marked))
+}
 
 pub(super) fn encode_all(groups: &GroupMap, marked: &MarkedNames) -> Bytes {
     let revoked =
@@ -69,7 +116,7 @@ pub(super) fn encode_all(groups: &GroupMap, marked: &MarkedNames) -> Bytes {
     out.freeze()
 }
 
-pub(super) fn decode_all(bytes: &[u8]) -> Result<(GroupMap, MarkedNames), InvalidSnapshot> {
+fn decode_all(bytes: &[u8]) -> Result<(GroupMap, MarkedNames), InvalidSnapshot> {
     let Some(rest) = bytes.strip_prefix(&[MARKED_VERSION]) else {
         return Ok((decode(bytes)?, MarkedNames::default()));
     };

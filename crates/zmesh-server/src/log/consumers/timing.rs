@@ -86,9 +86,11 @@ impl GroupState {
     pub(super) fn fire(&mut self, timer: GroupTimer) {
         match timer {
             GroupTimer::Ack(offset) => {
+                let member = self.in_flight.get(&offset).map_or(0, |record| record.member);
                 let Some(tried) = self.take_in_flight(offset) else { return };
                 self.counts.expired += 1;
                 self.abandon(offset, tried, self.backoff(tried));
+                self.note_failure(offset, member, "it was not acknowledged within the ack timeout");
             }
             GroupTimer::Delay(offset) => {
                 let Some(tried) = self.take_delayed(offset) else { return };
@@ -96,7 +98,7 @@ impl GroupState {
             }
             GroupTimer::Session(member) => {
                 self.counts.lost += 1;
-                self.remove_member(member, Self::backoff);
+                self.remove_member(member, Self::backoff, "the consumer crashed or was cut off");
             }
         }
     }

@@ -24,6 +24,8 @@ const GROUP_BYTES: u64 = 1_500;
 const CONSUMER_BYTES: u64 = 400;
 /// The memory of a record that a consumer group keeps track of.
 const TRACKED_BYTES: u64 = 100;
+/// A dead letter's failure with the longest error.
+const FAILURE_BYTES: u64 = 700;
 /// The number of topics that a [`DiskReport`] names.
 const REPORTED_MAX: usize = 3;
 
@@ -33,7 +35,9 @@ impl LogMachine {
         for topic in self.topics.values() {
             footprint.add(StatePart::Topics, (topic.points.len() * ENCODED_BYTES) as u64);
             let (consumers, tracked) = topic.groups.population();
-            let bytes = consumers * CONSUMER_BYTES + tracked * TRACKED_BYTES;
+            let bytes = consumers * CONSUMER_BYTES
+                + tracked * TRACKED_BYTES
+                + topic.groups.failure_count() * FAILURE_BYTES;
             footprint.add(StatePart::ConsumerGroups, bytes);
         }
         footprint.add(StatePart::Topics, self.topics.len() as u64 * TOPIC_BYTES);

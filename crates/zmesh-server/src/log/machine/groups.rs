@@ -52,6 +52,7 @@ impl LogMachine {
             self.insert(index, name, TopicOptions::default())?;
         }
         let counts_revocations = self.has(Feature::JobTransactions, effects);
+        let takes_notes = self.has(Feature::JobControl, effects);
         let notes_deletions = self.has(Feature::GroupChanges, effects);
         let topic = Arc::make_mut(self.topics.get_mut(name).ok_or(Refusal::TopicUnknown)?);
         if Feature::StaleSettlements.is_enabled_at(effects.level())
@@ -67,6 +68,9 @@ impl LogMachine {
             counts_revocations,
             counts_gaps: topic.counts_gaps(),
         };
+        if takes_notes {
+            topic.groups.take_notes(command.group(), self.time.ahead);
+        }
         let response = topic.groups.apply_in(context, &command, &mut alarms);
         self.consumer_groups = self.consumer_groups - before + topic.groups.len();
         if notes_deletions && topic.groups.len() < before {
@@ -102,6 +106,13 @@ impl LogMachine {
             ConsumerQuery::ListGroups(it) => {
                 it.answer(|it| Ok(groups.statuses(&it.after, it.max, bounds)))
             }
+            ConsumerQuery::GetJobState(it) => {
+                it.answer(|it| Ok(groups.job_state(it.offset, bounds)))
+            }
+            ConsumerQuery::ListFailures(it) => {
+                it.answer(|it| groups.failures(&it.group, it.from.max(bounds.first), it.max))
+            }
+            ConsumerQuery::ListOldest(it) => it.answer(|_| Ok(groups.oldest_jobs(bounds))),
             ConsumerQuery::ListDeleted(it) => it.answer(|_| Ok(groups.deleted())),
             ConsumerQuery::ListPaused(it) => it.answer(|_| Ok(groups.paused())),
             ConsumerQuery::ListPolicies(it) => it.answer(|_| Ok(groups.policies())),

@@ -6,7 +6,8 @@ use bytes::Bytes;
 use zmesh_protocol::access::Denied;
 use zmesh_protocol::access::Verb::{self, Append, Consume, Manage};
 
-use crate::log::consumers::table::ConsumerCommand;
+use crate::codec::Row;
+use crate::log::consumers::table::{ConsumerCommand, GetJobState};
 use crate::log::control::{MARK, MirrorAction, MirrorControl};
 use crate::log::position::HOLD;
 use crate::log::table::{self, LogCommand, LogQuery};
@@ -49,6 +50,10 @@ impl Inspector for LogInspector {
                 inspection.require(Consume, &it.topic)
             }
             LogQuery::ListScheduled(it) => require_any(inspection, &it.topic),
+            // The producer waits for the outcome of its job.
+            LogQuery::QueryGroups(it) if GetJobState::matches(&it.query) => {
+                require_any(inspection, &it.topic)
+            }
             LogQuery::QueryGroups(it) => inspection.require(Consume, &it.topic),
             LogQuery::ReadRecords(it) => inspection.require(Consume, &it.read.topic),
             LogQuery::GetDiskReport(_)
@@ -112,7 +117,8 @@ fn check_group_command(
             ConsumerCommand::DeleteGroup(_)
             | ConsumerCommand::MoveGroup(_)
             | ConsumerCommand::NoteDeleted(_)
-            | ConsumerCommand::PauseGroup(_),
+            | ConsumerCommand::PauseGroup(_)
+            | ConsumerCommand::RestoreFailures(_),
         ) => inspection.require(Manage, topic),
         Ok(ConsumerCommand::TurnWheel(_)) => upkeep(inspection),
         // The state machine refuses an invalid command with the reason.
@@ -122,12 +128,14 @@ fn check_group_command(
             | ConsumerCommand::CreateGroup(_)
             | ConsumerCommand::CreateWithPolicy(_)
             | ConsumerCommand::DropDead(_)
+            | ConsumerCommand::FailRecords(_)
             | ConsumerCommand::FetchJobs(_)
             | ConsumerCommand::FetchRecords(_)
             | ConsumerCommand::JoinGroup(_)
             | ConsumerCommand::JoinUnlessDeleted(_)
             | ConsumerCommand::KeepMember(_)
             | ConsumerCommand::LeaveGroup(_)
+            | ConsumerCommand::PostponeRecords(_)
             | ConsumerCommand::RenewMember(_)
             | ConsumerCommand::RequeueDead(_)
             | ConsumerCommand::RetryRecords(_)

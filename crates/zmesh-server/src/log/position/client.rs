@@ -1,15 +1,20 @@
 //! Shell: Reads the positions of a topic's consumer groups, and keeps what they have finished.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use zmesh_node::log::consumers::table::{ListDeleted, ListPaused, NextPosition, NoteDeleted};
+use zmesh_node::log::consumers::table::{
+    ListDeleted, ListFailures, ListPaused, NextPosition, NoteDeleted, RestoreFailures,
+};
 
 use super::{AsPosition, GroupPosition};
 use crate::codec::{Encoding, Row};
 use crate::log::relayed::Lineage;
 use crate::log::table::{ChangeGroups, HoldRecords, QueryGroups};
 use crate::log::{Error, Refusal, Topic, request};
+use zmesh_node::log::consumers::BATCH_MAX;
+use zmesh_node::log::consumers::failure::JobFailure;
 
 /// Returns `None` if the leader runs a release that does not report positions.
 pub(crate) async fn positions(
@@ -67,4 +72,37 @@ pub(crate) async fn hold(
         (Bytes::from(name.to_owned()).try_into()?, duration.as_secs() * 1_000);
     let hold = HoldRecords { topic: topic.name_bytes().try_into()?, name, offset, duration_ms };
     request::command(&*topic.client().await?, hold).await
+}
+
+/// The failures of a consumer group's dead letters. An earlier release has none.
+pub(crate) async fn failures(
+    topic: &Topic,
+    group: &str,
+) -> Result<BTreeMap<u64, JobFailure>, Error> {
+    let mut all = BTreeMap::new();
+    loop {
+        let from = all.last_key_value().map_or(0, |(last, _)| last + 1);
+        let query = ListFailures { group: group.to_owned(), from, max: u32::MAX };
+        let query = query.request().map_err(|_| Refusal::Name)?;
+        let query = QueryGroups { topic: topic.name_bytes().try_into()?, query };
+        let response = request::query(&*topic.client().await?, query).await?;
+        let Some(page) = ListFailures::response(&response).filter(|it| !it.is_empty()) else {
+            return Ok(all);
+        };
+        all.extend(page);
+    }
+}
+
+pub(crate) async fn restore_failures(
+    topic: &Topic,
+    group: &str,
+    all: BTreeMap<u64, JobFailure>,
+) -> Result<(), Error> {
+    for failures in Vec::from_iter(all).chunks(BATCH_MAX) {
+        let command = RestoreFailures { group: group.to_owned(), failures: failures.to_vec() };
+        let command = command.request().map_err(|_| Refusal::Name)?;
+        let command = ChangeGroups { topic: topic.name_bytes().try_into()?, command };
+        request::command(&*topic.client().await?, command).await?;
+    }
+    Ok(())
 }

@@ -407,7 +407,9 @@ async fn checked_parcel(topic: &Topic, records: &[WithHeaders]) -> Result<Parcel
     if !is_name(topic.name().as_bytes()) {
         return Err(InvalidCommand::Name.into());
     }
-    let parcel = Parcel::new(topic.name_bytes(), topic.must_exist(), records);
+    let mut records = records.to_vec();
+    topic.add_trace(&mut records).await?;
+    let parcel = Parcel::new(topic.name_bytes(), topic.must_exist(), &records);
     let parcel = parcel.map_err(log::Error::from)?;
     topic.check_parcel(&parcel).await?;
     Ok(parcel)

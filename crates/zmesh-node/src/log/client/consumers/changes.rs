@@ -81,18 +81,8 @@ impl Group {
         self.change(PauseGroup { group: self.name().to_owned(), is_paused: false }).await
     }
 
-    /// Continues at another position. **Every record from there on is delivered and runs again**,
-    /// even if a transaction has processed it. Unfinished records before it are skipped, and dead
-    /// letters before it stay. Deliveries in flight become stale, and the consumers rejoin.
-    ///
-    /// # Errors
-    ///
-    /// [`GroupError`]; [`GroupError::NoChanges`] if a member runs an earlier release.
-    ///
-    /// # Cancel safety
-    ///
-    /// Dropping the future does not cancel the operation, which may still take effect.
-    pub async fn move_to(&self, start: Start) -> Result<(), GroupError> {
+    /// The part of [`move_to`](Self::move_to) that concerns the log.
+    pub(crate) async fn move_in_log(&self, start: Start) -> Result<(), GroupError> {
         self.change(MoveGroup { group: self.name().to_owned(), start }).await
     }
 

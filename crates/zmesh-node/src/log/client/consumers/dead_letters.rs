@@ -2,12 +2,17 @@
 //!
 //! A dead letter is only an offset, so its record is subject to the topic's retention.
 
+use std::collections::BTreeMap;
+
 use super::error::GroupError;
 use super::group::Group;
 use crate::codec::{Malformed, Row};
 use crate::error::Effect;
 use crate::log::bookmark::TopicOrigin;
-use crate::log::consumers::table::{ConsumerCommand, DropDead, ListDead, RequeueDead};
+use crate::log::consumers::failure::JobFailure;
+use crate::log::consumers::table::{
+    ConsumerCommand, DropDead, ListDead, ListFailures, RequeueDead,
+};
 use crate::log::consumers::{BATCH_MAX, DeadLetter, Outcome};
 use crate::log::{self, Error, ReadLimits, Stored};
 use crate::protocol::headers::Headers;
@@ -28,6 +33,8 @@ pub struct DeadRecord {
     pub stored: Option<Stored>,
     /// The headers of the record.
     pub headers: Headers,
+    /// Its last attempt, unless that was below feature level 6.
+    pub failure: Option<JobFailure>,
 }
 
 impl Group {
@@ -78,8 +85,10 @@ impl Group {
     pub async fn dead_records(&self, from: u64, max: usize) -> Result<Vec<DeadRecord>, GroupError> {
         let (origin, _) = self.topic().lookup(self.topic().clock().now()).await?;
         let (mut page, mut bytes) = (Vec::new(), 0);
-        for letter in self.dead_page(from, max).await? {
-            let dead = self.read_dead(origin, letter).await?;
+        let letters = self.dead_page(from, max).await?;
+        let mut failures = self.failures(from, max).await?;
+        for letter in letters {
+            let dead = self.read_dead(origin, letter, failures.remove(&letter.offset)).await?;
             bytes += dead.stored.as_ref().map_or(0, |stored| stored.record.bytes());
             bytes += dead.headers.as_bytes().len();
             page.push(dead);
@@ -104,7 +113,8 @@ impl Group {
         let (origin, view) = self.topic().lookup(self.topic().clock().now()).await?;
         match self.dead_page(offset, 1).await?.first() {
             Some(letter) if letter.offset == offset => {
-                self.read_dead(origin, *letter).await.map(Some)
+                let failure = self.failures(offset, 1).await?.remove(&offset);
+                self.read_dead(origin, *letter, failure).await.map(Some)
             }
             _ if offset < view.first => Err(GroupError::Removed { offset, first: view.first }),
             _ => Ok(None),
@@ -182,6 +192,7 @@ impl Group {
         &self,
         of: TopicOrigin,
         letter: DeadLetter,
+        failure: Option<JobFailure>,
     ) -> Result<DeadRecord, GroupError> {
         let DeadLetter { offset, tries } = letter;
         let limits = ReadLimits { records: 1, ..ReadLimits::default() };
@@ -193,7 +204,34 @@ impl Group {
             Err(error) => return Err(error.into()),
         };
         let (stored, headers) = found.unzip();
-        Ok(DeadRecord { offset, tries, stored, headers: headers.unwrap_or_default() })
+        Ok(DeadRecord { offset, tries, stored, headers: headers.unwrap_or_default(), failure })
+    }
+
+    /// Returns the last failures of up to `max` dead letters from offset `from` on, and of at most
+    /// [`BATCH_MAX`]. A record that became a dead letter below feature level 6 has none.
+    ///
+    /// # Errors
+    ///
+    /// As [`dead_letters`](Self::dead_letters).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    pub async fn failures(
+        &self,
+        from: u64,
+        max: usize,
+    ) -> Result<BTreeMap<u64, JobFailure>, GroupError> {
+        if !self.topic().has_job_control().await? {
+            return Ok(BTreeMap::new());
+        }
+        let (group, max) = (self.name().to_owned(), u32::try_from(max).unwrap_or(u32::MAX));
+        Ok(self
+            .topic()
+            .query_groups(ListFailures { group, from, max })
+            .await?
+            .into_iter()
+            .collect())
     }
 
     /// Sends one command per batch of offsets. No offsets still take one, so that a missing

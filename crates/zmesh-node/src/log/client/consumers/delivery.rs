@@ -6,6 +6,7 @@
 //!
 //! Invariant: every delivery is settled exactly once, either explicitly or on drop.
 
+use std::fmt::Display;
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,6 +21,7 @@ use super::error::GroupError;
 use super::group::{DeliveryReport, Group};
 use crate::error::Effect;
 use crate::log::bookmark::TopicOrigin;
+use crate::log::consumers::failure::shortened;
 use crate::log::consumers::{BATCH_MAX, TIMEOUT_MAX};
 use crate::log::consumers::{Outcome, Settlement, Verdict};
 use crate::log::{Record, Stored};
@@ -69,6 +71,8 @@ pub(crate) struct DeliveryTicket {
     is_processed: OnceLock<Arc<AtomicBool>>,
     /// See [`JobCheck::revocations`](crate::log::consumers::table::JobCheck::revocations).
     revocations: Option<u64>,
+    /// Why it has failed, once it has.
+    error: String,
 }
 
 /// The sending end of the settlement queue. The queue needs no limit, because the number of
@@ -83,6 +87,7 @@ pub(crate) struct SettleRequest {
     report: DeliveryReport,
     reply: Option<oneshot::Sender<Result<(), GroupError>>>,
     _counted: Option<Counted>,
+    error: String,
 }
 
 /// The future result of a verdict that has been queued.
@@ -189,6 +194,56 @@ impl Delivery {
         self.ticket.settle(DeliveryReport::Verdict(Verdict::Bury)).await
     }
 
+    /// Like [`retry`](Self::retry). If this was the last attempt, the dead letter keeps `error`.
+    ///
+    /// # Errors
+    ///
+    /// As [`retry`](Self::retry).
+    ///
+    /// # Cancel safety
+    ///
+    /// As [`retry`](Self::retry).
+    pub async fn fail(self, error: impl Display) -> Result<(), GroupError> {
+        self.start_failure(&error, false).await
+    }
+
+    /// Like [`bury`](Self::bury), and the dead letter keeps `error`.
+    ///
+    /// # Errors
+    ///
+    /// As [`bury`](Self::bury).
+    ///
+    /// # Cancel safety
+    ///
+    /// As [`bury`](Self::bury).
+    pub async fn bury_with(self, error: impl Display) -> Result<(), GroupError> {
+        self.start_failure(&error, true).await
+    }
+
+    pub(super) fn start_failure(mut self, error: &impl Display, buries: bool) -> Confirmation {
+        shortened(&error.to_string()).clone_into(&mut self.ticket.error);
+        self.ticket.settle(DeliveryReport::Failed { buries })
+    }
+
+    /// Has the record redelivered after a delay of up to [`TIMEOUT_MAX`], without using up an
+    /// attempt. Below feature level 6 it uses one, like [`nack`](Self::nack).
+    ///
+    /// # Errors
+    ///
+    /// As [`nack`](Self::nack).
+    ///
+    /// # Cancel safety
+    ///
+    /// As [`nack`](Self::nack).
+    pub async fn postpone(self, after: Duration) -> Result<(), GroupError> {
+        self.ticket.settle(DeliveryReport::Postponed(after)).await
+    }
+
+    /// The consumer group that has delivered it.
+    pub fn group(&self) -> &Group {
+        &self.group
+    }
+
     /// Restarts the ack timeout, for processing that takes longer.
     ///
     /// # Errors
@@ -275,6 +330,7 @@ impl DeliveryTicket {
             counted: None,
             is_processed: OnceLock::new(),
             revocations: None,
+            error: String::new(),
         }
     }
 
@@ -318,7 +374,14 @@ impl DeliveryTicket {
         let Some(settler) = settler else { return Confirmation::Known(Some(GroupError::Left)) };
         let (reply, answer) = oneshot::channel();
         let (settlement, member) = (self.settlement, self.member);
-        let request = SettleRequest { settlement, member, report, reply: Some(reply), _counted };
+        let request = SettleRequest {
+            settlement,
+            member,
+            report,
+            reply: Some(reply),
+            _counted,
+            error: self.error.clone(),
+        };
         match settler.send(request) {
             Ok(()) => Confirmation::Pending(answer),
             // Only a stop of the node ends the queue while a delivery exists.
@@ -338,8 +401,14 @@ impl Drop for DeliveryTicket {
             let (settlement, member) = (self.settlement, self.member);
             // If the queue is closed, the record is freed when the consumer leaves or times out.
             let _counted = self.counted.take();
-            let _ignored =
-                settler.send(SettleRequest { settlement, member, report, reply: None, _counted });
+            let _ignored = settler.send(SettleRequest {
+                settlement,
+                member,
+                report,
+                reply: None,
+                _counted,
+                error: String::new(),
+            });
         }
     }
 }
@@ -364,7 +433,8 @@ pub(crate) async fn send_settlements(
 
 async fn settle(group: &Group, member: u64, report: DeliveryReport, batch: Vec<SettleRequest>) {
     let deliveries: Vec<_> = batch.iter().map(|request| request.settlement).collect();
-    let outcomes = group.report(member, report, deliveries).await;
+    let errors = batch.iter().map(|request| request.error.clone()).collect();
+    let outcomes = group.report(member, report, deliveries, errors).await;
     for (number, request) in batch.into_iter().enumerate() {
         let SettleRequest { settlement: Settlement { offset, .. }, reply: Some(reply), .. } =
             request

@@ -9,9 +9,10 @@ use zmesh_base::feature::Feature;
 use super::error::GroupError;
 use crate::codec::{Encoding, Malformed, Row};
 use crate::id::NodeId;
+use crate::log::consumers::failure::FailedDelivery;
 use crate::log::consumers::table::{
-    AsGroupRefusal, ConsumerCommand, ConsumerQuery, DeleteGroup, GetGroup, HasRecords,
-    ListConsumers, ListGroups, RetryRecords, SettleRecords, SkipRecords,
+    AsGroupRefusal, ConsumerCommand, ConsumerQuery, DeleteGroup, FailRecords, GetGroup, HasRecords,
+    ListConsumers, ListGroups, PostponeRecords, RetryRecords, SettleRecords, SkipRecords,
 };
 use crate::log::consumers::{BATCH_MAX, GROUPS_MAX, GroupOptions, GroupPolicy, Refusal, Start};
 use crate::log::consumers::{GroupStatus, MemberStatus, Outcome, Settlement, Verdict};
@@ -36,6 +37,11 @@ pub(crate) enum DeliveryReport {
     /// A failure, after which the consumer group's backoff applies.
     Retry,
     Verdict(Verdict),
+    /// Like `Retry` or [`Verdict::Bury`], with an error.
+    Failed {
+        buries: bool,
+    },
+    Postponed(Duration),
 }
 
 impl Topic {
@@ -183,13 +189,28 @@ impl Group {
         member: u64,
         report: DeliveryReport,
         deliveries: Vec<Settlement>,
+        errors: Vec<String>,
     ) -> Result<Vec<Outcome>, GroupError> {
         let group = self.name.clone();
         let verdict = match report {
-            DeliveryReport::Retry if self.has_policies().await? => {
+            DeliveryReport::Failed { buries } if self.topic.has_job_control().await? => {
+                let failed = |(settlement, error)| FailedDelivery { settlement, error };
+                let deliveries = deliveries.into_iter().zip(errors).map(failed).collect();
+                return self.command(FailRecords { group, member, buries, deliveries }).await;
+            }
+            DeliveryReport::Postponed(after) if self.topic.has_job_control().await? => {
+                return self.command(PostponeRecords { group, member, after, deliveries }).await;
+            }
+            DeliveryReport::Postponed(after) => Verdict::Again { after },
+            DeliveryReport::Failed { buries: true } => Verdict::Bury,
+            DeliveryReport::Failed { .. } | DeliveryReport::Retry
+                if self.has_policies().await? =>
+            {
                 return self.command(RetryRecords { group, member, deliveries }).await;
             }
-            DeliveryReport::Retry => Verdict::Again { after: Duration::ZERO },
+            DeliveryReport::Failed { .. } | DeliveryReport::Retry => {
+                Verdict::Again { after: Duration::ZERO }
+            }
             DeliveryReport::Verdict(verdict) => verdict,
         };
         self.command(SettleRecords { group, member, verdict, deliveries }).await

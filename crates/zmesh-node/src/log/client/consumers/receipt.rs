@@ -3,6 +3,7 @@
 //!
 //! A consumer is identified by its name, and a delivery by its [`Receipt`].
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use super::consumer::join;
 use super::delivery::Delivery;
 use super::error::GroupError;
 use super::group::{DeliveryReport, Group, decode};
+use crate::log::consumers::failure::shortened;
 use crate::log::consumers::table::{FetchRecords, JoinUnlessDeleted};
 use crate::log::consumers::{Delivered, Outcome, Refusal, Settlement, Verdict};
 use crate::log::{self, Bookmark, Error, ReadLimits, Stored};
@@ -90,19 +92,26 @@ impl Group {
     /// Settles a delivery with the given verdict.
     #[doc(hidden)]
     pub async fn settle(&self, receipt: Receipt, verdict: Verdict) -> Result<(), GroupError> {
-        self.report_one(receipt, DeliveryReport::Verdict(verdict)).await
+        self.report_one(receipt, DeliveryReport::Verdict(verdict), "").await
     }
 
     /// Reports a failed delivery, which is redelivered after the backoff.
     #[doc(hidden)]
     pub async fn retry(&self, receipt: Receipt) -> Result<(), GroupError> {
-        self.report_one(receipt, DeliveryReport::Retry).await
+        self.report_one(receipt, DeliveryReport::Retry, "").await
     }
 
-    async fn report_one(&self, receipt: Receipt, report: DeliveryReport) -> Result<(), GroupError> {
+    async fn report_one(
+        &self,
+        receipt: Receipt,
+        report: DeliveryReport,
+        error: &str,
+    ) -> Result<(), GroupError> {
         let Receipt { member, delivery, record: Bookmark { origin, offset } } = receipt;
         let group = self.topic().pinned_to(Some(origin)).await?.group(self.name());
-        match group.report(member, report, vec![Settlement { offset, delivery }]).await?[..] {
+        let errors = vec![shortened(error).to_owned()];
+        match group.report(member, report, vec![Settlement { offset, delivery }], errors).await?[..]
+        {
             [Outcome::Done] => Ok(()),
             _ => Err(GroupError::Stale { offset }),
         }
@@ -117,7 +126,7 @@ impl Group {
         if deliveries.is_empty() {
             return Ok(Vec::new());
         }
-        self.report(member, DeliveryReport::Verdict(verdict), deliveries).await
+        self.report(member, DeliveryReport::Verdict(verdict), deliveries, Vec::new()).await
     }
 
     /// Returns the id of the consumer called `name` in an existing consumer group. Joins only if
@@ -141,31 +150,42 @@ impl Group {
     async fn read(&self, member: u64, given: &[Delivered]) -> Result<Vec<Fetched>, GroupError> {
         let (mut fetched, mut gone, mut unread, mut bytes) =
             (Vec::new(), Vec::new(), Vec::new(), 0);
+        let mut ahead = BTreeMap::new();
         for &Delivered { offset, delivery, tries } in given {
             if bytes > FETCHED_BYTES_MAX {
                 unread.push(Settlement { offset, delivery });
                 continue;
             }
-            let limits = ReadLimits { records: 1, ..ReadLimits::default() };
-            let (origin, page, headers) = match self.topic().read_of(None, offset, limits).await {
-                // Retention removed the record; the consumer group will drop it too.
-                Err(Error::Refused(log::Refusal::OffsetTooOld { .. })) => continue,
-                read => read?,
-            };
-            // Topic and consumer ids are the log indexes of the commands that created them, so a
-            // higher topic id means that the topic was created after this consumer joined.
-            if origin.id > member {
-                return Err(GroupError::TopicRemade { topic: self.topic().name().to_owned() });
+            let mut is_compacted = false;
+            if !ahead.contains_key(&offset) {
+                // One read covers all that follow closely, as new records do.
+                let distances = given.iter().filter_map(|it| it.offset.checked_sub(offset));
+                let last = distances.filter(|it| *it < 4 * given.len() as u64).max().unwrap_or(0);
+                let records = u32::try_from(last + 1).unwrap_or(1);
+                let limits = ReadLimits { records, ..ReadLimits::default() };
+                let (origin, page, headers) = match self.topic().read_of(None, offset, limits).await
+                {
+                    // Retention removed the record; the consumer group will drop it too.
+                    Err(Error::Refused(log::Refusal::OffsetTooOld { .. })) => continue,
+                    read => read?,
+                };
+                // Topic and consumer ids are the log indexes of the commands that created them, so a
+                // higher topic id means that the topic was created after this consumer joined.
+                if origin.id > member {
+                    return Err(GroupError::TopicRemade { topic: self.topic().name().to_owned() });
+                }
+                is_compacted = page.gaps && !page.records.is_empty();
+                let records = page.records.into_iter().zip(headers);
+                ahead = records.map(|(it, headers)| (it.offset, (origin, it, headers))).collect();
             }
-            match page.records.into_iter().zip(headers).next() {
-                Some((record, headers)) if record.offset == offset => {
+            match ahead.remove(&offset) {
+                Some((origin, record, headers)) => {
                     bytes += record.value().len();
                     let receipt = Receipt { member, delivery, record: Bookmark { origin, offset } };
                     fetched.push(Fetched { record, headers, tries, receipt });
                 }
-                // The record was compacted away.
-                Some(_) if page.gaps => gone.push(Settlement { offset, delivery }),
-                Some(_) | None => unread.push(Settlement { offset, delivery }),
+                None if is_compacted => gone.push(Settlement { offset, delivery }),
+                None => unread.push(Settlement { offset, delivery }),
             }
         }
         self.settle_all(member, Verdict::Ack, gone).await?;
@@ -191,6 +211,16 @@ impl fmt::Display for Receipt {
 }
 
 impl Receipt {
+    /// Like [`Delivery::fail`], or with `buries` like [`Delivery::bury_with`].
+    pub async fn fail(self, group: &Group, error: &str, buries: bool) -> Result<(), GroupError> {
+        group.report_one(self, DeliveryReport::Failed { buries }, error).await
+    }
+
+    /// Like [`Delivery::postpone`].
+    pub async fn postpone(self, group: &Group, after: Duration) -> Result<(), GroupError> {
+        group.report_one(self, DeliveryReport::Postponed(after), "").await
+    }
+
     /// The path that names the delivery in HTTP, and in the `ack` of a JSON transaction.
     #[doc(hidden)]
     pub fn path(self, group: &Group) -> String {

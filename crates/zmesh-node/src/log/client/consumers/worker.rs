@@ -9,6 +9,7 @@ mod prefetch;
 mod queue;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use zmesh_base::watch;
 
@@ -25,8 +26,8 @@ use queue::JobLimits;
 ///
 /// A record is acknowledged if its handler returns `Ok`. After an error or a panic it is retried
 /// with the consumer group's backoff. The handler can also settle its [`Job`] itself. The ack
-/// timeout is extended for as long as the handler runs. The worker continues through failovers, and
-/// rejoins if its session has expired.
+/// timeout is extended while the handler runs, up to a [time limit](WorkerBuilder::time_limit). The
+/// worker continues through failovers, and rejoins if its session has expired.
 ///
 /// Dropping the worker [drains](Self::drain) it in the background, and so does a
 /// [drain](crate::node::Node::drain) of its node. A [stop](crate::node::Node::stop) of the node
@@ -52,7 +53,7 @@ pub struct Worker(Arc<WorkerControl>);
 #[derive(Clone, Debug)]
 #[must_use = "the worker does not run until `start` is called"]
 pub struct WorkerBuilder {
-    group: Group,
+    pub(crate) group: Group,
     name: String,
     limits: JobLimits,
 }
@@ -69,7 +70,7 @@ impl Group {
     /// Prepares a [`Worker`] that joins under `name`, as a [`consumer`](Self::consumer) does. Each
     /// instance needs its own name, such as [`Node::id`](crate::node::Node::id).
     pub fn worker(&self, name: impl Into<String>) -> WorkerBuilder {
-        let limits = JobLimits { concurrency: 1, prefetch: BATCH_MAX, jobs: u64::MAX };
+        let limits = JobLimits { concurrency: 1, prefetch: BATCH_MAX, jobs: u64::MAX, time: None };
         WorkerBuilder { group: self.clone(), name: name.into(), limits }
     }
 }
@@ -90,6 +91,12 @@ impl WorkerBuilder {
     /// without counting an attempt.
     pub fn prefetch_max(mut self, records: usize) -> Self {
         self.limits.prefetch = records.min(BATCH_MAX);
+        self
+    }
+
+    /// Cancels a handler that has run for this long, which fails its attempt [default: no limit].
+    pub fn time_limit(mut self, limit: Duration) -> Self {
+        self.limits.time = Some(limit);
         self
     }
 

@@ -12,10 +12,11 @@ use crate::kv::machine::KvMachine;
 use crate::kv::machine::leases::LeaseTerms;
 use crate::kv::machine::store::KeyStore;
 use crate::kv::machine::version::VersionMetadata;
-use crate::kv::outbox::{FEEDS, OUTBOX};
+use crate::kv::outbox::{FEEDS, OUTBOX, SCHEDULES};
 
 /// The part of the rows with each prefix. The first match counts.
-const PARTS: [(&[u8], &str); 6] = [
+const PARTS: [(&[u8], &str); 7] = [
+    (SCHEDULES, "periodic jobs"),
     (FEEDS, "feeds"),
     (OUTBOX, "outbox"),
     (SCRIPTS, "scripts"),

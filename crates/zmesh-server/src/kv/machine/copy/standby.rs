@@ -18,7 +18,7 @@ use crate::kv::command::{Eviction, KeyRange, Limits, LogTime};
 use crate::kv::layout::{ELEMENTS, HEADERS, Header, NOTIFIED, TRIMS, WORK_LIMIT, is_score_row};
 use crate::kv::machine::draft::RowChanges;
 use crate::kv::machine::key::Key;
-use crate::kv::machine::leases::{LEASE_TTL_MIN, Timing};
+use crate::kv::machine::leases::{LEASE_TTL_MIN, LeaseTiming};
 use crate::kv::machine::moment::Moment;
 use crate::kv::machine::store::NewValue;
 use crate::kv::machine::version::Version;
@@ -157,7 +157,11 @@ impl Copying for KvMachine {
         let Some(standby) = self.standby.clone() else { return };
         self.set_standby(None);
         self.level = effects.level();
-        self.leases.restart(Timing { now: self.time.now, timers: &mut self.index.timers, effects });
+        self.leases.restart(LeaseTiming {
+            now: self.time.now,
+            timers: &mut self.index.timers,
+            effects,
+        });
         // What the source has set aside cannot be brought back here.
         let mut changes = RowChanges::default();
         self.rows_set_aside().iter().for_each(|(row, _)| changes.insert(row, None));
@@ -257,7 +261,7 @@ impl KvMachine {
             StoreChange::NoLeases { ids } => {
                 for id in Vec::from_iter(self.leases.open.range(ids).map(|(id, _)| *id)) {
                     let timing =
-                        Timing { now: self.time.now, timers: &mut self.index.timers, effects };
+                        LeaseTiming { now: self.time.now, timers: &mut self.index.timers, effects };
                     drop(self.leases.end(id, timing));
                     replay.leases.insert(id);
                 }
@@ -268,8 +272,8 @@ impl KvMachine {
     fn copy_lease(&mut self, id: u64, owner: u64, ttl: std::time::Duration, effects: &mut Effects) {
         let (now, timers) = (self.time.now, &mut self.index.timers);
         if id > 0 {
-            drop(self.leases.end(id, Timing { now, timers, effects }));
-            self.leases.grant(id, owner, ttl, Timing { now, timers, effects }).ok();
+            drop(self.leases.end(id, LeaseTiming { now, timers, effects }));
+            self.leases.grant(id, owner, ttl, LeaseTiming { now, timers, effects }).ok();
         }
     }
 

@@ -53,7 +53,14 @@ impl RightsCheck<'_, '_> {
                 return self.batch(RedisBatch::from_bytes(it.batch), false, RedisBatch::encode);
             }
 
-            Q::CountDelayed(_) | Q::ListBacklogs(_) => {
+            Q::CheckTiming(_) | Q::LastDeclaration(_) => {
+                self.inspection.require_some(Append, b"", b"")
+            }
+            Q::ListSchedules(it) if it.with_records => {
+                self.restrict().topics = restriction::topics(self.rights(), &[Consume]);
+                Ok(())
+            }
+            Q::CountDelayed(_) | Q::ListBacklogs(_) | Q::ListSchedules(_) => {
                 let topics = restriction::topics(self.rights(), &[Append, Consume, Manage]);
                 self.restrict().topics = topics;
                 Ok(())

@@ -86,6 +86,33 @@ pub(super) fn is_known(draft: &Draft<'_>, group: &GroupId) -> bool {
     draft.has(&mark(group))
 }
 
+/// Makes all consumer groups with this name unknown, so that their next jobs must be
+/// [checked](is_checked). The jobs of one that has been moved then turn out to be stale.
+pub(super) fn fence(draft: &mut Draft<'_>, group: &GroupId, revision: u64) -> u64 {
+    let marks = marks_of_name(draft, group);
+    marks.iter().for_each(|mark| draft.clear(mark));
+    draft.put(FORGOTTEN, &revision.to_le_bytes());
+    marks.len() as u64
+}
+
+/// The first job under a new id shows a move, even if its client has not reported it.
+pub(super) fn fence_predecessors(draft: &mut Draft<'_>, group: &GroupId, revision: u64) {
+    if draft.supports(Feature::JobControl)
+        && !is_known(draft, group)
+        && !marks_of_name(draft, group).is_empty()
+    {
+        fence(draft, group, revision);
+    }
+}
+
+fn marks_of_name(draft: &Draft<'_>, group: &GroupId) -> Vec<Bytes> {
+    let own = mark(group);
+    let rows = draft.range(&KeyRange::prefix(own.slice(..own.len() - size_of::<u64>())), false);
+    rows.filter(|(row, _)| row.len() == own.len())
+        .map(|(row, _)| Bytes::copy_from_slice(row))
+        .collect()
+}
+
 /// Adds a run.
 pub(super) fn insert(draft: &mut Draft<'_>, group: &GroupId, run: &Run) {
     if run.offsets.is_empty() {

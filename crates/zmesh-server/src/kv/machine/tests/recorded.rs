@@ -38,7 +38,8 @@ fn bytes_and_responses_are_those_of_level_5() {
 
 #[test]
 fn bytes_and_responses_are_those_of_level_6() {
-    let found = report([5, 6], &samples::commands_of_level_6(), &[], &[]);
+    let found =
+        report([5, 6], &samples::commands_of_level_6(), &samples::queries_of_level_6(), &[]);
     assert_recorded(&found, include_str!("recorded/level-6.txt"));
 }
 
@@ -48,7 +49,8 @@ fn every_command_and_query_has_a_sample() {
     let commands =
         [samples::commands(), samples::commands_of_level_5(), samples::commands_of_level_6()]
             .concat();
-    let queries = [samples::queries(), samples::queries_of_level_5()].concat();
+    let queries =
+        [samples::queries(), samples::queries_of_level_5(), samples::queries_of_level_6()].concat();
     for (rows, samples) in [(StoreCommand::ROWS, commands), (StoreQuery::ROWS, queries)] {
         for (opcode, name, _) in rows {
             assert!(samples.iter().any(|it| it.starts_with(opcode)), "{name} has no sample");

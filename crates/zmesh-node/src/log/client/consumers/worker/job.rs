@@ -49,6 +49,19 @@ impl Job {
         self.into_delivery().nack(after).await
     }
 
+    /// Has the job run again after this delay, without using up an attempt.
+    ///
+    /// # Errors
+    ///
+    /// As [`Delivery::postpone`].
+    ///
+    /// # Cancel safety
+    ///
+    /// As [`Delivery::postpone`].
+    pub async fn postpone(self, after: Duration) -> Result<(), GroupError> {
+        self.into_delivery().postpone(after).await
+    }
+
     /// Makes the record a dead letter without further attempts.
     ///
     /// # Errors
@@ -84,9 +97,37 @@ impl Job {
         self.lease.lost().await;
     }
 
+    /// Has the delivery return to the caller first, who may keep it from the worker.
+    pub(crate) fn intercept(&mut self) -> InterceptedJob {
+        let (back, returned) = oneshot::channel();
+        let worker = self.lent.as_mut().map(|(_, worker)| std::mem::replace(worker, back));
+        InterceptedJob { returned, worker }
+    }
+
     pub(crate) fn lost_owned(&self) -> impl Future<Output = ()> + Send + use<> {
         let lease = Arc::clone(&self.lease);
         async move { lease.lost().await }
+    }
+}
+
+/// See [`Job::intercept`]. Dropping it passes the delivery on to the worker.
+pub(crate) struct InterceptedJob {
+    returned: oneshot::Receiver<Delivery>,
+    worker: Option<oneshot::Sender<Delivery>>,
+}
+
+impl InterceptedJob {
+    /// The delivery, unless the handler has taken it.
+    pub(crate) async fn take(mut self) -> Option<Delivery> {
+        (&mut self.returned).await.ok()
+    }
+}
+
+impl Drop for InterceptedJob {
+    fn drop(&mut self) {
+        if let (Ok(delivery), Some(worker)) = (self.returned.try_recv(), self.worker.take()) {
+            drop(worker.send(delivery));
+        }
     }
 }
 
@@ -101,7 +142,7 @@ impl Deref for Job {
 impl Drop for Job {
     fn drop(&mut self) {
         if let Some((delivery, back)) = self.lent.take() {
-            // After an error or a panic nothing waits for it, and dropping it reports the failure.
+            // After an abort nothing waits for it, and dropping it reports the failure.
             drop(back.send(delivery));
         }
     }

@@ -179,9 +179,6 @@ impl WorkerPool {
     fn reap(&mut self, first: Result<(), JoinError>) {
         let others = std::iter::from_fn(|| self.tasks.try_join_next());
         for error in std::iter::once(first).chain(others).filter_map(Result::err) {
-            if error.is_panic() {
-                tracing::warn!(group = self.group.name(), %error, "the job failed");
-            }
             self.queue.lock().finish(error.id(), self.clock.now());
         }
     }
@@ -193,7 +190,7 @@ impl WorkerPool {
             return;
         }
         // After a rejoin, the deliveries belong to several consumer ids.
-        let mut all: Vec<RunningJob> = self.queue.lock().running().cloned().collect();
+        let mut all: Vec<RunningJob> = self.queue.lock().extendable().cloned().collect();
         all.sort_by_key(|running| (running.member, running.settlement.offset));
         let members = all.chunk_by(|one, other| one.member == other.member);
         for batch in members.flat_map(|of_member| of_member.chunks(BATCH_MAX)) {

@@ -16,6 +16,9 @@ use super::lease::JobLease;
 use super::prefetch::{Prefetch, WAIT_MAX};
 use crate::log::client::consumers::delivery::{Confirmation, Delivery};
 use crate::log::consumers::Settlement;
+use crate::node::context::Context;
+use crate::node::lifecycle::catch_panic;
+use crate::node::trace::Span;
 use crate::time::{Clock, Time};
 
 /// A task starts no job after this time. Its end makes the worker fetch more records.
@@ -30,6 +33,8 @@ pub(super) struct JobLimits {
     pub(super) prefetch: usize,
     /// The number of jobs that may still be started.
     pub(super) jobs: u64,
+    /// How long a handler may run.
+    pub(super) time: Option<Duration>,
 }
 
 /// The state that a worker shares with its tasks.
@@ -86,9 +91,16 @@ impl JobQueue {
         self.running.values()
     }
 
+    /// The jobs within their time limit. A handler that blocks its thread cannot be cancelled, and
+    /// loses its job at the ack timeout.
+    pub(super) fn extendable(&self) -> impl Iterator<Item = &RunningJob> {
+        let now = self.clock.now();
+        self.running().filter(move |it| self.limits.time.is_none_or(|time| now < it.started + time))
+    }
+
     /// The number of records to fetch.
     pub(super) fn demand(&self) -> usize {
-        let JobLimits { concurrency, prefetch, jobs } = self.limits;
+        let JobLimits { concurrency, prefetch, jobs, .. } = self.limits;
         let ahead = self.prefetch.records(concurrency).min(prefetch);
         let wanted = (concurrency - self.running.len()).saturating_add(ahead);
         wanted.min(usize::try_from(jobs).unwrap_or(usize::MAX)).saturating_sub(self.waiting.len())
@@ -136,7 +148,7 @@ impl JobQueue {
 /// The task that runs jobs until its turn is over or none is waiting.
 pub(super) async fn work(queue: Arc<Mutex<JobQueue>>, handler: JobHandler, clock: Clock) {
     let (task, began) = (task::id(), clock.now());
-    let mut ack = None;
+    let (mut ack, time_limit) = (None, queue.lock().limits.time);
     loop {
         let next = {
             let (now, mut queue) = (clock.now(), queue.lock());
@@ -145,11 +157,35 @@ pub(super) async fn work(queue: Arc<Mutex<JobQueue>>, handler: JobHandler, clock
             if now < began + TURN { queue.start(task, now) } else { None }
         };
         let Some((delivery, lease)) = next else { return };
-        let (offset, tries) = (delivery.offset, delivery.tries);
-        let (job, returned) = Job::new(delivery, lease);
-        match handler(job).await {
-            Ok(()) => ack = returned.await.ok().map(|delivery| (offset, delivery.start_ack())),
-            Err(error) => tracing::warn!(offset, tries, %error, "the job failed"),
-        }
+        let (offset, tries, group) = (delivery.offset, delivery.tries, Arc::clone(&delivery.group));
+        let (job, mut returned) = Job::new(delivery, lease);
+        let confirmation = match handle(&handler, job, time_limit).await {
+            Ok(()) => returned.await.ok().map(Delivery::start_ack),
+            Err(error) => {
+                let (topic, group) = (group.topic().name(), group.name());
+                tracing::warn!(topic, group, offset, tries, error, "the job failed");
+                returned.try_recv().ok().map(|delivery| delivery.start_failure(&error, false))
+            }
+        };
+        ack = confirmation.map(|it| (offset, it));
     }
+}
+
+/// Runs a handler in the trace of its job.
+async fn handle(
+    handler: &JobHandler,
+    job: Job,
+    time_limit: Option<Duration>,
+) -> Result<(), String> {
+    let (span, clock) =
+        (Span::job(job.group.topic().name(), job.headers()), job.group.topic().clock());
+    let context = Context::of(clock, None, job.headers().clone());
+    let handling = catch_panic(span.run(context.scope(async { handler(job).await })));
+    let ended = match time_limit {
+        Some(limit) => tokio::time::timeout(limit, handling)
+            .await
+            .map_err(|_| format!("the time limit of {limit:?} was exceeded"))?,
+        None => handling.await,
+    };
+    ended.map_err(|panic| format!("the handler panicked: {panic}"))?.map_err(|it| it.to_string())
 }

@@ -134,6 +134,34 @@ fn batches() -> Vec<Bytes> {
 
 /// Valid commands that feature level 6 has added.
 pub(super) fn commands_of_level_6() -> Vec<Bytes> {
+    use crate::kv::command::schedules::{ScheduleId, ScheduleProgress, StoredSchedule, Timing};
+    let id = || ScheduleId { topic: "t".to_owned(), name: "nightly".to_owned() };
+    let (timing, progress) = (Timing::cron("0 3 * * *", "UTC"), ScheduleProgress::default());
+    let schedule = StoredSchedule {
+        id: id(),
+        timing,
+        skips_overlap: true,
+        record: parcel().records,
+        progress,
+    };
+    let of_jobs = vec![
+        bytes(DeclareSchedule { source: 5, is_restored: false, schedule }),
+        bytes(DeleteSchedule { id: id() }),
+        bytes(AdvanceSchedule { id: id(), revision: 7, progress, run: Some(parcel()) }),
+        bytes(FenceGroup { group: group() }),
+    ];
+    [large_edits(), of_jobs].concat()
+}
+
+pub(super) fn queries_of_level_6() -> Vec<Bytes> {
+    vec![
+        bytes(ListSchedules { prefix: TOPIC, from: TOPIC, changed_after: 1, with_records: true }),
+        bytes(LastDeclaration { seen: 1 }),
+        bytes(CheckTiming { timing: zmesh_node::jobs::Timing::Every { millis: 1_000 } }),
+    ]
+}
+
+fn large_edits() -> Vec<Bytes> {
     let steps = [Operation::set("p", V), Operation::clear("q")].map(Step::Operation).into();
     vec![bytes(ApplyLargeEdit {
         edit: LargeEdit { conditions: vec![Condition::absent("z")], steps },

@@ -1,0 +1,221 @@
+//! Shell: Declares, lists and deletes periodic jobs.
+
+use std::pin::Pin;
+
+use bytes::Bytes;
+use serde::Serialize;
+use zmesh_base::feature::Feature;
+
+use super::{Error, Jobs, Timing, encode};
+use crate::kv::command::schedules::{ListedSchedule, ScheduleId, ScheduleProgress, StoredSchedule};
+use crate::kv::table::{CheckTiming, DeclareSchedule, DeleteSchedule, ListSchedules};
+use crate::kv::{self, InvalidCommand, Kv};
+use crate::log::relayed::Parcel;
+use crate::log::{self, Record, WithHeaders, is_name, record};
+
+/// The header with the name of the schedule that has appended a record.
+pub const PERIODIC_HEADER: &str = "zmesh-periodic";
+/// The header with the due time of a run, in milliseconds since the Unix epoch.
+pub const DUE_HEADER: &str = "zmesh-due";
+/// The header with the number of due times that were missed since the previous run, unless that is 0.
+pub const MISSED_HEADER: &str = "zmesh-missed";
+
+/// A periodic job that is declared when it is awaited. See [`Jobs::periodic`].
+#[derive(Debug)]
+#[must_use = "nothing is declared until this is awaited"]
+pub struct Periodic {
+    jobs: Jobs,
+    name: String,
+    timing: Timing,
+    record: Result<WithHeaders, Error>,
+    skips_overlap: bool,
+}
+
+/// A periodic job and its progress. Times are milliseconds since the Unix epoch.
+#[derive(Clone, Debug, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct PeriodicStatus {
+    /// The topic of its runs.
+    pub topic: String,
+    /// Its name within the topic.
+    pub name: String,
+    /// When it is due.
+    pub timing: Timing,
+    /// Whether a run is skipped while the last one is unfinished.
+    pub skips_overlap: bool,
+    /// The next due time, if there is one.
+    pub next: Option<u64>,
+    /// The number of records that it has appended.
+    pub runs: u64,
+    /// The due times that passed during an outage, or while the topic or the store was full.
+    pub missed: u64,
+    /// The due times at which the last run was unfinished.
+    pub skipped: u64,
+    /// What it appends. Only [`Jobs::periodic_job`] reads that.
+    pub record: Option<WithHeaders>,
+}
+
+impl Jobs {
+    /// Declares a job that the cluster appends once for each due time. Await it to learn whether
+    /// that has changed anything: every instance of a service can declare it at its start.
+    ///
+    /// # Errors
+    ///
+    /// - [`Error::Invalid`]: it names the mistake in the timing. Nothing was changed.
+    /// - Otherwise as [`OutboxTxn`](crate::kv::OutboxTxn). Repeating the call is safe.
+    pub fn periodic<T: Serialize + ?Sized>(
+        &self,
+        name: &str,
+        timing: Timing,
+        payload: &T,
+    ) -> Periodic {
+        let record = encode(payload).map(|it| Record::new(it).into()).map_err(Error::from);
+        Periodic { jobs: self.clone(), name: name.to_owned(), timing, record, skips_overlap: false }
+    }
+
+    /// Like [`periodic`](Self::periodic), for a record with its own encoding, key or headers.
+    pub fn periodic_record(
+        &self,
+        name: &str,
+        timing: Timing,
+        record: impl Into<WithHeaders>,
+    ) -> Periodic {
+        Periodic { record: Ok(record.into()), ..self.periodic(name, timing, &()) }
+    }
+
+    /// Deletes a periodic job, and returns whether it existed. Runs that were due already remain.
+    ///
+    /// # Errors
+    ///
+    /// As [`Set`](crate::kv::Set).
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, it may have been deleted.
+    pub async fn delete_periodic(&self, name: &str) -> Result<bool, Error> {
+        let id = self.schedule_id(name)?;
+        self.kv.require(Feature::JobControl).await?;
+        Ok(self.kv.command(&DeleteSchedule { id }).await?.found.removed > 0)
+    }
+
+    /// Lists the topic's periodic jobs by name.
+    ///
+    /// # Errors
+    ///
+    /// As [`Get`](crate::kv::Get).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    pub async fn periodic_jobs(&self) -> Result<Vec<PeriodicStatus>, Error> {
+        if !is_name(self.topic.name().as_bytes()) {
+            return Err(kv::Error::from(InvalidCommand::Name).into());
+        }
+        list(&self.kv, format!("{}\0", self.topic.name()).into(), false).await
+    }
+
+    /// Returns one periodic job with its record, if the caller may consume the topic.
+    ///
+    /// # Errors
+    ///
+    /// As [`Get`](crate::kv::Get).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    pub async fn periodic_job(&self, name: &str) -> Result<Option<PeriodicStatus>, Error> {
+        Ok(list(&self.kv, self.schedule_id(name)?.key(), true).await?.pop())
+    }
+
+    /// Lists the periodic jobs of all topics that the caller may use.
+    ///
+    /// # Errors
+    ///
+    /// As [`Get`](crate::kv::Get).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    pub async fn all_periodic_jobs(kv: &Kv) -> Result<Vec<PeriodicStatus>, Error> {
+        list(kv, Bytes::new(), false).await
+    }
+
+    fn schedule_id(&self, name: &str) -> Result<ScheduleId, kv::Error> {
+        let id = ScheduleId { topic: self.topic.name().to_owned(), name: name.to_owned() };
+        Ok(id.is_valid().then_some(id).ok_or(InvalidCommand::Name)?)
+    }
+}
+
+impl Periodic {
+    /// Skips a run while a consumer group has yet to finish the last one, or the topic has no
+    /// consumer group. A dead letter counts as finished.
+    pub fn skip_overlap(self, skips_overlap: bool) -> Self {
+        Self { skips_overlap, ..self }
+    }
+
+    async fn run(self) -> Result<bool, Error> {
+        let Self { jobs, name, timing, record, skips_overlap } = self;
+        let (Jobs { kv, topic }, id, record) = (&jobs, jobs.schedule_id(&name)?, record?);
+        kv.require(Feature::JobControl).await?;
+        let mistake = kv.query(&CheckTiming { timing: timing.clone() }).await?;
+        if let Some(mistake) = mistake.filter(|it| !it.is_empty()) {
+            return Err(Error::Invalid(mistake));
+        }
+        let record = record::encode(&[record]).map_err(log::Error::from)?;
+        let progress = ScheduleProgress::default();
+        let schedule = StoredSchedule { id, timing, skips_overlap, record, progress };
+        topic.check_parcel(&schedule.run(u64::MAX, u64::MAX)?).await?;
+        let source = topic.log().node.unique_id();
+        let declare = DeclareSchedule { source, is_restored: false, schedule };
+        Ok(kv.command(&declare).await?.found.removed > 0)
+    }
+}
+
+impl IntoFuture for Periodic {
+    type Output = Result<bool, Error>;
+    type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        Box::pin(self.run())
+    }
+}
+
+impl StoredSchedule {
+    /// Its record, unless that was left out or is invalid.
+    pub fn decoded(&self) -> Option<WithHeaders> {
+        record::decode(&self.record, 1).ok()?.pop()
+    }
+
+    /// The record for a due time.
+    ///
+    /// # Errors
+    ///
+    /// If the record is invalid, or has no space for the headers.
+    pub fn run(&self, due: u64, missed: u64) -> Result<Parcel, Error> {
+        let mut record = self.decoded().ok_or_else(|| Error::invalid("the record is invalid"))?;
+        let missed = (missed > 0).then(|| (MISSED_HEADER, missed.to_string()));
+        let headers = [(PERIODIC_HEADER, self.id.name.clone()), (DUE_HEADER, due.to_string())];
+        for (name, value) in headers.into_iter().chain(missed) {
+            record.headers.insert(name, &value).map_err(Error::invalid)?;
+        }
+        Ok(Parcel::new(self.id.topic.clone().into(), false, &[record]).map_err(log::Error::from)?)
+    }
+}
+
+async fn list(kv: &Kv, prefix: Bytes, with_records: bool) -> Result<Vec<PeriodicStatus>, Error> {
+    let (mut all, mut next) = (Vec::new(), Some(Bytes::new()));
+    while let Some(from) = next {
+        let query = ListSchedules { prefix: prefix.clone(), from, changed_after: 0, with_records };
+        let page = kv.query(&query).await?.unwrap_or_default();
+        next = page.next;
+        all.extend(page.schedules.into_iter().map(status));
+    }
+    Ok(all)
+}
+
+fn status(ListedSchedule { schedule, next, .. }: ListedSchedule) -> PeriodicStatus {
+    let (record, ScheduleProgress { runs, missed, skipped, .. }) =
+        (schedule.decoded(), schedule.progress);
+    let StoredSchedule { id: ScheduleId { topic, name }, timing, skips_overlap, .. } = schedule;
+    PeriodicStatus { topic, name, timing, skips_overlap, next, runs, missed, skipped, record }
+}

@@ -1,0 +1,99 @@
+//! Shell: Handlers with typed payloads, whose results commit with their acknowledgements.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::{Error, Jobs, ResultKey, encode};
+use crate::kv::{Condition, Operation, OutboxTxn};
+use crate::log::groups::{Delivery, GroupError, Job, JobError, Worker, WorkerBuilder};
+
+impl WorkerBuilder {
+    /// Like [`start`](Self::start), for a handler that takes the payload as a type. What it returns
+    /// is the result of a job from [`Jobs::enqueue`].
+    ///
+    /// # Errors
+    ///
+    /// As [`start`](Self::start).
+    ///
+    /// # Cancel safety
+    ///
+    /// As [`start`](Self::start).
+    pub async fn serve<H, F, T, R>(self, handler: H) -> Result<Worker, GroupError>
+    where
+        H: Fn(Job, T) -> F + Send + Sync + 'static,
+        F: Future<Output = Result<R, JobError>> + Send + 'static,
+        T: DeserializeOwned + Send,
+        R: Serialize,
+    {
+        let shared = Arc::new((Jobs::beside(self.group.topic()), handler));
+        let typed = move |mut job: Job| {
+            let shared = Arc::clone(&shared);
+            async move {
+                let ((jobs, handler), payload) = (&*shared, job.decode()?);
+                if result_key(&job).is_none() {
+                    return handler(job, payload).await.map(drop);
+                }
+                let intercepted = job.intercept();
+                let result = encode(&handler(job, payload).await?)?;
+                let Some(delivery) = intercepted.take().await else { return Ok(()) };
+                // The next handler need not wait for the commit. A drain waits for the delivery.
+                let (node, jobs) = (&jobs.topic.log().node, jobs.clone());
+                node.spawn_task(async move {
+                    let (topic, offset) = (jobs.topic.name(), delivery.offset);
+                    if let Err(error) = jobs.complete(delivery, result).await {
+                        tracing::warn!(topic, offset, %error, "no result: the job may be repeated");
+                    }
+                });
+                Ok(())
+            }
+        };
+        self.start(typed).await
+    }
+}
+
+impl Jobs {
+    /// Acknowledges a job, together with its [encoded](encode) result if the producer wants that. Of
+    /// several attempts, the first one to commit decides the result.
+    ///
+    /// # Errors
+    ///
+    /// As [`OutboxTxn`]. The attempt is then reported as failed, with that error.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the job is either complete or retried.
+    pub async fn complete(&self, delivery: Delivery, result: Bytes) -> Result<(), Error> {
+        let Some(wanted) = result_key(&delivery) else { return Ok(delivery.ack().await?) };
+        let txn = OutboxTxn::from(self.kv.txn());
+        let txn = if delivery.is_processed() {
+            txn.when(Condition::absent(wanted.key.clone())).then_store(wanted, result)
+        } else {
+            txn.then_result(&delivery, result)
+        };
+        let Err(error) = txn.await else { return Ok(()) };
+        let _retried_anyway = delivery.fail(format!("cannot store the result: {error}")).await;
+        Err(error.into())
+    }
+}
+
+impl OutboxTxn {
+    /// Like [`then_ack`](Self::then_ack), and stores the job's [encoded](encode) result if its
+    /// producer wants that.
+    pub fn then_result(self, delivery: &Delivery, result: Bytes) -> Self {
+        match result_key(delivery) {
+            Some(wanted) => self.then_ack(delivery).then_store(wanted, result),
+            None => self.then_ack(delivery),
+        }
+    }
+
+    fn then_store(self, ResultKey { key, ttl }: ResultKey, result: Bytes) -> Self {
+        self.then(Operation::set(key.clone(), result)).then_expire(key, Some(ttl))
+    }
+}
+
+fn result_key(delivery: &Delivery) -> Option<ResultKey> {
+    ResultKey::of(delivery.group().topic().name(), delivery.headers())
+}

@@ -1,0 +1,129 @@
+//! Periodic jobs, as the store keeps them. Times are milliseconds since the Unix epoch.
+//!
+//! Pure.
+
+use std::fmt;
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::codec::{Key, Name, Optional, Value, Wire};
+use crate::log::is_name;
+
+/// When a periodic job is due.
+#[derive(Clone, Debug, Deserialize, Eq, PartialEq, Serialize, Wire)]
+#[non_exhaustive]
+#[serde(rename_all = "snake_case")]
+pub enum Timing {
+    /// At an interval, counted from the declaration.
+    #[wire(tag = 0)]
+    Every {
+        /// The interval in milliseconds.
+        millis: u64,
+    },
+    /// At the times of a cron expression.
+    #[wire(tag = 1)]
+    Cron {
+        /// Five fields, or six with the seconds first.
+        #[wire(with = Value)]
+        expression: String,
+        /// An IANA time zone, such as `Europe/Berlin` or `UTC`.
+        #[wire(with = Value)]
+        zone: String,
+    },
+}
+
+#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd, Wire)]
+#[wire(ensure = Self::is_valid)]
+pub struct ScheduleId {
+    #[wire(with = Name)]
+    pub topic: String,
+    #[wire(with = Name)]
+    pub name: String,
+}
+
+#[derive(Clone, Debug, Eq, PartialEq, Wire)]
+pub struct StoredSchedule {
+    pub id: ScheduleId,
+    pub timing: Timing,
+    pub skips_overlap: bool,
+    /// One record, encoded as in an append.
+    #[wire(with = Value)]
+    pub record: Bytes,
+    pub progress: ScheduleProgress,
+}
+
+/// Invariant: each due time up to `through` is in one of `runs`, `missed` and `skipped`.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize, Wire)]
+pub struct ScheduleProgress {
+    /// The last due time, or else the time of the declaration.
+    pub through: u64,
+    pub runs: u64,
+    pub missed: u64,
+    pub skipped: u64,
+    /// How many were missed since the last run.
+    pub unreported: u64,
+    /// The revision of the last run, or 0. Like its offset, it has no meaning in a dump.
+    #[serde(skip)]
+    pub last_revision: u64,
+    #[serde(skip)]
+    #[wire(with = Optional)]
+    pub last_offset: Option<u64>,
+}
+
+#[derive(Clone, Debug, Eq, PartialEq, Wire)]
+pub struct ListedSchedule {
+    pub schedule: StoredSchedule,
+    /// That of its row.
+    pub revision: u64,
+    #[wire(with = Optional)]
+    pub next: Option<u64>,
+    /// Whether the topic refuses the records of the outbox.
+    pub is_blocked: bool,
+}
+
+#[derive(Clone, Debug, Default, Eq, PartialEq, Wire)]
+#[wire(tag = [33, 0])]
+pub struct SchedulePage {
+    pub now: u64,
+    /// The store's id in the log.
+    pub source: u64,
+    pub schedules: Vec<ListedSchedule>,
+    /// The [key](ScheduleId::key) at which the next page starts.
+    #[wire(with = Optional<Key>)]
+    pub next: Option<Bytes>,
+}
+
+impl Timing {
+    /// Due every `interval`, which is at least 100 ms.
+    pub fn every(interval: Duration) -> Self {
+        Self::Every { millis: interval.as_millis().try_into().unwrap_or(u64::MAX) }
+    }
+
+    /// Due at the times of a cron expression, such as `30 2 * * MON-FRI`, in a time zone.
+    pub fn cron(expression: &str, zone: &str) -> Self {
+        let expression = Vec::from_iter(expression.split_whitespace()).join(" ");
+        Self::Cron { expression, zone: zone.trim().to_owned() }
+    }
+}
+
+impl fmt::Display for Timing {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Cron { expression, zone } => write!(f, "{expression} ({zone})"),
+            Self::Every { millis } => write!(f, "every {:?}", Duration::from_millis(*millis)),
+        }
+    }
+}
+
+impl ScheduleId {
+    /// Orders schedules. Each part ends with a zero, so a topic or a schedule is a prefix.
+    pub fn key(&self) -> Bytes {
+        format!("{}\0{}\0", self.topic, self.name).into()
+    }
+
+    pub fn is_valid(&self) -> bool {
+        is_name(self.topic.as_bytes()) && is_name(self.name.as_bytes())
+    }
+}

@@ -1,0 +1,69 @@
+//! How long the jobs of a topic have waited or run, and what has become of one.
+
+use std::time::Duration;
+
+use zmesh_base::feature::Feature;
+
+use super::error::GroupError;
+use crate::log::consumers::failure::{JobState, OldestJobs};
+use crate::log::consumers::table::{GetJobState, ListOldest};
+use crate::log::{Bookmark, Error, ReadLimits, Refusal, Topic};
+
+/// The ages of a consumer group's oldest jobs, from [`Topic::group_ages`].
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+#[non_exhaustive]
+pub struct GroupAges {
+    /// The consumer group.
+    pub group: String,
+    /// The time since the first job that waits for a consumer was appended.
+    pub waiting: Option<Duration>,
+    /// The time since the oldest delivery in flight began.
+    pub running: Option<Duration>,
+}
+
+impl Topic {
+    /// Returns the ages of the oldest jobs of each consumer group; none below feature level 6.
+    ///
+    /// # Errors
+    ///
+    /// As [`groups`](Self::groups).
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    pub async fn group_ages(&self) -> Result<Vec<GroupAges>, GroupError> {
+        let mut ages = Vec::new();
+        if !self.has_job_control().await? {
+            return Ok(ages);
+        }
+        let age = |time: u64| Duration::from_millis(self.unix_ms().saturating_sub(time));
+        for OldestJobs { group, waiting, running_since } in self.query_groups(ListOldest {}).await?
+        {
+            let waiting = self.timestamp_of(waiting).await?.map(age);
+            ages.push(GroupAges { group, waiting, running: running_since.map(age) });
+        }
+        Ok(ages)
+    }
+
+    async fn timestamp_of(&self, offset: Option<u64>) -> Result<Option<u64>, Error> {
+        let Some(offset) = offset else { return Ok(None) };
+        match self.read_of(None, offset, ReadLimits { records: 1, ..ReadLimits::default() }).await {
+            Err(Error::Refused(Refusal::OffsetTooOld { .. })) => Ok(None),
+            read => Ok(read?.1.records.first().map(|it| it.timestamp)),
+        }
+    }
+
+    /// Fails if the offset has another meaning by now, as after a restore.
+    pub(crate) async fn job_state(&self, job: Bookmark) -> Result<JobState, GroupError> {
+        let state = self.query_groups(GetJobState { offset: job.offset }).await?;
+        if state != JobState::Unfinished {
+            self.check(job.origin, self.clock().now()).await?;
+        }
+        Ok(state)
+    }
+
+    pub(super) async fn has_job_control(&self) -> Result<bool, Error> {
+        let client = self.client_of(None, self.clock().now()).await?;
+        Ok(Feature::JobControl.is_enabled_at(client.agreed_level()))
+    }
+}

@@ -1,0 +1,64 @@
+//! A cluster of three members on a network of its own, in virtual time.
+
+use std::sync::Arc;
+
+use zmesh::host::Host;
+use zmesh::replica::ReplicaSettings;
+use zmesh::transport::Options;
+use zmesh::transport::memory::Network;
+use zmesh::wal::MemoryDisk;
+use zmesh::{Address, Node, NodeId, Wall};
+
+pub(super) const MEMBERS: usize = 3;
+
+pub(super) struct Site {
+    pub(super) network: Network,
+    pub(super) wall: Wall,
+    pub(super) groups: u16,
+    disks: Vec<MemoryDisk>,
+    pub(super) members: Vec<(Node, Host)>,
+}
+
+fn address(member: usize) -> Address {
+    Address::tcp("memory", 7_000 + u16::try_from(member).unwrap())
+}
+
+impl Site {
+    pub(super) fn start(wall: &Wall, rng: &mut fastrand::Rng) -> Self {
+        let (network, groups) = (Network::new(rng.u64(..)), rng.u16(1..4));
+        let disks = (0..MEMBERS).map(|_| MemoryDisk::new()).collect();
+        let mut site = Self { network, wall: wall.clone(), groups, disks, members: Vec::new() };
+        site.members = (0..MEMBERS).map(|member| site.member(member, rng)).collect();
+        site
+    }
+
+    fn node(&self, name: String, rng: &mut fastrand::Rng) -> zmesh::node::Builder {
+        let node = Node::builder(name).seed(rng.u64(..)).wall(self.wall.clone());
+        node.transport(self.network.transport(Options::default()))
+    }
+
+    pub(super) fn member(&self, member: usize, rng: &mut fastrand::Rng) -> (Node, Host) {
+        let node = self.node(format!("n{member}"), rng).bind(address(member));
+        let others = (0..MEMBERS).filter(|other| *other != member);
+        let node = others.fold(node, |node, other| node.connect(address(other))).start().unwrap();
+        let all = (0..MEMBERS).map(|it| NodeId::new(&format!("n{it}")).unwrap()).collect();
+        let mut settings = ReplicaSettings::new("/data", all);
+        (settings.wal.segment_bytes, settings.wal.reserve_bytes) = (1 << 20, 0);
+        // Restarts and catch-ups then load snapshots of a standby.
+        settings.options.snapshot_entries = 200;
+        let disk = Arc::new(self.disks[member].clone());
+        (node.clone(), Host::start_on(disk, &node, &settings, self.groups).unwrap())
+    }
+
+    pub(super) fn client(&self, rng: &mut fastrand::Rng) -> Node {
+        let node = self.node(format!("c{}", rng.u32(..)), rng);
+        (0..MEMBERS).fold(node, |node, member| node.connect(address(member))).start().unwrap()
+    }
+
+    /// The links end first, so the member hands nothing over.
+    pub(super) async fn kill(&self, member: usize) {
+        let (node, host) = &self.members[member];
+        node.stop().await;
+        host.close().await;
+    }
+}

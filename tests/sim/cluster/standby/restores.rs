@@ -1,0 +1,138 @@
+//! A restored dump equals its source, whatever commands that has applied.
+//!
+//! A restore assigns new revisions and offsets, so the digests of a standby do not apply. The parts
+//! are read through the client API instead, which shows what the dump has lost. A second dump shows
+//! what the restore has lost.
+
+use std::collections::BTreeMap;
+
+use zmesh::jobs::Jobs;
+use zmesh::log::Topic;
+
+use super::*;
+
+const SIMULATION: Simulation<usize> = Simulation { module: "cluster::standby::restores", run };
+
+type Parts = BTreeMap<String, String>;
+
+async fn topics(node: &Node) -> Result<Vec<Topic>, Failure> {
+    let log = Log::new(node).with_timeout(TIMEOUT);
+    let names = log.topics("", "", 100).await?.into_iter().map(|(name, _)| name);
+    Ok(names.filter(|it| it != zmesh::access::AUDIT_TOPIC).map(|it| log.topic(it)).collect())
+}
+
+/// Ends what changes a cluster by itself within the time of a restore.
+async fn settle(node: &Node) -> Result<(), Failure> {
+    let (kv, log) = (Kv::new(node), Log::new(node));
+    kv.limits(Limits::default()).await?;
+    kv.set_eviction(Eviction::default()).await?;
+    for job in Jobs::all_periodic_jobs(&kv).await? {
+        let yearly = zmesh::jobs::Timing::cron("@yearly", "UTC");
+        let record = Record::with_key("k", "");
+        drop(Jobs::of(&kv, &log.topic(job.topic)).periodic_record(&job.name, yearly, record).await);
+    }
+    for topic in topics(node).await? {
+        topic.configure(TopicOptions { records: Some(1 << 20), ..TopicOptions::default() }).await?;
+    }
+    sleep(TIMEOUT).await;
+    Ok(())
+}
+
+async fn parts(node: &Node) -> Result<Parts, Failure> {
+    let (kv, mut parts) = (Kv::new(node), Parts::new());
+    let mut pages = kv.list(KeyRange::all()).pages();
+    while let Some((page, attributes)) = pages.next_with_attributes().await? {
+        for (key, of) in page.entries.iter().zip(attributes).filter(|it| it.0.lease == 0) {
+            let content = format!("{:?}", (&key.value, of.kind, of.expires_at));
+            parts.insert(format!("key {:?}", key.key), content);
+        }
+    }
+    parts.insert("feeds".to_owned(), format!("{:?}", kv.feeds().await?));
+    parts.insert("follow-ups".to_owned(), format!("{:?}", kv.scheduled_counts().await?));
+    parts.insert("periodic jobs".to_owned(), format!("{:?}", Jobs::all_periodic_jobs(&kv).await?));
+    for topic in topics(node).await? {
+        let of_topic = topic_parts(&topic).await?.into_iter();
+        parts.extend(of_topic.map(|(part, it)| (format!("topic {}: {part}", topic.name()), it)));
+    }
+    Ok(parts)
+}
+
+async fn topic_parts(topic: &Topic) -> Result<Parts, Failure> {
+    let (view, mut parts, mut offsets) = (topic.view().await?, Parts::new(), Vec::new());
+    let mut add =
+        |part: &str, it: &dyn std::fmt::Debug| parts.insert(part.to_owned(), format!("{it:?}"));
+    loop {
+        let from = offsets.last().map_or(view.first, |last| last + 1);
+        let (page, headers) = topic.read_with_headers(from, Default::default()).await?;
+        if page.records.is_empty() {
+            break;
+        }
+        for (stored, headers) in page.records.iter().zip(headers) {
+            add(&format!("record {}", offsets.len()), &(&stored.record, headers));
+            offsets.push(stored.offset);
+        }
+    }
+    let number = |offset: u64| offsets.partition_point(|it| *it < offset);
+    add("options", &(view.options, topic.queue_status().await?.options));
+    add("scheduled records", &topic.scheduled_with_records(0, 1_000).await?);
+    for (name, offset) in topic.cursors("", 100).await? {
+        add(&format!("cursor {name}"), &number(offset));
+    }
+    for status in topic.groups().await? {
+        let (group, name) = (topic.group(&status.name), format!("group {}", status.name));
+        let dead = group.dead_records(0, 1_000).await?.into_iter().filter(|it| it.stored.is_some());
+        let dead = Vec::from_iter(dead.map(|it| (number(it.offset), it.tries, it.failure)));
+        add(
+            &name,
+            &(status.options, group.policy_status().await?.policy, number(status.floor), dead),
+        );
+    }
+    Ok(parts)
+}
+
+async fn dump(node: &Node) -> Result<String, Failure> {
+    let mut dump = Vec::new();
+    Export::new(node, "zmesh").write(&mut dump, &mut |_, _, _| {}).await?;
+    Ok(String::from_utf8(dump)?)
+}
+
+/// The lines of the keys and their elements.
+fn key_lines(dump: &str) -> Vec<&str> {
+    let is_any = |line: &str, kinds: &[&str]| kinds.contains(&line.split('"').nth(1).unwrap());
+    let lines = dump.lines().skip_while(|it| is_any(it, &["zmesh", "policy", "access"]));
+    lines.take_while(|it| !is_any(it, &["topic", "outbox", "feed", "periodic", "end"])).collect()
+}
+
+async fn restore(mut story: Story) -> Result<usize, Failure> {
+    let [source, target] = story.sites.each_ref().map(|site| site.client(&mut story.rng));
+    Kv::new(&source).with_timeout(TIMEOUT).require_level().await?;
+    let traffic = story.traffic(&source);
+    sleep(ms(story.rng.u64(2_000..8_000))).await;
+    traffic.abort();
+    settle(&source).await?;
+    let (dumped, mut import) = (dump(&source).await?, Import::new(&target));
+    let counts = import.check(|| Reader::new(dumped.as_bytes())).await?;
+    import.run(Reader::new(dumped.as_bytes())?, counts, &mut |_, _, _| {}).await?;
+    let (original, copy) = (parts(&source).await?, parts(&target).await?);
+    if let Some(part) =
+        original.keys().chain(copy.keys()).find(|it| original.get(*it) != copy.get(*it))
+    {
+        return Err(format!("{part}: {:?} became {:?}", original.get(part), copy.get(part)).into());
+    }
+    let is_same = key_lines(&dumped) == key_lines(&dump(&target).await?);
+    Ok(is_same.then_some(original.len()).ok_or("the keys of a second dump differ")?)
+}
+
+fn run(seed: u64, trace: Trace) -> Result<usize, String> {
+    fastrand::seed(seed);
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+    runtime
+        .unwrap()
+        .block_on(async { restore(Story::new(seed, trace)).await.map_err(|it| it.to_string()) })
+}
+
+#[test]
+fn seeds_restore_what_was_dumped() {
+    assert!(SIMULATION.run_seeds(scale(1, SEEDS)).into_iter().all(|parts| parts > 5));
+}
