@@ -12,6 +12,7 @@
 //! | limits | `PAYLOAD_MAX`, `MEMORY_MAX` |
 //!
 //! A [join token](Builder::join_token) is all that a program needs to reach a secure cluster.
+//! Its file is [reread](Builder::join_token_file) when the members refuse the node.
 //! The key file and the allow-list are read once; [`Node::allow`] replaces the list later. A node
 //! that listens or has an allow-list keeps its copy of the access policy beside the key file.
 
@@ -66,7 +67,7 @@ pub fn builder_from(
     let env = Variables(&lookup);
     let id = env.get("ZMESH_ID", NodeId::new)?;
     let mut builder = Node::builder(id.map_or_else(|| instance(service), |id| id.to_string()));
-    builder = set(builder, env.join_token()?, Builder::join_token);
+    builder = env.join_token(builder)?;
     builder = set(builder, env.get("ZMESH_CLUSTER", str::parse::<String>)?, Builder::cluster);
     let zone = env.get("ZMESH_ZONE", str::parse::<String>)?;
     builder = set(builder, zone, |builder, zone| builder.label(ZONE_LABEL, zone));
@@ -89,13 +90,7 @@ pub fn builder_from(
 /// Reads a join token from a file. The error never contains a token, even if the path is one.
 #[doc(hidden)]
 pub fn read_join_token(file: &Path) -> Result<Token, String> {
-    if file.to_string_lossy().contains("zmj_") {
-        return Err("expected the name of a file, but found a join token".to_owned());
-    }
-    let text = keys::read_secret_text(file).map_err(|error| error.to_string())?;
-    // `zmesh access rotate` prints the identity's bearer token on the next line.
-    let text = text.split_once("\nzmt_").map_or(&text[..], |(join_token, _)| join_token);
-    text.parse::<Token>().map_err(|error| format!("{}: {error}", file.display()))
+    zmesh_node::__private::read_token_file(file)
 }
 
 /// An environment variable with an unusable value.
@@ -119,15 +114,17 @@ struct Variables<'a>(&'a dyn Fn(&str) -> Option<OsString>);
 
 impl Variables<'_> {
     /// Unlike other errors, these do not quote the value.
-    fn join_token(&self) -> Result<Option<Token>, InvalidVariable> {
+    fn join_token(&self, builder: Builder) -> Result<Builder, InvalidVariable> {
         if let Some(text) = self.get("ZMESH_JOIN_TOKEN", str::parse::<String>)? {
             let token =
                 text.parse::<Token>().map_err(|it| InvalidVariable::new("ZMESH_JOIN_TOKEN", it));
-            return token.map(Some);
+            return Ok(builder.join_token(token?));
         }
         let file = self.get("ZMESH_JOIN_TOKEN_FILE", str::parse::<PathBuf>)?;
-        let token = file.as_deref().map(read_join_token).transpose();
-        token.map_err(|error| InvalidVariable::new("ZMESH_JOIN_TOKEN_FILE", error))
+        let Some(file) = file else { return Ok(builder) };
+        builder
+            .join_token_file(file)
+            .map_err(|it| InvalidVariable::new("ZMESH_JOIN_TOKEN_FILE", it))
     }
 
     fn security(

@@ -11,6 +11,7 @@ use clap::{ArgMatches, FromArgMatches};
 use zmesh::__private::{ADMIN_TOKEN_FILE, DEFAULT_DATA_DIR, read_or_generate_keys};
 use zmesh::Address;
 use zmesh::config::Period;
+use zmesh::env::read_join_token;
 use zmesh::join::{Applicant, Token};
 use zmesh::keys::{KeyPair, read_key_pair};
 
@@ -40,6 +41,8 @@ pub(crate) struct ClientAccess {
     pub(crate) key_file: Option<PathBuf>,
     pub(crate) insecure: bool,
     pub(crate) token: Option<Token>,
+    /// Where a command that is refused looks for a replacement of `token`.
+    pub(crate) token_file: Option<PathBuf>,
 }
 
 /// The flags of [`Connect`].
@@ -92,13 +95,15 @@ impl ConnectArgs {
     fn complete(self, matches: &ArgMatches) -> Result<Connect, String> {
         let Self { mut connect, mut cluster, timeout, token, key_file, insecure } = self;
         let is_default = |id| matches.value_source(id) == Some(ValueSource::DefaultValue);
+        let mut token_file = token.file(matches);
         let mut token = token.read(matches)?;
         let has_given_token = token.is_some();
         if token.is_none() && key_file.is_none() && !insecure {
             let is_meant = |token: &Token| {
                 is_default("connect") || connect.iter().any(|it| member_at(token, it).is_some())
             };
-            token = administrator_token()?.filter(is_meant);
+            token_file = administrator_token_file();
+            token = token_file.as_deref().map(read_join_token).transpose()?.filter(is_meant);
         }
         if let Some(token) = &token {
             // Any other address without a key is looked up, as one whose member was replaced.
@@ -137,7 +142,7 @@ impl ConnectArgs {
             connect,
             cluster,
             timeout,
-            access: ClientAccess { key_file, insecure, token },
+            access: ClientAccess { key_file, insecure, token, token_file },
             development,
         })
     }
@@ -149,13 +154,13 @@ fn member_at<'a>(token: &'a Token, given: &Address) -> Option<&'a Address> {
     addresses.find(|address| *address == given || (*address).clone().with_key(None) == *given)
 }
 
-/// The token in `ZMESH_DATA_DIR`, or else in the default data directory, if there is one.
-fn administrator_token() -> Result<Option<Token>, String> {
+/// The token file in `ZMESH_DATA_DIR`, or else in the default data directory, if there is one.
+fn administrator_token_file() -> Option<PathBuf> {
     let named = std::env::var_os("ZMESH_DATA_DIR").filter(|dir| !dir.is_empty());
     let dir = named.as_deref().map_or_else(|| Path::new(DEFAULT_DATA_DIR), Path::new);
     let file = dir.join(ADMIN_TOKEN_FILE);
     let is_usable = if named.is_some() { file.exists() } else { is_own(&file) };
-    is_usable.then(|| zmesh::env::read_join_token(&file)).transpose()
+    is_usable.then_some(file)
 }
 
 impl ClientAccess {

@@ -9,11 +9,13 @@ pub use zmesh_replica::__private::{Copying, PinnedCuts, PinnedState, pinned_byte
 
 use crate::access::{self, Access, Change};
 pub use crate::cut_clients::{CutSource, cut_clients};
+pub use crate::join::renewal::{HeldToken, KeyOrigin};
 pub use crate::join::replacements::{follow_replacements, member_to_dial};
 use crate::log::groups::Job;
 pub use crate::log::typed::split as split_job_payload;
 pub use crate::mirror::MirrorRequest;
 use crate::node::Builder;
+pub use crate::node::credentials::read_token_file;
 pub use crate::publish::turns::Turns;
 use crate::publish::{PatternId, Publish, Subscribe, SubscribeError, Subscription};
 pub use crate::redis_clients::RedisClientsRequest;

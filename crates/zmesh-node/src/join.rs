@@ -25,13 +25,13 @@ use crate::node::Node;
 
 mod applicant;
 mod program;
+pub(crate) mod renewal;
 pub(crate) mod replacements;
 mod rotation;
 mod service;
 
 #[doc(hidden)]
 pub use applicant::{Applicant, ApplyError};
-pub(crate) use program::stay_admitted;
 pub use rotation::{Rotated, Rotation, rotate};
 #[doc(hidden)]
 pub use service::serve;

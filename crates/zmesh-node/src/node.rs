@@ -7,6 +7,7 @@
 
 mod builder;
 mod core;
+pub(crate) mod credentials;
 mod dispatch;
 mod drain;
 mod driver;
@@ -130,11 +131,10 @@ struct Handle {
     shared: Arc<Shared>,
     node: NodeId,
     incarnation: Incarnation,
-    address: Option<Address>,
     request_timeout: Duration,
     wall: Wall,
     memory: Arc<Memory>,
-    keys: Option<KeyPair>,
+    own_keys: Arc<credentials::OwnKeys>,
     finished: watch::Receiver<bool>,
     /// The per-node state of the `access`, `site`, `publish`, `call` and `replica` modules.
     attached: Arc<[OnceLock<Arc<dyn AnyType + Send + Sync>>; 7]>,
@@ -168,7 +168,7 @@ impl Node {
 
     /// The address at which peers can dial the node; `None` if it does not listen.
     pub fn address(&self) -> Option<&Address> {
-        self.handle.address.as_ref()
+        self.handle.own_keys.current().address.as_ref()
     }
 
     /// The node's memory budget, from which its ports and replicas reserve memory for requests and
@@ -266,7 +266,7 @@ impl Node {
     /// The node's keys, with which its ports authenticate, too.
     #[doc(hidden)]
     pub fn keys(&self) -> Option<&KeyPair> {
-        self.handle.keys.as_ref()
+        self.handle.own_keys.current().keys.as_ref()
     }
 
     /// Closes the link to an address and stops dialing it. The peer at that address leaves with the
@@ -494,12 +494,12 @@ impl Node {
             cluster: core.identity().cluster.clone(),
             node: handle.node.clone(),
             incarnation: handle.incarnation,
-            address: handle.address.clone(),
+            address: self.address().cloned(),
             labels: core.identity().labels.clone(),
             peers,
             in_flight: core.in_flight(),
             uptime_seconds: now.since_start().as_secs_f64(),
-            encrypted: handle.keys.is_some(),
+            encrypted: self.keys().is_some(),
             counters: core.counters(),
             transport,
         })

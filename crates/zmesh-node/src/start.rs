@@ -1,7 +1,8 @@
 //! Shell: Starts a node and its built-in services: calls, pub/sub, inter-site routing and status.
 
+use crate::join::renewal::{HeldToken, KeyOrigin};
 use crate::node::{Builder, Node, StartError};
-use crate::{access, call, join, publish, replica, site, status};
+use crate::{access, call, publish, replica, site, status};
 
 impl Builder {
     /// Starts the node on the current tokio runtime.
@@ -20,6 +21,7 @@ impl Builder {
         let sites = std::mem::take(&mut builder.sites);
         let hubs = site::hubs(&builder, &sites)?;
         let policy_file = builder.policy_file.take();
+        let token_file = builder.token_file.take();
         let node = builder.start_node()?;
         replica::Locators::attach(&node);
         let handled = access::start_service(&node, policy_file)
@@ -29,10 +31,8 @@ impl Builder {
             .and_then(|()| status::serve_default(&node, transport));
         debug_assert!(handled.is_ok(), "no other handler is registered for these subjects");
         if let Some((token, is_temporary, seeds)) = token {
-            join::replacements::follow_replacements(&node, &token, seeds);
-            if token.is_redeemable() {
-                join::stay_admitted(&node, token, is_temporary);
-            }
+            let keys = if is_temporary { KeyOrigin::Generated } else { KeyOrigin::Given };
+            HeldToken { token, file: token_file, seeds, keys }.maintain(&node);
         }
         Ok(node)
     }

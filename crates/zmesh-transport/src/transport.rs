@@ -152,6 +152,12 @@ pub trait Transport: Send {
         drop((name, cluster_keys));
     }
 
+    /// Uses these keys for the links that are dialed from now on. The native transport also uses
+    /// them for the connections that it accepts.
+    fn replace_keys(&mut self, keys: crate::keys::KeyPair) {
+        drop(keys);
+    }
+
     /// The transport's cumulative counters.
     fn counters(&self) -> Counters;
 

@@ -15,7 +15,7 @@ use zmesh::{
     Address, Builder, Clock, Direction, Effect, ErrorCode, Event, Events, FarView, Node, NodeId,
     RelayReason, RequestError, StartError, Time, status,
 };
-use zmesh_node::__private::{follow_replacements, member_to_dial};
+use zmesh_node::__private::{HeldToken, KeyOrigin, follow_replacements, member_to_dial};
 
 use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::{ClientAccess, Connect};
@@ -271,7 +271,12 @@ pub(crate) fn start_over(
             "append #KEY, as printed by `zmesh key show` on that node, or use --insecure"
         })
     })?;
-    access.token.iter().for_each(|token| follow_replacements(&node, token, addresses.to_vec()));
+    let (seeds, file) = (addresses.to_vec(), access.token_file.clone());
+    match access.token.clone() {
+        Some(token) if access.key_file.is_some() => follow_replacements(&node, &token, seeds),
+        Some(token) => HeldToken { token, file, seeds, keys: KeyOrigin::Guest }.maintain(&node),
+        None => {}
+    }
     Ok(node)
 }
 
@@ -314,9 +319,9 @@ async fn first_peer(
     Err(no_response(node, connect))
 }
 
-/// Logs when a node stops accepting this command's key. The command continues, as the key may be
-/// allowed again.
-async fn report_refusals(mut events: Events) {
+/// Logs when a node stops accepting this command's key. The command continues for a while, as the
+/// key may be allowed again, or its token file replaced.
+pub(crate) async fn report_refusals(mut events: Events) {
     let mut reported = BTreeSet::new();
     while let Some(event) = next(&mut events).await {
         // A service also refuses when it is revoked itself, so its refusal is not reported.
@@ -336,7 +341,7 @@ async fn report_refusals(mut events: Events) {
             tracing::error!(
                 %address,
                 "REFUSED: the node no longer accepts this key, which is revoked or has expired; \
-                 nothing succeeds there unless an administrator allows it again"
+                 nothing succeeds there until it is allowed again, or the token file is replaced"
             );
         }
     }

@@ -52,6 +52,11 @@ impl TokenArgs {
         }
     }
 
+    /// The file from which [`read`](Self::read) takes the token, if any.
+    pub(crate) fn file(&self, matches: &ArgMatches) -> Option<PathBuf> {
+        self.join_token_file.clone().filter(|_| self.text(matches).is_none())
+    }
+
     /// Passes the token on unread, because a server that has joined does not need it.
     pub(crate) fn add_to(&self, server: ServerBuilder, matches: &ArgMatches) -> ServerBuilder {
         match (self.text(matches), &self.join_token_file) {

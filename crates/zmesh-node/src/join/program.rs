@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use zmesh_base::backoff::ExponentialBackoff;
 use zmesh_protocol::join::Token;
 
-use super::{Applicant, linked_members};
+use super::{Applicant, ApplyError, linked_members};
 use crate::node::Node;
 
 /// The timeout of one application.
@@ -21,18 +21,15 @@ const HOLD_MAX: Duration = Duration::from_millis(300);
 /// The time in which other members usually learn of an admission.
 const SPREAD: Duration = Duration::from_millis(200);
 
-/// Presents `token` for the keys of `node` whenever necessary, until the node stops.
-pub(crate) fn stay_admitted(node: &Node, token: Token, is_temporary: bool) {
-    let weak = node.weak();
-    node.spawn_task(async move {
-        let release = async {
-            if !is_temporary {
-                sleep(HOLD_MAX).await;
-                weak.dial_now();
-            }
-        };
-        tokio::join!(release, apply_when_unlinked(&weak, &token, is_temporary));
-    });
+/// Presents `token` for the keys of `node` whenever necessary.
+pub(super) async fn stay_admitted(node: &Node, token: &Token, is_temporary: bool) {
+    let release = async {
+        if !is_temporary {
+            sleep(HOLD_MAX).await;
+            node.dial_now();
+        }
+    };
+    tokio::join!(release, apply_when_unlinked(node, token, is_temporary));
 }
 
 async fn apply_when_unlinked(node: &Node, token: &Token, is_temporary: bool) {
@@ -42,7 +39,9 @@ async fn apply_when_unlinked(node: &Node, token: &Token, is_temporary: bool) {
     let (mut retries, mut may_be_admitted) = (0_u32, !is_temporary);
     loop {
         let seeds: Vec<_> = node.unlinked().into_iter().map(|it| it.address).collect();
-        match applicant.apply(&seeds, APPLY_TIMEOUT).await {
+        let applied = applicant.apply(&seeds, APPLY_TIMEOUT).await;
+        node.note_application(matches!(applied, Err(ApplyError::Refused(_))));
+        match applied {
             Ok(admission) => {
                 tracing::info!(identity = %admission.name, "admitted by the join token");
                 may_be_admitted = true;

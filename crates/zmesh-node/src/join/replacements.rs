@@ -38,7 +38,7 @@ pub fn follow_replacements(node: &Node, token: &Token, seeds: Vec<Address>) {
     }
 }
 
-async fn follow(node: Node, token: Token, mut seeds: Vec<Address>, mut events: Events) {
+pub(super) async fn follow(node: Node, token: Token, mut seeds: Vec<Address>, mut events: Events) {
     let (mut lookups, mut pending) = (JoinSet::new(), vec![false; seeds.len()]);
     // An address that was given without a key is looked up immediately.
     for (at, seed) in seeds.iter().enumerate().filter(|(_, it)| it.key() == token.cluster_key()) {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use zmesh_base::watch;
 
 use super::core::{Core, Settings, system_bytes_max};
+use super::credentials::OwnKeys;
 use super::driver::Driver;
 use super::error::StartError;
 use super::memory::Memory;
@@ -121,6 +122,7 @@ pub struct Builder {
     allowed: Option<AllowList>,
     insecure: bool,
     token: Option<zmesh_protocol::join::Token>,
+    pub(crate) token_file: Option<std::path::PathBuf>,
     pub(crate) sites: SiteSettings,
     pub(crate) policy_file: Option<std::path::PathBuf>,
 }
@@ -158,6 +160,7 @@ impl Builder {
             allowed: None,
             insecure: false,
             token: None,
+            token_file: None,
             sites: SiteSettings::default(),
             policy_file: None,
         }
@@ -405,15 +408,15 @@ impl Builder {
         }
         tracing::info!(%node, %incarnation, address = address.as_ref().map(tracing::field::display), "node started");
         let (attached, memory) = (Arc::default(), Arc::new(memory));
+        let own_keys = Arc::new(OwnKeys::new(self.keys.clone(), address));
         let handle = |weak| Handle {
             shared: Arc::clone(&shared),
             node: node.clone(),
             incarnation,
-            address: address.clone(),
             request_timeout: self.request_timeout,
             wall: self.wall.clone(),
             memory: Arc::clone(&memory),
-            keys: self.keys.clone(),
+            own_keys: Arc::clone(&own_keys),
             finished: finished.clone(),
             attached: Arc::clone(&attached),
             weak,

@@ -108,6 +108,8 @@ pub(crate) enum Output<T> {
     Event(Event),
     /// Close a link.
     HangUp(LinkId),
+    /// Authenticate new connections with these keys.
+    ReplaceKeys(Box<crate::keys::KeyPair>),
     /// Complete a request.
     Resolve(T, Result<Reply, RequestError>),
     /// Check again whatever outlasts a message, under this policy and the current allow-list.
@@ -232,6 +234,10 @@ impl<T> Core<T> {
     /// Announces new labels.
     pub(crate) fn set_labels(&mut self, now: Time, labels: Labels) {
         Arc::make_mut(&mut self.settings.identity).set_labels(labels);
+        self.announce_identity(now);
+    }
+
+    fn announce_identity(&mut self, now: Time) {
         self.peers.revise();
         let identity = Arc::clone(&self.settings.identity);
         self.listener_input(now, listener::Input::Identity(identity));

@@ -192,6 +192,7 @@ impl Driver {
                 }
                 Output::Event(event) => self.publish(event),
                 Output::HangUp(link) => self.transport.hang_up(link),
+                Output::ReplaceKeys(keys) => self.transport.replace_keys(*keys),
                 Output::Resolve(ticket, result) => {
                     self.resolved += 1;
                     ticket.resolve(result);
@@ -425,6 +426,7 @@ impl Drop for Driver {
                 | Output::Deliver(_)
                 | Output::Dial { .. }
                 | Output::HangUp(_)
+                | Output::ReplaceKeys(_)
                 | Output::TunnelClosed => {}
             }
         }

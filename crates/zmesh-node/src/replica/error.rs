@@ -5,7 +5,7 @@ use zmesh_protocol::replica::error::ReplicaError;
 
 use crate::error::{Effect, ErrorCode};
 use crate::id::NodeId;
-use crate::node::{HandlerError, RequestError};
+use crate::node::{HandlerError, Node, RequestError};
 use crate::replica::submission::{CommandId, SessionError, is_name};
 
 /// The reason a [`Client`](super::Client) operation, or a membership change through a
@@ -110,6 +110,16 @@ impl ClientError {
             Self::NoReplica | Self::Unknown { .. } => true,
             Self::Refused { code, .. } => code.is_retryable(),
         }
+    }
+
+    /// Replaces [`NoReplica`](Self::NoReplica) with a permanent error if the members refuse `node`.
+    pub(crate) fn or_shut_out(self, node: &Node) -> Self {
+        if self != Self::NoReplica || !node.is_refused_for_good() {
+            return self;
+        }
+        let message = "the cluster refuses this node: its key or join token is revoked, has \
+                       expired or is unknown, so it needs new credentials";
+        Self::Refused { code: ErrorCode::Refused, message: message.to_owned() }
     }
 
     /// Converts an error response from a replica.

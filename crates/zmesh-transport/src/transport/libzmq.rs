@@ -303,6 +303,10 @@ impl Transport for ZmqTransport {
         self.allowed = allowed;
     }
 
+    fn replace_keys(&mut self, keys: KeyPair) {
+        self.keys = Some(keys);
+    }
+
     fn counters(&self) -> Counters {
         self.receiver.counters
     }

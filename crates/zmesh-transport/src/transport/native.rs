@@ -614,6 +614,13 @@ impl Transport for NativeTransport {
         self.lookups = Some(Arc::new(LookupAnswers { name: name.clone(), cluster_keys }));
     }
 
+    fn replace_keys(&mut self, keys: KeyPair) {
+        if let Some(listener) = &mut self.listener {
+            listener.keys = Some(keys.clone());
+        }
+        self.keys = Some(keys);
+    }
+
     fn counters(&self) -> Counters {
         self.counters
     }

@@ -144,7 +144,11 @@ fn start_source(args: &SourceArgs, target: &Connect) -> Result<Node, Failure> {
     };
     let token = zmesh::env::read_join_token(file).map_err(|it| Failure::new(Exit::Usage, it))?;
     let addresses: Vec<_> = token.members().iter().map(|it| it.address.clone()).collect();
-    let access = ClientAccess { token: Some(token.clone()), ..ClientAccess::default() };
+    let access = ClientAccess {
+        token: Some(token.clone()),
+        token_file: Some(file.clone()),
+        ..ClientAccess::default()
+    };
     client::start(token.cluster(), &addresses, &access)
 }
 
@@ -158,6 +162,9 @@ async fn copy(args: &Args) -> Result<(), Failure> {
     let holder = args.keep_tokens.as_deref().map(super::restore::read_holder).transpose()?;
     let source = start_source(&args.source, &args.connect)?;
     let target = client::start(cluster, connect, access)?;
+    for node in [&source, &target] {
+        tokio::spawn(client::report_refusals(node.events()));
+    }
     let copying = async {
         let Some(what) = args.what.what() else {
             let mirror = ClusterMirror::new(&source, &target);

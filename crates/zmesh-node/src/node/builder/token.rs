@@ -1,10 +1,13 @@
-//! The settings that follow from a join token.
+//! Shell: The settings that follow from a join token.
+
+use std::path::Path;
 
 use zmesh_protocol::join::{Contact, Token};
 
 use super::Builder;
 use crate::keys::{KeyPair, Role};
 use crate::node::core::Core;
+use crate::node::credentials::read_token_file;
 use crate::node::error::StartError;
 use crate::time::Time;
 use crate::transport::Address;
@@ -30,8 +33,23 @@ impl Builder {
     /// ```
     pub fn join_token(mut self, token: Token) -> Self {
         token.cluster().clone_into(&mut self.cluster);
-        self.token = Some(token);
+        (self.token, self.token_file) = (Some(token), None);
         self
+    }
+
+    /// Like [`join_token`](Self::join_token), with the token in a file.
+    ///
+    /// While the members refuse the node, it rereads the file every second, so a rotation needs no
+    /// restart. With a new token it replaces its keys, unless they came from [`keys`](Self::keys).
+    ///
+    /// # Errors
+    ///
+    /// [`StartError::Options`]: the file cannot be read, or has no token.
+    pub fn join_token_file(mut self, file: impl AsRef<Path>) -> Result<Self, StartError> {
+        self = self.join_token(read_token_file(file.as_ref()).map_err(StartError::Options)?);
+        // The program may change its working directory.
+        self.token_file = std::path::absolute(file).ok();
+        Ok(self)
     }
 
     /// Completes the keys, addresses and allow-list from the token. Returns the token, whether

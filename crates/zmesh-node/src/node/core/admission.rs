@@ -4,19 +4,22 @@
 //! Invariant: the key of a join token never joins. It gets no name, gossip or labels, and the core
 //! keeps no state for its connections.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use zmesh_protocol::join::{APPLICATION_BYTES_MAX, SUBJECT};
 
+use super::state::key_refusals::KeyRefusals;
 use super::{Core, Inbound, Output};
 use crate::error::ErrorCode;
-use crate::keys::{AllowList, PublicKey};
+use crate::keys::{AllowList, KeyPair, PublicKey};
+use crate::link::discovery;
 use crate::node::permissions::Principal;
 use crate::protocol::envelope::{Envelope, Kind, Limits};
 use crate::protocol::headers::Headers;
 use crate::time::Time;
-use crate::transport::Route;
+use crate::transport::{Address, Route};
 
 /// How long an application may occupy a handler.
 const APPLICATION_TIME_MAX: Duration = Duration::from_secs(10);
@@ -34,7 +37,7 @@ impl<T> Core<T> {
         self.merge_allow_list(now);
     }
 
-    pub(crate) fn answer_lookups(&mut self, cluster_keys: Vec<crate::keys::KeyPair>) {
+    pub(crate) fn answer_lookups(&mut self, cluster_keys: Vec<KeyPair>) {
         self.outputs.push(Output::AnswerLookups(self.settings.identity.node.clone(), cluster_keys));
     }
 
@@ -42,6 +45,38 @@ impl<T> Core<T> {
     pub(crate) fn hold_dialing(&mut self, now: Time, is_held: bool) {
         self.authority.hold_dialing(is_held);
         self.update_discovery(now);
+    }
+
+    /// Hangs up, and uses these keys and this address once dialing resumes.
+    pub(crate) fn replace_keys(&mut self, now: Time, keys: KeyPair, address: Option<Address>) {
+        self.hold_dialing(now, true);
+        self.principals.set_own_key(Some(keys.public()));
+        self.outputs.push(Output::ReplaceKeys(Box::new(keys)));
+        Arc::make_mut(&mut self.settings.identity).address.clone_from(&address);
+        self.discovery.handle(now, discovery::Input::Address(address));
+        self.drain_discovery(now);
+        self.announce_identity(now);
+        self.authority.refusals = KeyRefusals::default();
+    }
+
+    /// Records the result of presenting the join token.
+    pub(crate) fn note_application(&mut self, is_refused: bool) {
+        self.authority.refusals.is_token_refused = Some(is_refused);
+    }
+
+    /// Whether the members keep refusing this node. A minority may merely lack the latest policy,
+    /// unless one of them has withdrawn the access of a joined link.
+    pub(crate) fn is_refused_for_good(&self, now: Time) -> bool {
+        let refusals = &self.authority.refusals;
+        if !refusals.is_any()
+            || self.is_member()
+            || self.peers.linked().any(|(node, ..)| self.has_peer_role(node))
+        {
+            return false;
+        }
+        let seeds = self.unlinked(now);
+        let refusing = seeds.iter().filter(|it| refusals.is_lasting(&it.address)).count();
+        refusing > if self.authority.is_refused { 0 } else { seeds.len() / 2 }
     }
 
     /// Reports why the seeds without a link have none.

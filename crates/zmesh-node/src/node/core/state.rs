@@ -8,6 +8,7 @@ pub(super) mod drop_log;
 pub(super) mod gossip;
 pub(super) mod held_replies;
 pub(super) mod isolation;
+pub(super) mod key_refusals;
 pub(super) mod links;
 pub(super) mod missing_links;
 pub(super) mod name_conflicts;

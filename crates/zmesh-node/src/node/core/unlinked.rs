@@ -1,11 +1,14 @@
 //! Records why links are missing, and reports the causes in log output, events and the node's
 //! status.
 
+use zmesh_transport::__private::KEY_NOT_ALLOWED;
+
 use super::Core;
 use super::state::missing_links::is_transient;
 use crate::link::dialer::DialerEvent;
 use crate::node::event::Event;
 use crate::node::event::unlinked::Unlinked;
+use crate::protocol::system::RefuseReason;
 use crate::time::Time;
 use crate::transport::{Address, Report, Route};
 
@@ -58,6 +61,13 @@ impl<T> Core<T> {
 
     /// Records the cause if a dialer event leaves its address without a link.
     pub(super) fn note_dialer(&mut self, now: Time, address: &Address, event: &DialerEvent) {
+        let is_of_key = matches!(event, DialerEvent::Refused { reason: RefuseReason::Key })
+            || matches!(event, DialerEvent::Closed { reason } if reason == KEY_NOT_ALLOWED);
+        if is_of_key && self.discovery.is_seed(address) {
+            self.authority.refusals.note(now, address);
+        } else if matches!(event, DialerEvent::ServerJoined { .. }) {
+            self.authority.refusals.forget(address);
+        }
         match event {
             DialerEvent::Closed { reason } => self.not_linked(now, address, reason.clone(), false),
             DialerEvent::HandshakeTimeout => {

@@ -42,6 +42,27 @@ impl Node {
         self.handle.shared.with(|core, now| core.hold_dialing(now, false));
     }
 
+    /// Replaces the node's keys, and suspends dialing until [`dial_now`](Self::dial_now).
+    pub(crate) fn replace_keys(&self, keys: KeyPair) {
+        let address = self.handle.own_keys.replace(keys.clone()).address.clone();
+        self.handle.shared.with(|core, now| core.replace_keys(now, keys, address));
+    }
+
+    /// Records the result of presenting the join token.
+    pub(crate) fn note_application(&self, is_refused: bool) {
+        self.handle.shared.with(|core, _| core.note_application(is_refused));
+    }
+
+    /// Whether any member refuses this node's key or token.
+    pub(crate) fn is_refused(&self) -> bool {
+        self.handle.shared.read(|core| core.authority().refusals.is_any())
+    }
+
+    /// Whether only new credentials, or an administrator, can restore this node's access.
+    pub(crate) fn is_refused_for_good(&self) -> bool {
+        self.handle.shared.with(|core, now| core.is_refused_for_good(now))
+    }
+
     /// Reports `cause` for every [unlinked](Self::unlinked) address.
     pub(crate) fn not_admitted(&self, cause: &str) {
         self.handle.shared.with(|core, now| core.not_admitted(now, cause));

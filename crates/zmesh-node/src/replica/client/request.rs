@@ -155,7 +155,7 @@ impl Client {
     /// The leader or, if it is unknown or a suspect, another replica, which forwards to the leader.
     pub(super) fn choose(&self, route: &ClusterRoute) -> Result<NodeId, ClientError> {
         let chosen = route.leader().cloned().or_else(|| route.locator.choose(&self.node, None));
-        chosen.ok_or(ClientError::NoReplica)
+        chosen.ok_or_else(|| ClientError::NoReplica.or_shut_out(&self.node))
     }
 
     /// Replaces an error with [`ClientError::Stopped`] if the node has stopped.
@@ -172,7 +172,7 @@ impl Client {
             };
             let (now, until) = (self.clock.now(), until.min(deadline));
             if now >= until {
-                return Err(error);
+                return Err(error.or_shut_out(&self.node));
             }
             tokio::time::sleep_until(self.clock.instant(until.min(now + BACKOFF.first))).await;
         }

@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use zmesh_protocol::access::{Identity, Policy};
 
+use super::key_refusals::KeyRefusals;
 use crate::id::NodeId;
 use crate::keys::{AllowList, Allowed, PublicKey, Role};
 use crate::link::discovery::{Discovery, TARGETS_MAX};
@@ -41,6 +42,7 @@ pub(crate) struct Authority {
     /// Whether no member accepts this node any more. It then misses all revocations, starting with
     /// its own, so the policy admits no client.
     pub(crate) is_shut_out: bool,
+    pub(crate) refusals: KeyRefusals,
     /// Whether this node admits newcomers.
     accepts_applications: bool,
     /// Whether this node dials nothing, because its key would be refused.
@@ -63,6 +65,7 @@ impl Authority {
             is_hidden_service: false,
             is_refused: false,
             is_shut_out: false,
+            refusals: KeyRefusals::default(),
             accepts_applications: false,
             is_held: false,
             application_rates: BTreeMap::new(),

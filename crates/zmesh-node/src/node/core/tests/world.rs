@@ -258,7 +258,7 @@ impl World {
                     sim.deliveries.push(delivery);
                 }
                 Output::Allow(list) => sim.allowed = list,
-                Output::AnswerLookups(..) => {}
+                Output::AnswerLookups(..) | Output::ReplaceKeys(_) => {}
                 Output::Answer(to, Ok((format, payload))) => {
                     sim.core.reply(self.now, to, format, &payload);
                 }
