@@ -12,7 +12,7 @@ use zmesh::{ErrorCode, Headers};
 use crate::callback;
 use crate::error::Failure;
 
-/// A duration in seconds. A negative one has passed, and infinity means no limit.
+/// A duration in seconds, or a `timedelta`. A negative one has passed, and infinity means no limit.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Seconds(pub(crate) Duration);
 
@@ -20,7 +20,11 @@ impl<'py> FromPyObject<'_, 'py> for Seconds {
     type Error = PyErr;
 
     fn extract(object: Borrowed<'_, 'py, PyAny>) -> PyResult<Self> {
-        let seconds: f64 = object.extract()?;
+        let seconds: f64 = object.extract().or_else(|error: PyErr| {
+            callback::run(object.py(), || {
+                object.getattr_opt("total_seconds")?.ok_or(error)?.call0()?.extract()
+            })
+        })?;
         if seconds.is_nan() {
             return Err(PyValueError::new_err("a duration must be a number of seconds, not NaN"));
         }

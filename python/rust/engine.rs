@@ -45,11 +45,12 @@ pub(crate) struct Engine {
 
 impl Engine {
     /// The engine of this process, started on first use.
-    pub(crate) fn current(_: Python<'_>) -> PyResult<&'static Self> {
+    pub(crate) fn current(py: Python<'_>) -> PyResult<&'static Self> {
         let mut current = CURRENT.lock();
         if let Some(engine) = current.filter(|engine| engine.check().is_ok()) {
             return Ok(engine);
         }
+        crate::warnings::collect(py);
         let engine: &Self = Box::leak(Box::new(Self {
             runtime: Builder::new_current_thread().enable_all().build()?,
             thread: OnceLock::new(),

@@ -15,14 +15,15 @@ use crate::engine::Engine;
 use crate::error::Failure;
 use crate::source::{Items, Source};
 
-/// How long an iteration keeps retrying once it has found the cluster unreachable.
-const OUTAGE_MAX: Duration = Duration::from_secs(20);
 /// The delay before a retry, and between two checks for pending items.
 pub(crate) const PAUSE: Duration = Duration::from_millis(50);
 
 /// Items that come from the replicas.
 pub(crate) trait Feed: Send + Sized + 'static {
     type Item: for<'py> IntoPyObject<'py> + Send + 'static;
+
+    /// How long an iteration keeps retrying once it has found the cluster unreachable.
+    const OUTAGE_MAX: Duration = Duration::from_secs(20);
 
     /// Waits for the next item, or returns `None` at the end. Must be cancel safe.
     fn next(&mut self) -> impl Future<Output = Result<Option<Self::Item>, Failure>> + Send;
@@ -43,6 +44,9 @@ pub(crate) trait Feed: Send + Sized + 'static {
 /// Lets a consumer leave while Python iterates over its records.
 impl<F: Feed> Feed for Arc<Mutex<F>> {
     type Item = F::Item;
+
+    /// Like a worker, a consumer outlasts any outage.
+    const OUTAGE_MAX: Duration = Duration::MAX;
 
     async fn next(&mut self) -> Result<Option<F::Item>, Failure> {
         self.lock().await.next().await
@@ -83,7 +87,7 @@ async fn next<F: Feed>(feed: &mut F, wait: Duration) -> Result<Option<F::Item>, 
             Ok(_) => unreachable_since = None,
             Err(failure) => {
                 let outage = unreachable_since.get_or_insert_with(Instant::now).elapsed();
-                if !failure.is_retryable() || overdue.is_some() || outage > OUTAGE_MAX {
+                if !failure.is_retryable() || overdue.is_some() || outage > F::OUTAGE_MAX {
                     return Err(failure);
                 }
             }

@@ -25,6 +25,7 @@ mod publish;
 mod source;
 mod store;
 mod wakeups;
+mod warnings;
 
 use pyo3::prelude::*;
 
@@ -47,6 +48,8 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(node::public_key, module)?)?;
     module.add_function(wrap_pyfunction!(publish::publish, module)?)?;
     module.add_function(wrap_pyfunction!(publish::subscribe, module)?)?;
+    module.add_function(wrap_pyfunction!(warnings::take_warnings, module)?)?;
+    module.add("VERSION", env!("CARGO_PKG_VERSION"))?;
     documents::register(module)?;
     log::register(module)?;
     store::register(module)

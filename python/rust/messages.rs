@@ -3,7 +3,7 @@
 use pyo3::prelude::*;
 use pyo3::types::PyString;
 use zmesh::route::{Choice, Filter};
-use zmesh::{RequestError, TickError};
+use zmesh::{ErrorCode, RequestError, TickError};
 
 use crate::convert::{self, Pairs, Seconds};
 use crate::error::Failure;
@@ -154,7 +154,10 @@ pub(crate) fn sender(node: &Node, headers: Option<Pairs>) -> Result<zmesh::Node,
 /// Converts an error. If the destination is missing, it adds why addresses have no link.
 pub(crate) fn explained(node: &zmesh::Node, error: RequestError) -> Failure {
     use RequestError::{NoNodesMatchFilter, NoPeer, NotServed};
-    if matches!(error, NoNodesMatchFilter | NoPeer { .. } | NotServed { .. }) {
+    if matches!(error, NotServed { .. }) && node.peers().is_empty() && !node.unlinked().is_empty() {
+        let message = format!("{error}: this node has no link");
+        Failure::new(ErrorCode::NodeNotFound, message).unlinked(node)
+    } else if matches!(error, NoNodesMatchFilter | NoPeer { .. } | NotServed { .. }) {
         Failure::from(error).unlinked(node)
     } else {
         error.into()

@@ -85,6 +85,11 @@ pub(crate) async fn first_links(node: &zmesh::Node) {
     }
 }
 
+async fn until_stopped(node: &zmesh::Node) {
+    let mut events = node.events();
+    while !matches!(events.next().await, Ok(None | Some(Event::Stopped))) {}
+}
+
 #[pymethods]
 impl Node {
     #[new]
@@ -222,9 +227,19 @@ impl Node {
 
     fn stopped(&self) -> PyResult<Operation> {
         self.operation(|node| async move {
-            let mut events = node.events();
-            while !matches!(events.next().await, Ok(None | Some(Event::Stopped))) {}
+            until_stopped(&node).await;
             Ok(())
+        })
+    }
+
+    /// Waits for warnings of this process. Returns false once the node has stopped.
+    fn warned(&self) -> PyResult<Operation> {
+        self.operation(|node| async move {
+            tokio::select! {
+                biased;
+                () = until_stopped(&node) => Ok(false),
+                () = crate::warnings::queued() => Ok(true),
+            }
         })
     }
 }

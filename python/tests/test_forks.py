@@ -139,3 +139,25 @@ def test_asyncio_node_reconnects_in_the_loop_of_the_child(prelude: str, cluster:
         print(asyncio.run(node.kv.add(key)))
     """
     assert output_of(prelude + textwrap.dedent(program), cluster.name, *cluster.addresses) == "True 1\n2\n"
+
+
+@pytest.mark.parametrize(
+    ("setting", "expected"),
+    [(None, "NO_HANDLER False\nNone True\n"), (True, "None True\n" * 2), (False, "NO_HANDLER False\n" * 2)],
+)
+def test_child_of_a_pool_serves_only_if_asked_to(setting: bool | None, expected: str) -> None:
+    program = f"""
+        import multiprocessing
+        node = zmesh.Node(
+            "parent", bind="tcp://127.0.0.1:0", labels=dict(role="a"), timeout=30, serve_after_fork={setting}
+        )
+        node.serve("labelled")(lambda sender, value: "role" in sender.labels)
+        def child():
+            node.wait_for("parent")
+            own = code_of(lambda: node.request(node.id, "labelled"))
+            print(own, node.request("parent", "labelled"), flush=True)
+        with multiprocessing.get_context("fork").Pool(1) as pool:
+            pool.apply(child)
+        in_child(child)
+    """
+    assert output_of(PRELUDE.format(fork="os.fork") + textwrap.dedent(program)) == expected

@@ -114,3 +114,34 @@ def test_thread_that_lost_a_shared_lock_does_not_use_that_of_its_successor(node:
         with pytest.raises(zmesh.LockLost):
             lock.release()
         successor.submit(lock.release).result()
+
+
+def test_subtask_is_fenced_by_the_acquisition_of_its_creator(cluster: Cluster) -> None:
+    async def scenario() -> None:
+        async with zmesh.aio.Node(connect=cluster.addresses, mesh=cluster.name, timeout=30) as node:
+            kv, shared = node.kv, node.kv.lock(node.id)
+            first = await shared.__aenter__()
+            await asyncio.gather(kv.clear(first.key, lock=shared))
+            second = await asyncio.create_task(shared.__aenter__())
+            for lock in (first, shared):
+                with pytest.raises(zmesh.LockLost):
+                    await asyncio.gather(kv.set(node.id, "stale", lock=lock))
+            await kv.set(node.id, "fresh", lock=second)
+
+    asyncio.run(scenario())
+
+
+def test_other_thread_must_name_one_of_several_acquisitions(node: zmesh.Node) -> None:
+    shared = node.kv.lock(node.id, timeout=60)
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(int).result()  # A thread that starts later may inherit the context.
+        with shared as first:
+            pool.submit(node.kv.set, node.id, "only", lock=shared).result()
+        with shared as second:
+            pool.submit(node.kv.set, node.id, "fresh", lock=second).result()
+            for lock in (first, shared):
+                with pytest.raises(zmesh.LockLost):
+                    pool.submit(node.kv.set, node.id, "stale", lock=lock).result()
+            second.release()
+            second.acquire()
+            node.kv.set(node.id, "again", lock=second)

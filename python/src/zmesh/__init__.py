@@ -8,7 +8,7 @@
 `zmesh.aio` provides the same API for asyncio.
 """
 
-from . import txn
+from . import _native, txn
 from ._documents import DocumentChange, View
 from ._entries import Change, Entry, Outcome, Revision
 from ._group import Backoff, DeadLetter, GroupOptions, GroupStatus
@@ -45,6 +45,8 @@ from .errors import (
     error_of,
 )
 from .keys import Keys
+
+__version__ = _native.VERSION
 
 Member = Consumer
 Store = Kv

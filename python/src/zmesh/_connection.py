@@ -6,6 +6,7 @@ A forked child inherits a copy, which it never uses: it opens a connection of it
 from __future__ import annotations
 
 import os
+import sys
 import time
 from typing import TYPE_CHECKING, Callable
 
@@ -28,6 +29,7 @@ class Connection:
         self, settings: Settings, new_handlers: Callable[[_native.Node, AllowList | None], Handlers]
     ) -> None:
         self.settings, self.process = settings, os.getpid()
+        self._pool_parent = _pool_parent()
         self.allow = settings.allow_list()
         self.node = _native.Node(settings, self.allow.text() if self.allow else None)
         self.address = self.node.address()
@@ -60,11 +62,22 @@ class Connection:
         """Whether it belongs to this process, and has not been closed."""
         return not (self.is_closed or self.is_inherited)
 
+    def child_settings(self) -> Settings:
+        """Returns the settings for this process, which has inherited the connection."""
+        settings = self.settings.for_child(self.node.id, self.address)
+        # Labels would attract the requests and ticks for the parent's handlers.
+        return settings if self._child_serves() or self.handlers.is_empty() else settings.without_labels()
+
+    def _child_serves(self) -> bool:
+        chosen = self.settings.serve_after_fork
+        return _pool_parent() is self._pool_parent if chosen is None else chosen
+
     def succeed(self, parent: Connection) -> None:
-        """Takes over the handlers of the connection that this process has inherited."""
+        """Takes over from the connection that this process has inherited."""
         locks = (it for it in parent.held if isinstance(it, _native.Lock))
         self.inherited_locks = parent.inherited_locks | {_native.encoded(it.key) for it in locks}
-        self.handlers.adopt(parent.handlers)
+        if parent._child_serves():
+            self.handlers.adopt(parent.handlers)
 
     def release_all(self) -> None:
         """Starts to release the leases and locks. The stop of the node then waits for that."""
@@ -79,3 +92,9 @@ class Connection:
             self.allow.close()
         self.release_all()
         self.is_closed, self.awaits_drain = True, False
+
+
+def _pool_parent() -> object:
+    """An object that `multiprocessing` replaces in each of its children, and other forks keep."""
+    module = sys.modules.get("multiprocessing.process")
+    return module and module.parent_process()

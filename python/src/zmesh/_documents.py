@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Callable
 from . import _native
 from ._payload import plain
 from ._stream import Stream
+from ._time import Duration, seconds
 from .errors import error_of
 
 if TYPE_CHECKING:
@@ -55,7 +56,7 @@ class Documents:
     def _native(self) -> _native.Documents:
         return self._node._connection.documents
 
-    async def open(self, name: str, *, timeout: float | None = None) -> Document:
+    async def open(self, name: str, *, timeout: Duration | None = None) -> Document:
         """Returns a local copy of a document, which need not exist. The copy stays in sync with all others.
 
         :param name: 1 to 255 letters, digits, ``.``, ``_`` and ``-``
@@ -66,7 +67,7 @@ class Documents:
         timeout = self._timeout(timeout)
         return Document(self._runtime, await self._runtime.wait(self._native.open(name, timeout)), timeout)
 
-    async def delete(self, name: str, *, timeout: float | None = None) -> bool:
+    async def delete(self, name: str, *, timeout: Duration | None = None) -> bool:
         """Deletes a document, and returns whether it existed. The value of open copies becomes None.
 
         >>> await documents.delete("plan")
@@ -74,7 +75,7 @@ class Documents:
         """
         return await self._runtime.wait(self._native.delete(name, self._timeout(timeout)))
 
-    async def list(self, prefix: str = "", *, timeout: float | None = None) -> dict[str, int]:
+    async def list(self, prefix: str = "", *, timeout: Duration | None = None) -> dict[str, int]:
         """Returns the version of each document whose name starts with ``prefix``, sorted by name.
 
         >>> await documents.list()
@@ -82,8 +83,8 @@ class Documents:
         """
         return dict(await self._runtime.wait(self._native.list(prefix, self._timeout(timeout))))
 
-    def _timeout(self, timeout: float | None) -> float:
-        return self._node.timeout if timeout is None else timeout
+    def _timeout(self, timeout: Duration | None) -> float:
+        return self._node.timeout if timeout is None else seconds(timeout)
 
 
 class Document:
@@ -163,7 +164,7 @@ class Document:
             turn.end()
 
     def changes(
-        self, *, from_start: bool = False, own: bool = False, timeout: float | None = None
+        self, *, from_start: bool = False, own: bool = False, timeout: Duration | None = None
     ) -> DocumentChanges:
         """Iterates over the changes that others make from now on, in order and each once.
 
@@ -180,7 +181,7 @@ class Document:
 class DocumentChanges(Stream[DocumentChange]):
     """An iterator over the changes to a document; see :meth:`Document.changes`."""
 
-    def __init__(self, runtime: Runtime, source: _native.Source[Any], timeout: float | None) -> None:
+    def __init__(self, runtime: Runtime, source: _native.Source[Any], timeout: Duration | None) -> None:
         super().__init__(timeout)
         self._runtime, self._source = runtime, source
 

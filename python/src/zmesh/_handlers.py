@@ -26,6 +26,7 @@ from ._peers import Identity, Peer
 from ._runtime import Loop, Runtime, Threads, start_thread, wait
 from ._settings import AllowList
 from ._stream import streaming
+from ._tracing import continued, trace_headers
 from .errors import Error, HandlerError, error_of, number_of
 
 _LOG = logging.getLogger("zmesh")
@@ -122,6 +123,10 @@ class Handlers:
         self._jobs.close()
         self._streams.close()
 
+    def is_empty(self) -> bool:
+        """Whether no handler is registered."""
+        return not self._entries
+
     def is_caller(self) -> bool:
         """Whether the calling code runs in one of these handlers, which has yet to finish."""
         handling = current.get()
@@ -184,6 +189,14 @@ class Handlers:
             return
         if not entry.is_tick:
             sender = sender._of(job)
+        # The dispatcher may have inherited a span from the code that registered the first handler.
+        if headers or trace_headers():
+            with continued(sender.headers):
+                self._call(job, entry, sender, payload)
+        else:
+            self._call(job, entry, sender, payload)
+
+    def _call(self, job: _native.Job, entry: _Entry, sender: Peer, payload: Any) -> None:
         if not entry.is_deferred:
             _enter(job, self._runtime)
         try:

@@ -3,11 +3,16 @@
 from __future__ import annotations
 
 import contextlib
+import copy
 import os
+from collections.abc import Mapping
+from contextvars import ContextVar
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from . import _native
 from ._entries import Revision
+from ._time import Duration
 from .errors import Error, LockLost, error_of
 
 if TYPE_CHECKING:
@@ -25,7 +30,7 @@ class Lease:
     id: Revision
     """The lease id."""
 
-    def __init__(self, store: Kv, ttl: float, timeout: float | None) -> None:
+    def __init__(self, store: Kv, ttl: Duration, timeout: Duration | None) -> None:
         self._store, self._ttl, self._timeout = store, ttl, timeout
         self._native: _native.Lease | None = None
 
@@ -46,7 +51,7 @@ class Lease:
         with _unless_failed(error):
             await self.revoke()
 
-    async def revoke(self, *, timeout: float | None = None) -> None:
+    async def revoke(self, *, timeout: Duration | None = None) -> None:
         """Revokes the lease and deletes its keys. Raises :class:`LockLost` if it has already ended.
 
         >>> await lease.revoke()
@@ -60,21 +65,37 @@ class Lease:
     end = revoke
 
 
+@dataclass(eq=False)
+class _Acquisition:
+    native: _native.Lock
+    caller: tuple[int, object]
+    """The process, and the thread or task."""
+    is_first: bool
+    is_released: bool = False
+
+
+_acquisitions: ContextVar[Mapping[Lock, _Acquisition]] = ContextVar("zmesh_locks")
+"""The acquisitions under which the code runs. A task keeps those from the time of its creation."""
+
+
 class Lock:
     """A distributed lock; see :meth:`Kv.lock` and :meth:`Kv.elect`.
 
-    Threads and tasks may share the object. They then wait for each other, and each sees its own token.
+    Threads and tasks may share the object. They then wait for each other. Entering or acquiring it returns
+    an object for that one acquisition, which any thread or task may pass as ``lock=``.
     """
 
     def __init__(
-        self, store: Kv, lock_name: str, value: bytes | None, ttl: float, timeout: float | None
+        self, store: Kv, lock_name: str, value: bytes | None, ttl: Duration, timeout: Duration | None
     ) -> None:
         self.name = lock_name
         self._store, self._value, self._ttl = store, value, ttl
         self._timeout = store._node.timeout if timeout is None else timeout
-        self._holds: dict[tuple[int, object], _native.Lock] = {}
+        self._holds: dict[tuple[int, object], _Acquisition] = {}
         """The acquisitions that are not released, by process and caller. All but the last are lost."""
-        self._latest: _native.Lock | None = None
+        self._latest: _Acquisition | None = None
+        self._shared: Lock | None = None
+        """In the object for one acquisition, the object that it came from."""
 
     @property
     def key(self) -> str:
@@ -95,18 +116,17 @@ class Lock:
     def time_left(self) -> float:
         """Seconds for which the lock is held even without another renewal, unless it is broken."""
         held = self._own()
-        return held.time_left() if held else 0.0
+        return held.native.time_left() if held else 0.0
 
     async def __aenter__(self) -> Lock:
-        await self.acquire()
-        return self
+        return await self.acquire()
 
     async def __aexit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
         with _unless_failed(error):
             await self.release()
 
-    async def acquire(self) -> None:
-        """Waits for the lock. Raises :class:`DeadlineExceeded` on timeout.
+    async def acquire(self) -> Lock:
+        """Waits for the lock, and returns this acquisition. Raises :class:`DeadlineExceeded` on timeout.
 
         >>> await lock.acquire()
         """
@@ -120,16 +140,24 @@ class Lock:
             step = "increase the timeout, or try again later"
             raise error_of("REQUEST_TIMEOUT", text, effect="none", next_step=step)
         connection.held.add(held)
-        self._latest = self._holds[caller] = held
+        shared, bound = self._shared or self, copy.copy(self)
+        acquisition = _Acquisition(held, caller, is_first=shared._latest is None)
+        shared._latest = bound._latest = self._holds[caller] = acquisition
+        bound._shared = shared
+        others = {lock: it for lock, it in _acquisitions.get({}).items() if not it.is_released}
+        _acquisitions.set({**others, self: acquisition, shared: acquisition})
+        return bound
 
-    async def wait_lost(self, timeout: float | None = None) -> bool:
+    async def wait_lost(self, timeout: Duration | None = None) -> bool:
         """Waits until the lock is lost or released. Returns False if it is still held after ``timeout``.
 
         >>> await lock.wait_lost(timeout=0.1)
         False
         """
         held = self._own()
-        return not held or not held.time_left() or await self._store._runtime.wait(held.ended(timeout))
+        if held is None or not held.native.time_left():
+            return True
+        return await self._store._runtime.wait(held.native.ended(timeout))
 
     async def release(self) -> None:
         """Releases the lock. Raises :class:`LockLost` if it was already lost.
@@ -137,12 +165,12 @@ class Lock:
         >>> await lock.release()
         """
         held = self._own()
-        holders = [caller for caller, it in self._holds.copy().items() if it is held]
-        if held is None or not holders:
-            raise RuntimeError(f"the lock {self.name} is not held")
-        released = held.release()
-        self._holds.pop(holders[0], None)
-        self._store._node._connection.held.discard(held)
+        if held is None or held.is_released or (len(self._holds) > 1 and not self._is_known()):
+            raise RuntimeError(f"the lock {self.name} is not held by this caller")
+        released = held.native.release()
+        held.is_released = True
+        self._holds.pop(held.caller, None)
+        self._store._node._connection.held.discard(held.native)
         try:
             await self._store._runtime.wait(released)
         except LockLost as error:
@@ -151,11 +179,20 @@ class Lock:
     def _caller(self) -> tuple[int, object]:
         return os.getpid(), self._store._runtime.caller()
 
-    def _own(self) -> _native.Lock | None:
-        """The caller's acquisition, or else the latest: one thread may acquire what another releases."""
-        return self._holds.get(self._caller(), self._latest)
+    def _own(self) -> _Acquisition | None:
+        """The caller's acquisition, or else the latest: any thread may observe or release the lock."""
+        return _acquisitions.get({}).get(self, self._latest)
+
+    def _is_known(self) -> bool:
+        """Whether the object or the context names the acquisition that the caller means."""
+        return self._shared is not None or self in _acquisitions.get({})
 
     def _acquired(self) -> _native.Lock:
-        if held := self._own():
-            return held
-        raise AttributeError(f"the lock {self.name} has not been acquired")
+        """The acquisition that fences a write. The latest of several may be that of a successor."""
+        held = self._own()
+        if held is None:
+            raise AttributeError(f"the lock {self.name} has not been acquired")
+        if not (held.is_first or self._is_known()):
+            text = f"this thread or task runs under none of the acquisitions of the lock {self.name}"
+            raise error_of("LOCK_LOST", text, next_step="pass it the object that `with` or `acquire` returns")
+        return held.native

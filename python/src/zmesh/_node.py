@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import functools
 import logging
+import os
 import signal
 import time
 from collections.abc import Iterable, Mapping
@@ -25,11 +26,16 @@ from ._runtime import Loop, Runtime, start_thread, wait
 from ._settings import Allow, AllowList, Settings
 from ._store import Kv
 from ._subscription import OnSlow, Options, Subscription
+from ._time import Duration, seconds
+from ._tracing import trace_headers
 from .errors import Unreachable, error_of
 from .keys import Keys
 
 UNCONVERTED: Any = None
 """The default of ``into``. Type checkers would take a plain None for the type of the reply."""
+
+_HEADERS_MAX, _HEADERS_BYTES_MAX, _HEADER_OVERHEAD = 64, 8 * 1024, 3
+"""The limits of the wire format."""
 
 H = TypeVar("H", bound=Handler)
 if TYPE_CHECKING:
@@ -64,6 +70,7 @@ class Node:
     :param labels: labels to announce to peers, such as ``{"role": "math"}``
     :param cluster: name of the mesh, ``zmesh`` by default; nodes of other meshes are refused
     :param join_token: a token from `zmesh token create`, all that a secure cluster needs
+    :param join_token_file: a file with such a token, which is reread when the cluster refuses the node
     :param keys: this node's key pair; required to connect to nodes that use keys
     :param allow: the allow-list: a file of `zmesh key allow`, or a mapping from node ids to hexadecimal
         public keys, each optionally after a role (``"peer 8f..."``). Changes apply while the node runs
@@ -76,6 +83,8 @@ class Node:
     :param ping_interval: seconds between heartbeats, 1 by default; at most a third of the other nodes'
         ghost timeout
     :param ghost_timeout: seconds of silence after which a peer is considered lost, 10 by default
+    :param serve_after_fork: whether a forked child runs the handlers too. By default it does, as the worker
+        of a preforking server must, unless `multiprocessing` has started it
     :param mesh: another name for ``cluster``
     :param silence: another name for ``ghost_timeout``
 
@@ -101,16 +110,18 @@ class Node:
         labels: Mapping[str, str] | None = None,
         cluster: str | None = None,
         join_token: str | None = None,
+        join_token_file: str | os.PathLike[str] | None = None,
         keys: Keys | None = None,
         allow: Allow | None = None,
         insecure: bool | None = None,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
         copies: int | None = None,
         workers: int = 8,
-        ping_interval: float | None = None,
-        ghost_timeout: float | None = None,
+        ping_interval: Duration | None = None,
+        ghost_timeout: Duration | None = None,
+        serve_after_fork: bool | None = None,
         mesh: str | None = None,
-        silence: float | None = None,
+        silence: Duration | None = None,
     ) -> None:
         if workers < 1:
             raise ValueError(f"workers must be at least 1, not {workers}")
@@ -126,6 +137,8 @@ class Node:
             cluster=mesh if cluster is None else cluster,
             secret=keys.secret if keys else None,
             join_token=join_token,
+            join_token_file=join_token_file,
+            serve_after_fork=serve_after_fork,
             allow=allow,
             insecure=insecure,
             timeout=timeout,
@@ -135,7 +148,7 @@ class Node:
         )
         self._latest = self._open(settings.with_environment())
         """The connection of this process, or that of its parent until the node is used."""
-        self.timeout, self.copies = self._latest.node.timeout if timeout is None else timeout, copies
+        self.timeout, self.copies = self._latest.node.timeout if timeout is None else seconds(timeout), copies
         self.kv = Kv(self)
         """The key-value store."""
         self.store = self.kv
@@ -170,7 +183,7 @@ class Node:
             with _process.lock():
                 parent = self._latest
                 if parent.is_inherited and not (parent.is_closed or parent.is_draining):
-                    child = self._open(parent.settings.for_child(parent.node.id, parent.address))
+                    child = self._open(parent.child_settings())
                     child.succeed(parent)
                     self._latest = child
         return self._latest
@@ -188,7 +201,8 @@ class Node:
     @property
     def address(self) -> str:
         """The address that other nodes can dial, including the public key if the node uses keys."""
-        address = self._connection.address
+        connection = self._connection  # A new join token changes the key in the address.
+        address = connection.node.address() if connection.is_open else connection.address
         if address is None:
             raise error_of("INVALID_ADDRESS", "this node is not listening: start it with `listen=True`")
         return address
@@ -222,7 +236,7 @@ class Node:
                 _process.closed(connection)
             connection.is_closed = True
 
-    async def drain(self, timeout: float = 20.0) -> int:
+    async def drain(self, timeout: Duration = 20.0) -> int:
         """Sends new calls to other nodes, completes the work that this one holds, and closes it.
 
         Returns the number of messages, deliveries, writes and locks that were unfinished after ``timeout``.
@@ -248,7 +262,7 @@ class Node:
         _process.closed(connection)
         return unfinished
 
-    def drain_on_signal(self, *signals: int, timeout: float = 20.0) -> None:
+    def drain_on_signal(self, *signals: int, timeout: Duration = 20.0) -> None:
         """Starts a `drain` in the background at the first of these signals: by default, SIGTERM or SIGINT.
 
         The program continues, and its consumers' loops end after the job in progress. `wait_closed`, `close`
@@ -257,7 +271,7 @@ class Node:
 
         >>> node.drain_on_signal(timeout=20)
         """
-        if not timeout >= 0:
+        if not seconds(timeout) >= 0:
             raise ValueError(f"timeout must be at least 0, not {timeout}")
         numbers = signals or (signal.SIGTERM, signal.SIGINT)
         _signals.drain_on(numbers, functools.partial(_drain_in_background, self._connection, timeout))
@@ -286,7 +300,7 @@ class Node:
         *,
         into: TypeForm[R] = UNCONVERTED,
         headers: Mapping[str, str] | None = None,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
         idempotent: bool = False,
     ) -> R:
         """Sends a request to a node that serves the subject, and returns its reply.
@@ -305,7 +319,8 @@ class Node:
         """
         read, node = None if into is None else reader(into), self._native
         timeout, within = self._inherit(timeout)
-        call = _native.Call(node, subject, payload, with_unset(headers, payload), timeout, idempotent, within)
+        headers = _traced(with_unset(headers, payload))
+        call = _native.Call(node, subject, payload, headers, timeout, idempotent, within)
         reply: R = await self._runtime.wait(call.reply(node, not is_bytes(into)))
         return converted(reply, read) if read else reply
 
@@ -316,7 +331,7 @@ class Node:
         *,
         into: TypeForm[R] = UNCONVERTED,
         headers: Mapping[str, str] | None = None,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> Replies[R]:
         """Like `call`, but iterates over many replies. ``timeout`` limits the wait for each.
 
@@ -327,7 +342,8 @@ class Node:
         """
         read, node = reader(Any if into is None else into), self._native
         timeout, within = self._inherit(timeout)
-        call = _native.Call(node, subject, payload, with_unset(headers, payload), timeout, False, within)
+        headers = _traced(with_unset(headers, payload))
+        call = _native.Call(node, subject, payload, headers, timeout, False, within)
         return Replies(self, call.replies(node, not is_bytes(into)), read)
 
     def serve(self, pattern: str, *, concurrency: int = 1024) -> Callable[[H], H]:
@@ -360,7 +376,7 @@ class Node:
         """
         await self._runtime.wait(self._native.announced())
 
-    def _inherit(self, timeout: float | None) -> tuple[float | None, tuple[Job, bool] | None]:
+    def _inherit(self, timeout: Duration | None) -> tuple[Duration | None, tuple[Job, bool] | None]:
         """Returns the timeout of a call, the job of its handler, and whether that job's deadline applies."""
         handling = current.get()
         if handling is None:
@@ -380,7 +396,7 @@ class Node:
         payload: Any = None,
         *,
         headers: Mapping[str, str] | None = None,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> Any:
         """Sends a request to a node and returns its reply.
 
@@ -397,10 +413,11 @@ class Node:
         >>> await node.request({"role": "math"}, "math.sum", [1, 2, 3])
         6
         """
-        timeout = self.timeout if timeout is None else timeout
+        timeout = self.timeout if timeout is None else seconds(timeout)
         if self._connection.starting_until:
             timeout = max(0, timeout - await self._joined(to, timeout))
-        request = _native.request(self._native, to, subject, payload, with_unset(headers, payload), timeout)
+        headers = _traced(with_unset(headers, payload))
+        request = _native.request(self._native, to, subject, payload, headers, timeout)
         return await self._runtime.wait(request)
 
     async def tick(
@@ -412,7 +429,7 @@ class Node:
         """
         if self._connection.starting_until:
             await self._joined(to, self.timeout)
-        _native.tick(self._native, to, subject, payload, headers)
+        _native.tick(self._native, to, subject, payload, _traced(headers))
 
     async def tick_all(
         self,
@@ -429,7 +446,7 @@ class Node:
         >>> await node.tick_all({"role": "cache"}, "cache.flush")
         3
         """
-        return _native.tick_all(self._native, labels, subject, payload, headers)
+        return _native.tick_all(self._native, labels, subject, payload, _traced(headers))
 
     def on_request(self, subject: str) -> Callable[[H], H]:
         """Registers a request handler that gets each peer's messages one at a time, in order.
@@ -478,7 +495,7 @@ class Node:
         payload: Any = None,
         *,
         headers: Mapping[str, str] | None = None,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> int:
         """Publishes a message to the subscribers of its subject, and returns their number.
 
@@ -490,7 +507,7 @@ class Node:
         timeout, connection = self.timeout if timeout is None else timeout, self._connection
         starting = None if connection.has_first_links else connection.starting_until - time.monotonic()
         publish = _native.publish(
-            connection.node, subject, payload, headers, connection.needs_link, starting, timeout
+            connection.node, subject, payload, _traced(headers), connection.needs_link, starting, timeout
         )
         try:
             subscribers = await self._runtime.wait(publish)
@@ -508,8 +525,8 @@ class Node:
         echo: bool = False,
         on_slow: OnSlow = "drop_oldest",
         limit: int = 10_000,
-        wait: float = 1.0,
-        timeout: float | None = None,
+        wait: Duration = 1.0,
+        timeout: Duration | None = None,
     ) -> Subscription:
         """Subscribes to a pattern, in which ``*`` matches one word and a final ``>`` one or more.
 
@@ -524,6 +541,7 @@ class Node:
         ...     async for order in orders:
         ...         print(order.subject, order.payload)
         """
+        wait = seconds(wait)
         if not (0 < limit < 1 << 32 and 0 <= wait <= 86_400 and len(group.encode()) <= 255):
             raise ValueError("limit must be at least 1, wait 0 to 86400 seconds, and group at most 255 bytes")
         return Subscription(self, Options(pattern, group, echo, on_slow, wait, int(limit)), timeout)
@@ -539,7 +557,7 @@ class Node:
 
     # Mirrors
 
-    async def mirrors(self, *, timeout: float | None = None) -> list[Mirror]:
+    async def mirrors(self, *, timeout: Duration | None = None) -> list[Mirror]:
         """Returns the mirrors whose target is this cluster, also those that were promoted.
 
         >>> await node.mirrors()
@@ -548,7 +566,7 @@ class Node:
         timeout = self.timeout if timeout is None else timeout
         return mirrors_of(await self._runtime.wait(self._native.mirrors(False, timeout)))
 
-    async def promote_mirrors(self, *, timeout: float = 60) -> Promotion:
+    async def promote_mirrors(self, *, timeout: Duration = 60) -> Promotion:
         """Stops all mirrors in this cluster for good, and makes their keys and topics writable.
 
         It needs an administrator if the policy is enforced. After an error, call it again.
@@ -576,7 +594,7 @@ class Node:
         """
         return [Peer(*fields, via=via, relay_reason=why) for fields, via, why in self._native.reachable()]
 
-    async def wait_for(self, to: To, *, timeout: float | None = None) -> Peer:
+    async def wait_for(self, to: To, *, timeout: Duration | None = None) -> Peer:
         """Waits until a node with this id, or with these labels, has joined.
 
         >>> (await node.wait_for({"role": "math"}, timeout=10)).id
@@ -585,7 +603,7 @@ class Node:
         timeout = self.timeout if timeout is None else timeout
         return Peer(*await self._runtime.wait(self._native.wait_for(to, timeout)))
 
-    def events(self, *, timeout: float | None = None) -> Events:
+    def events(self, *, timeout: Duration | None = None) -> Events:
         """Iterates over what happens from now on: nodes join and leave, links fail, ticks are dropped.
 
         :param timeout: stop iterating after this many seconds without an event
@@ -600,13 +618,13 @@ class Node:
         return self._native.counters()
 
 
-def _start_drain(connection: Connection, timeout: float) -> _native.Operation[int]:
+def _start_drain(connection: Connection, timeout: Duration) -> _native.Operation[int]:
     drain = connection.node.drain(timeout)
     connection.is_draining = connection.awaits_drain = True
     return drain
 
 
-def _drain_in_background(connection: Connection, timeout: float) -> bool:
+def _drain_in_background(connection: Connection, timeout: Duration) -> bool:
     """Returns false if the node is closed, or belongs to another process."""
     if not connection.is_open:
         return False
@@ -623,7 +641,20 @@ def _drain_in_background(connection: Connection, timeout: float) -> bool:
 
 
 def _addresses(given: str | Iterable[str]) -> list[str]:
-    return [given] if isinstance(given, str) else list(given)
+    """Text has the form of ``ZMESH_CONNECT``. An empty one is invalid, and does not select the defaults."""
+    if isinstance(given, str):
+        return [it.strip() for it in given.split(",") if it.strip()] or [given]
+    return list(given)
+
+
+def _traced(headers: Mapping[str, str] | None) -> Mapping[str, str] | None:
+    """Adds the current trace context, unless the headers have their own, or no space for it."""
+    trace = trace_headers()
+    if not trace or any(str(name).lower() in trace for name in headers or ()):
+        return headers
+    merged = {**trace, **(headers or {})}
+    size = sum(len(f"{name}{value}".encode()) + _HEADER_OVERHEAD for name, value in merged.items())
+    return merged if len(merged) <= _HEADERS_MAX and size <= _HEADERS_BYTES_MAX else headers
 
 
 def _decorator(pattern: str, register: Callable[[Handler], None]) -> Callable[[H], H]:

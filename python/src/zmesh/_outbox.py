@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from . import _native
 from ._entries import Outcome, Text
+from ._time import Duration
 
 if TYPE_CHECKING:
     from ._node import Node
@@ -78,7 +79,13 @@ class Outbox:
         return {topic: range(first, end) for topic, first, end in rows}
 
     async def create_feed(
-        self, name: str, prefix: Text, topic: str, *, current_keys: bool = False, timeout: float | None = None
+        self,
+        name: str,
+        prefix: Text,
+        topic: str,
+        *,
+        current_keys: bool = False,
+        timeout: Duration | None = None,
     ) -> None:
         """Appends every change of a key with ``prefix`` to a topic. Does nothing if the feed exists.
 
@@ -90,7 +97,7 @@ class Outbox:
         """
         await self._runtime.wait(self._native.create_feed(name, prefix, topic, current_keys, timeout))
 
-    async def delete_feed(self, name: str, *, timeout: float | None = None) -> bool:
+    async def delete_feed(self, name: str, *, timeout: Duration | None = None) -> bool:
         """Deletes a feed, and returns whether it existed. Earlier changes still reach the topic.
 
         >>> await node.outbox.delete_feed("orders")
@@ -98,7 +105,7 @@ class Outbox:
         """
         return await self._runtime.wait(self._native.delete_feed(name, timeout))
 
-    async def feeds(self, *, timeout: float | None = None) -> list[Feed]:
+    async def feeds(self, *, timeout: Duration | None = None) -> list[Feed]:
         """Lists the feeds.
 
         >>> [feed.name for feed in await node.outbox.feeds()]
@@ -106,7 +113,7 @@ class Outbox:
         """
         return [Feed(*row) for row in await self._runtime.wait(self._native.feeds(timeout))]
 
-    async def backlogs(self, *, timeout: float | None = None) -> list[Backlog]:
+    async def backlogs(self, *, timeout: Duration | None = None) -> list[Backlog]:
         """Lists the topics for which records or acknowledgements wait.
 
         >>> await node.outbox.backlogs()
@@ -114,7 +121,7 @@ class Outbox:
         """
         return [Backlog(*row) for row in await self._runtime.wait(self._native.backlogs(timeout))]
 
-    async def pending(self, topic: str, *, timeout: float | None = None) -> list[PendingRecord]:
+    async def pending(self, topic: str, *, timeout: Duration | None = None) -> list[PendingRecord]:
         """Returns the oldest records that wait for a topic: up to about 1 MiB.
 
         >>> await node.outbox.pending("jobs")
@@ -123,7 +130,7 @@ class Outbox:
         rows = await self._runtime.wait(self._native.pending(topic, timeout))
         return [PendingRecord(revision, *content) for revision, content in rows]
 
-    async def discard(self, topic: str, revision: int, *, timeout: float | None = None) -> int:
+    async def discard(self, topic: str, revision: int, *, timeout: Duration | None = None) -> int:
         """Discards the records that a topic refuses, up to those of ``revision``. Returns their number.
 
         >>> await node.outbox.discard("jobs", 7)
@@ -131,7 +138,7 @@ class Outbox:
         """
         return await self._runtime.wait(self._native.discard(topic, revision, timeout))
 
-    async def scheduled(self, *, timeout: float | None = None) -> dict[str, int]:
+    async def scheduled(self, *, timeout: Duration | None = None) -> dict[str, int]:
         """Counts the records that transactions have scheduled and that are not due yet, by topic.
 
         >>> await node.outbox.scheduled()
@@ -139,7 +146,7 @@ class Outbox:
         """
         return await self._runtime.wait(self._native.scheduled(timeout))
 
-    async def discard_scheduled(self, topic: str, *, timeout: float | None = None) -> int:
+    async def discard_scheduled(self, topic: str, *, timeout: Duration | None = None) -> int:
         """Discards those records of a topic. Returns their number.
 
         >>> await node.outbox.discard_scheduled("jobs")

@@ -8,6 +8,7 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Literal, Union
 
 from ._stream import Stream
+from ._time import Duration
 
 if TYPE_CHECKING:
     from ._native import Job, Source
@@ -96,7 +97,7 @@ class Events(Stream[Event]):
     """An iterator over the events of a node. It ends when the node is closed."""
 
     def __init__(
-        self, runtime: Runtime, source: Source[tuple[EventKind, str, str]], timeout: float | None
+        self, runtime: Runtime, source: Source[tuple[EventKind, str, str]], timeout: Duration | None
     ) -> None:
         super().__init__(timeout)
         self._runtime, self._source = runtime, source

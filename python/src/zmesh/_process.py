@@ -11,7 +11,7 @@ import sys
 import threading
 from urllib.parse import urlsplit
 
-from . import _native
+from . import _native, _warnings
 from ._connection import Connection
 from ._runtime import wait
 
@@ -24,12 +24,14 @@ def opened(connection: Connection) -> None:
     """Keeps a node running until it is closed or the interpreter exits."""
     _OPEN[connection] = None
     _stop_with_child(os.getpid())
+    _warnings.follow(connection.node)
 
 
 def closed(connection: Connection) -> None:
     """Forgets a node that has stopped."""
     connection.free()
     _OPEN.pop(connection, None)
+    _warnings.flush()
 
 
 def lock() -> threading.RLock:
@@ -45,6 +47,7 @@ def _stop_all() -> None:
             wait(connection.node.stopped())
     for connection in own:
         wait(connection.node.stop())
+    _warnings.flush()
 
 
 @functools.cache

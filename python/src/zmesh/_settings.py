@@ -14,6 +14,7 @@ from typing import Union
 from . import _native
 from ._development import DevelopmentCluster, warn_if_bypassed
 from ._runtime import start_thread
+from ._time import Duration
 
 Allow = Union[Mapping[str, str], str, "os.PathLike[str]"]
 
@@ -39,10 +40,12 @@ class Settings:
     join_token: str | None = field(repr=False)
     allow: Allow | None
     insecure: bool | None
-    timeout: float | None
+    timeout: Duration | None
     copies: int | None
-    ping_interval: float | None
-    ghost_timeout: float | None
+    ping_interval: Duration | None
+    ghost_timeout: Duration | None
+    serve_after_fork: bool | None
+    join_token_file: str | os.PathLike[str] | None = field(repr=False)
     service: str = "py"
     """The beginning of a generated name."""
     variables: Mapping[str, str] = field(default_factory=dict, repr=False)
@@ -67,7 +70,7 @@ class Settings:
     def with_environment(self) -> Settings:
         """Adds the variables that no argument replaces or contradicts, and then the defaults."""
         is_clear_text = self.insecure or any("#" not in it for it in self.connect + self.uplinks)
-        has_token = self.join_token is not None
+        has_token = self.join_token is not None or self.join_token_file is not None
         is_replaced = {
             "ADVERTISE": self.advertise,
             "ALLOW_LIST": self.allow is not None,
@@ -87,7 +90,10 @@ class Settings:
         if "ZMESH_PRESET" not in found:
             found.setdefault("ZMESH_PING_INTERVAL", "1s")
         replaced = " ".join(names for names, it in is_replaced.items() if it)
-        settings = replace(self, variables=_without(found, replaced))
+        variables = _without(found, replaced)
+        if self.join_token_file is not None:
+            variables["ZMESH_JOIN_TOKEN_FILE"] = os.path.abspath(self.join_token_file)
+        settings = replace(self, variables=variables)
         if settings._has("JOIN_TOKEN JOIN_TOKEN_FILE"):
             settings = replace(settings, cluster=None)  # A token is valid only for the cluster that it names.
         else:
@@ -109,6 +115,10 @@ class Settings:
         variables = _without(self.variables, "ID" if has_own_port else "ID BIND ADVERTISE")
         child = replace(self, name=None, service=parent, connect=connect, variables=variables)
         return child if has_own_port else replace(child, bind=None, advertise=None)
+
+    def without_labels(self) -> Settings:
+        """Returns the settings of a node that no labels select."""
+        return replace(self, labels={}, variables=_without(self.variables, "LABELS"))
 
     def allow_list(self) -> AllowList | None:
         """Reads the allow-list argument of a node that listens."""

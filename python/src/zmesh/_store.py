@@ -13,6 +13,7 @@ from ._idempotency import IdempotencyKey, once
 from ._locks import Lease, Lock
 from ._native import encoded
 from ._stream import Stream
+from ._time import Duration, seconds
 from .errors import error_of
 
 if TYPE_CHECKING:
@@ -57,7 +58,7 @@ class Kv:
         conditions = [(it.kind, it.key, it.how, it.operand) for it in when if it.kind != "held"]
         return connection.kv.once(once(key, "", [conditions, content]))
 
-    async def get(self, key: Text, *, timeout: float | None = None) -> bytes | None:
+    async def get(self, key: Text, *, timeout: Duration | None = None) -> bytes | None:
         """Returns the value of a key, or None if the key does not exist. A collection is ``WRONG_TYPE``.
 
         >>> await kv.get("colour")
@@ -66,7 +67,7 @@ class Kv:
         return await self._runtime.wait(self._native.get(key, timeout))
 
     async def entry(
-        self, key: Text, *, revision: int | None = None, timeout: float | None = None
+        self, key: Text, *, revision: int | None = None, timeout: Duration | None = None
     ) -> Entry | None:
         """Returns a key's value and metadata, or None. With ``revision``, reads as of that revision.
 
@@ -81,7 +82,7 @@ class Kv:
         return entry
 
     async def describe(
-        self, key: Text, *, revision: int | None = None, timeout: float | None = None
+        self, key: Text, *, revision: int | None = None, timeout: Duration | None = None
     ) -> Entry | None:
         """Like :meth:`entry`, for a key of any type. The value of a collection is a description.
 
@@ -97,12 +98,12 @@ class Kv:
         key: Text,
         value: Text,
         *,
-        ttl: float | None = None,
+        ttl: Duration | None = None,
         if_revision: int | None = None,
         lease: txn.HeldLease | None = None,
         lock: txn.HeldLock | None = None,
         idempotency_key: IdempotencyKey | None = None,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> Revision:
         """Sets a key, and returns the revision of the change. The write replaces the key's type and expiry.
 
@@ -118,7 +119,7 @@ class Kv:
         """
         if ttl is None and if_revision is None and lease is None and lock is None and idempotency_key is None:
             return Revision(*await self._runtime.wait(self._native.set(key, value, timeout)))
-        write = txn.set(key, value, lease=lease, ttl=ttl)
+        write = txn.set(key, value, lease=lease, ttl=None if ttl is None else seconds(ttl))
         return (await self._if(write, if_revision, lock, idempotency_key, timeout)).revision
 
     async def clear(
@@ -128,7 +129,7 @@ class Kv:
         if_revision: int | None = None,
         lock: txn.HeldLock | None = None,
         idempotency_key: IdempotencyKey | None = None,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> bool:
         """Deletes a key, and returns whether it existed. The conditions work as in :meth:`set`.
 
@@ -138,8 +139,10 @@ class Kv:
         outcome = await self._if(txn.clear(key), if_revision, lock, idempotency_key, timeout)
         return bool(outcome.results[0])
 
+    delete = clear
+
     async def get_many(
-        self, keys: Iterable[Text], *, revision: int | None = None, timeout: float | None = None
+        self, keys: Iterable[Text], *, revision: int | None = None, timeout: Duration | None = None
     ) -> list[bytes | None]:
         """Returns the values of up to 10,000 keys in the same order, with None for a missing key.
 
@@ -151,7 +154,7 @@ class Kv:
         return await self._runtime.wait(self._native.get_many(_listed(keys), revision, timeout))
 
     async def describe_many(
-        self, keys: Iterable[Text], *, revision: int | None = None, timeout: float | None = None
+        self, keys: Iterable[Text], *, revision: int | None = None, timeout: Duration | None = None
     ) -> list[Entry | None]:
         """Like :meth:`get_many`, but returns entries of any type, as :meth:`describe` does.
 
@@ -165,11 +168,11 @@ class Kv:
         self,
         items: Mapping[_Key, Text] | Iterable[tuple[Text, Text]],
         *,
-        ttl: float | None = None,
+        ttl: Duration | None = None,
         lease: txn.HeldLease | None = None,
         lock: txn.HeldLock | None = None,
         idempotency_key: IdempotencyKey | None = None,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> Revision:
         """Sets up to 128 keys atomically, and returns the revision of the change.
 
@@ -180,7 +183,7 @@ class Kv:
         6
         """
         pairs: list[tuple[Text, Text]] = [*(items.items() if isinstance(items, Mapping) else items)]
-        ttl = None if ttl is None else txn._checked(ttl)
+        ttl = None if ttl is None else txn._checked(seconds(ttl))
         lease_id, held = None if lease is None else lease.id, txn.held(lock) if lock else None
         bound = _bound(item.cluster for item in (lease_id, held) if item is not None)
         content = idempotency_key is None or [
@@ -198,7 +201,7 @@ class Kv:
         *,
         lock: txn.HeldLock | None = None,
         idempotency_key: IdempotencyKey | None = None,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> int:
         """Deletes up to 128 keys atomically, or 127 with a ``lock``, and returns how many of them existed.
 
@@ -216,7 +219,7 @@ class Kv:
         amount: int = 1,
         *,
         idempotency_key: IdempotencyKey | None = None,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> int:
         """Adds to a counter and returns the new value. A missing key counts as 0.
 
@@ -231,12 +234,12 @@ class Kv:
     async def expire(
         self,
         key: Text,
-        ttl: float,
+        ttl: Duration,
         *,
         if_revision: int | None = None,
         lock: txn.HeldLock | None = None,
         idempotency_key: IdempotencyKey | None = None,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> bool:
         """Makes a key of any type expire after ``ttl`` seconds, and returns whether it exists.
 
@@ -245,7 +248,7 @@ class Kv:
         >>> await kv.expire("colour", 3600)
         True
         """
-        outcome = await self._if(txn.expire(key, ttl), if_revision, lock, idempotency_key, timeout)
+        outcome = await self._if(txn.expire(key, seconds(ttl)), if_revision, lock, idempotency_key, timeout)
         return bool(outcome.results[0])
 
     async def persist(
@@ -255,7 +258,7 @@ class Kv:
         if_revision: int | None = None,
         lock: txn.HeldLock | None = None,
         idempotency_key: IdempotencyKey | None = None,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> bool:
         """Removes a key's expiry, and returns whether the key exists. The conditions work as in :meth:`set`.
 
@@ -271,7 +274,7 @@ class Kv:
         revision: int | None,
         lock: txn.HeldLock | None,
         idempotency_key: IdempotencyKey | None,
-        timeout: float | None,
+        timeout: Duration | None,
     ) -> Outcome:
         when = [txn.held(lock)] if lock else []
         if revision is not None:
@@ -288,7 +291,7 @@ class Kv:
         when: Iterable[txn.Condition] = (),
         otherwise: Iterable[txn.Operation] = (),
         idempotency_key: IdempotencyKey | None = None,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> Outcome:
         """Atomically runs ``do`` if all conditions in ``when`` hold, and ``otherwise`` if not.
 
@@ -320,7 +323,7 @@ class Kv:
         reverse: bool = False,
         keys_only: bool = False,
         revision: int | None = None,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> AsyncIterator[Entry]:
         """Iterates over the entries with this prefix, in key order and at a single revision.
 
@@ -332,7 +335,7 @@ class Kv:
         pages = self._native.list(prefix, limit, bool(reverse), bool(keys_only), revision, timeout)
         return _Listing(self._runtime, pages, limit)
 
-    async def count(self, prefix: Text = "", *, timeout: float | None = None) -> int:
+    async def count(self, prefix: Text = "", *, timeout: Duration | None = None) -> int:
         """Returns the number of keys with this prefix. A collection counts as one key.
 
         >>> await kv.count("user/")
@@ -347,7 +350,7 @@ class Kv:
         key: Text | None = None,
         after: int | None = None,
         previous: bool = False,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> Watch:
         """Watches the keys with this prefix. Delivers each change once and in order, across failovers.
 
@@ -365,7 +368,7 @@ class Kv:
         only = None if key is None else encoded(key)
         return Watch(self, encoded(prefix), only, after, bool(previous), timeout)
 
-    def lease(self, ttl: float = 10.0, *, timeout: float | None = None) -> Lease:
+    def lease(self, ttl: Duration = 10.0, *, timeout: Duration | None = None) -> Lease:
         """Returns a lease as a context manager. Keys attached to the lease are deleted when it ends.
 
         The lease is renewed in the background until the block exits.
@@ -377,7 +380,7 @@ class Kv:
         """
         return Lease(self, ttl, timeout)
 
-    def lock(self, lock_name: str, *, ttl: float = 10.0, timeout: float | None = None) -> Lock:
+    def lock(self, lock_name: str, *, ttl: Duration = 10.0, timeout: Duration | None = None) -> Lock:
         """Returns a distributed lock as a context manager.
 
         The store refuses writes with ``lock=`` once the lock has passed to another holder. External resources
@@ -391,7 +394,9 @@ class Kv:
         """
         return Lock(self, lock_name, None, ttl, timeout)
 
-    def elect(self, election: str, value: Text, *, ttl: float = 10.0, timeout: float | None = None) -> Lock:
+    def elect(
+        self, election: str, value: Text, *, ttl: Duration = 10.0, timeout: Duration | None = None
+    ) -> Lock:
         """Returns a candidacy as a context manager, which is entered when this program is elected.
 
         An election is a :meth:`lock` whose holder publishes a value, such as its address.
@@ -403,7 +408,7 @@ class Kv:
         """
         return Lock(self, election, encoded(value), ttl, math.inf if timeout is None else timeout)
 
-    async def elected(self, election: str, *, timeout: float | None = None) -> Entry | None:
+    async def elected(self, election: str, *, timeout: Duration | None = None) -> Entry | None:
         """Returns the entry of an election's winner or a lock's holder, or None if there is none.
 
         Its `value` is what the winner published, and its `created` is the fencing token.
@@ -449,7 +454,7 @@ class Watch(Stream[Change]):
         key: bytes | None,
         after: int | None,
         previous: bool,
-        timeout: float | None,
+        timeout: Duration | None,
     ) -> None:
         super().__init__(timeout)
         self._store, self._runtime = store, store._runtime

@@ -5,6 +5,8 @@ from __future__ import annotations
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
+from ._time import Duration
+
 if TYPE_CHECKING:
     from ._native import Job, Source
     from ._runtime import Runtime
@@ -21,7 +23,7 @@ class Stream(Generic[T]):
 
     _runtime: Runtime
 
-    def __init__(self, timeout: float | None) -> None:
+    def __init__(self, timeout: Duration | None) -> None:
         self._timeout = timeout
         self._source: Source[Any] | None = None
 

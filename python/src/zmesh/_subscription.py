@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Literal, get_args
 
 from . import _native
 from ._stream import Stream
+from ._time import Duration
 
 if TYPE_CHECKING:
     from ._node import Node
@@ -37,7 +38,7 @@ class Options:
     group: str
     echo: bool
     on_slow: OnSlow
-    wait: float
+    wait: Duration
     limit: int
 
 
@@ -51,7 +52,7 @@ class Subscription(Stream[Publication]):
     ...         print(order.subject, order.payload)
     """
 
-    def __init__(self, node: Node, options: Options, timeout: float | None) -> None:
+    def __init__(self, node: Node, options: Options, timeout: Duration | None) -> None:
         _native.check_pattern(options.pattern)
         if options.on_slow not in get_args(OnSlow):
             raise ValueError(f"on_slow must be one of {get_args(OnSlow)}, not {options.on_slow!r}")

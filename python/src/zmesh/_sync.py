@@ -10,7 +10,7 @@ import inspect
 from collections.abc import AsyncIterator, Coroutine, Mapping
 from typing import TYPE_CHECKING, Any, Callable, Generic, Protocol, TypeVar
 
-from . import _native, aio
+from . import _native, _warnings, aio
 from ._documents import DocumentChange
 from ._entries import Change, Entry, Revision
 from ._group import GroupOptions
@@ -21,6 +21,7 @@ from ._records import Record
 from ._runtime import Runtime, Threads, arguments_of, blocking, direct, plain, run, wrapping
 from ._settings import AllowList
 from ._subscription import Publication
+from ._time import Duration
 
 if TYPE_CHECKING:
     from typing_extensions import TypeForm
@@ -107,7 +108,7 @@ class Replies(_Entered[aio.Replies[T]]):
 
 class _Node(aio.Node):
     def _new_runtime(self) -> Runtime:
-        return Threads()
+        return Threads() if _warnings.may_use_thread() else _warnings.FlushingThreads()
 
     def _new_handlers(self, node: _native.Node, allow: AllowList | None) -> Handlers:
         return Pool(node, allow, self._workers)
@@ -175,7 +176,7 @@ class Node(_Entered[aio.Node]):
         *,
         into: TypeForm[R] = UNCONVERTED,
         headers: Mapping[str, str] | None = None,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
         idempotent: bool = False,
     ) -> R:
         return run(
@@ -191,7 +192,7 @@ class Node(_Entered[aio.Node]):
         *,
         into: TypeForm[R] = UNCONVERTED,
         headers: Mapping[str, str] | None = None,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> Replies[R]:
         return Replies(self._inner.stream(subject, payload, into=into, headers=headers, timeout=timeout))
 
@@ -252,7 +253,13 @@ class Lock(_Entered[aio.Lock]):
         """Seconds for which the lock is held even without another renewal, unless it is broken."""
         return self._inner.time_left
 
-    acquire = blocking(aio.Lock.acquire)
+    def __enter__(self) -> Lock:
+        return self.acquire()
+
+    def acquire(self) -> Lock:
+        return Lock(run(self._inner.acquire()))
+
+    acquire.__doc__ = plain(aio.Lock.acquire.__doc__)
     release = blocking(aio.Lock.release)
     wait_lost = blocking(aio.Lock.wait_lost)
 
@@ -261,7 +268,7 @@ class Kv(_Counterpart[aio.Kv]):
     __doc__ = plain(aio.Kv.__doc__)
 
     add = blocking(aio.Kv.add)
-    clear = blocking(aio.Kv.clear)
+    clear = delete = blocking(aio.Kv.clear)
     clear_many = blocking(aio.Kv.clear_many)
     count = blocking(aio.Kv.count)
     describe = blocking(aio.Kv.describe)
@@ -418,7 +425,7 @@ class Documents(_Counterpart[aio.Documents]):
     delete = blocking(aio.Documents.delete)
     list = blocking(aio.Documents.list)
 
-    def open(self, name: str, *, timeout: float | None = None) -> Document:
+    def open(self, name: str, *, timeout: Duration | None = None) -> Document:
         return Document(run(self._inner.open(name, timeout=timeout)))
 
     open.__doc__ = plain(aio.Documents.open.__doc__)
