@@ -87,12 +87,22 @@ class Bench:
 
     async def load(self, source: tuple[str, int]) -> float:
         words = ["--outstanding", "256", "--keys", str(self.args.keys), "--duration", f"{self.args.seconds}s"]
+        words += ["--rate", str(self.args.rate)] if self.args.rate else []
         return float((await self.run(source, "bench", self.args.scenario, *words))[0]["per_second"])
 
     async def lag(self, standby: tuple[str, int]) -> float | None:
         """The seconds that the standby is behind, once it follows."""
         reports = await self.run(standby, "mirror", "status")
-        return float(reports[0]["lag_seconds"]) if reports and reports[0]["state"] == "following" else None
+        return float(reports[0].get("lag_seconds") or 0) if reports and reports[0]["state"] == "following" else None
+
+    async def trip(self, source: tuple[str, int], target: tuple[str, int]) -> float:
+        """The seconds until a write arrives, since the mirror of a prefix reports its lag in revisions."""
+        key = f"probe/{time.monotonic()}"
+        await self.run(source, "kv", "set", key, "1")
+        began = time.monotonic()
+        while not await self.run(target, "kv", "list", key):
+            await asyncio.sleep(0.1)
+        return time.monotonic() - began
 
     async def measure(self) -> dict[str, float]:
         alone = await self.load((await self.member("alone"))[0])
@@ -101,7 +111,7 @@ class Bench:
             await self.member("standby"),
         )
         await self.start(
-            "mirror", "--all", "--from", url(await self.distant(source)), "--connect", url(standby)
+            "mirror", "--prefix=" if self.args.prefix else "--all", "--from", url(await self.distant(source)), "--connect", url(standby)
         )
         deadline = time.monotonic() + 60
         while await self.lag(standby) is None:
@@ -110,10 +120,11 @@ class Bench:
             await asyncio.sleep(0.2)
         load, lags = asyncio.create_task(self.load(source)), []
         while not (await asyncio.wait([load], timeout=0.7))[0]:
-            lag = await self.lag(standby)
+            lag = await (self.trip(source, standby) if self.args.prefix else self.lag(standby))
             lags.append(float("inf") if lag is None else lag)
         peaks = peak_bytes(source_pid), peak_bytes(standby_pid)
-        await self.run(standby, "mirror", "compare", "--from", url(source))
+        if not self.args.prefix:
+            await self.run(standby, "mirror", "compare", "--from", url(source))
         return {
             "alone_per_second": alone,
             "rate_ratio": load.result() / alone,
@@ -132,6 +143,8 @@ async def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("zmesh", help="the binary")
     parser.add_argument("--scenario", choices=["set", "append"], default="set")
+    parser.add_argument("--prefix", action="store_true", help="mirror the keys as a prefix")
+    parser.add_argument("--rate", type=int, help="writes per second, instead of as many as possible")
     parser.add_argument("--round-trip", type=float, default=0.2, metavar="SECONDS")
     parser.add_argument("--seconds", type=int, default=20)
     parser.add_argument("--keys", type=int, default=200_000)

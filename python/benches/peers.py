@@ -48,7 +48,7 @@ def process(*command: str, ready: str) -> Iterator[str]:
         try:
             yield next(line for line in child.stdout or () if ready in line).strip()
         finally:
-            child.kill()
+            child.terminate()
 
 
 def free_port() -> int:

@@ -21,6 +21,7 @@ use crate::operation::Operation;
 
 mod consumer;
 mod job;
+mod jobs;
 mod rows;
 mod tail;
 mod worker;
@@ -311,13 +312,14 @@ impl Log {
         timeout: Option<Seconds>,
     ) -> PyResult<Operation> {
         self.on_topic(topic, timeout, |topic| async move {
-            Ok(status_row(topic.group(group).status().await?))
+            Ok(status_row(topic.group(group).status().await?, &topic.group_ages().await?))
         })
     }
 
     fn groups(&self, topic: &str, timeout: Option<Seconds>) -> PyResult<Operation> {
         self.on_topic(topic, timeout, |topic| async move {
-            Ok(topic.groups().await?.into_iter().map(status_row).collect::<Vec<_>>())
+            let (groups, ages) = (topic.groups().await?, topic.group_ages().await?);
+            Ok(Vec::from_iter(groups.into_iter().map(|it| status_row(it, &ages))))
         })
     }
 
@@ -375,10 +377,18 @@ impl Log {
         group: String,
         name: String,
         concurrency: Unsigned<usize>,
+        time_limit: Option<Seconds>,
     ) -> PyResult<Operation> {
         let (engine, node) = (self.node.engine(), self.node.get()?.clone());
         self.on_topic(topic, None, |topic| {
-            Worker::start(engine, node, topic.group(group), name, concurrency.0)
+            Worker::start(
+                engine,
+                node,
+                topic.group(group),
+                name,
+                concurrency.0,
+                time_limit.map(|it| it.0),
+            )
         })
     }
 
@@ -393,7 +403,8 @@ impl Log {
         self.on_topic(topic, timeout, |topic| async move {
             let dead = topic.group(group).dead_records(offset.0, limit.0).await?.into_iter();
             let rows = dead.map(|it| {
-                (it.offset, it.tries, it.stored.map(|stored| record(stored, &it.headers)))
+                let failure = it.failure.map(|it| (it.error, it.consumer, jobs::seconds(it.time)));
+                (it.offset, it.tries, it.stored.map(|stored| record(stored, &it.headers)), failure)
             });
             Ok(rows.collect::<Vec<_>>())
         })
@@ -495,6 +506,9 @@ pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(rows::group_options_of, module)?)?;
     module.add_function(wrap_pyfunction!(rows::topic_options_data, module)?)?;
     module.add_function(wrap_pyfunction!(rows::topic_options_of, module)?)?;
+    module.add_function(wrap_pyfunction!(jobs::decode_job, module)?)?;
+    module.add_function(wrap_pyfunction!(jobs::encode_job, module)?)?;
+    module.add_class::<jobs::TopicJobs>()?;
     module.add_class::<Consumer>()?;
     module.add_class::<Delivery>()?;
     module.add_class::<worker::Loan>()?;

@@ -49,7 +49,7 @@ def test_api_and_error_examples_run(cluster: Cluster, node: zmesh.Node) -> None:
     assert run(PROGRAMS[2], cluster, node=node) == ""
 
 
-@pytest.mark.parametrize(("page", "first"), [("python.md", 0), ("python-servers.md", 2)])
+@pytest.mark.parametrize(("page", "first"), [("python.md", 0), ("python-servers.md", 2), ("jobs.md", 0)])
 def test_guide_runs_as_one_program(cluster: Cluster, page: str, first: int) -> None:
     """test_servers.py runs the applications with which the second page begins."""
     program = "\n".join(blocks(Path(__file__).parents[2] / "docs" / "guide" / page)[first:])

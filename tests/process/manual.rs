@@ -68,6 +68,7 @@ pages! {
     guide_python: "guide/python.md",
     guide_python_servers: "guide/python-servers.md",
     guide_python_state: "guide/python-state.md",
+    guide_jobs: "guide/jobs.md",
     guide_queues: "guide/queues.md",
     guide_redis: "guide/redis.md",
     guide_store: "guide/store.md",

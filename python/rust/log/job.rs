@@ -11,11 +11,14 @@ use pyo3::prelude::*;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 use zmesh::ErrorCode;
+use zmesh::jobs::ResultKey;
 use zmesh::log::groups::{self, GroupError, TIMEOUT_MAX};
 use zmesh::log::{Claim, Stored};
 
+use super::jobs::TopicJobs;
 use super::rows::{Record, record};
 use crate::convert::Seconds;
+use crate::data::Data;
 use crate::engine::{Engine, Owned};
 use crate::error::Failure;
 use crate::operation::Operation;
@@ -25,6 +28,7 @@ pub(crate) struct Job {
     record: Record,
     tries: u32,
     pub(crate) claim: Claim,
+    result: Option<ResultKey>,
     /// `None` once it is settled.
     delivery: Mutex<Option<groups::Delivery>>,
     /// Whether Python has received it. If not, dropping it does not count as an attempt.
@@ -40,10 +44,11 @@ impl Job {
         let (offset, timestamp, tries) = (delivery.offset, delivery.timestamp, delivery.tries);
         let stored = Stored { offset, timestamp, record: delivery.record.clone() };
         let record = record(stored, delivery.headers());
+        let result = ResultKey::of(delivery.group().topic().name(), delivery.headers());
         let (claim, delivery) = (delivery.claim(), Some(delivery).into());
         let expires = watch::Sender::new(ack_timeout.map(|time| Instant::now() + time));
         let is_seen = false.into();
-        Arc::new(Self { record, tries, claim, delivery, is_seen, ack_timeout, expires })
+        Arc::new(Self { record, tries, claim, result, delivery, is_seen, ack_timeout, expires })
     }
 
     pub(super) fn lose(&self) {
@@ -209,11 +214,30 @@ impl Delivery {
         let Some(Seconds(after)) = after else {
             return self.with_job(|job| async move { Ok(job.take().await?.retry().await?) });
         };
-        if after > TIMEOUT_MAX {
-            let message = "a record can be delayed by at most one day";
-            return Err(Failure::new(ErrorCode::InvalidPayload, message).into());
-        }
+        check_delay(after)?;
         self.with_job(move |job| async move { Ok(job.take().await?.nack(after).await?) })
+    }
+
+    fn postpone(&self, after: Seconds) -> PyResult<Operation> {
+        check_delay(after.0)?;
+        self.with_job(move |job| async move { Ok(job.take().await?.postpone(after.0).await?) })
+    }
+
+    fn fail(&self, error: String, buries: bool) -> PyResult<Operation> {
+        self.with_job(move |job| async move {
+            let delivery = job.take().await?;
+            Ok(if buries { delivery.bury_with(error).await } else { delivery.fail(error).await }?)
+        })
+    }
+
+    /// The key and the TTL of the result, if the producer wants one.
+    fn result_key(&self) -> PyResult<Option<(String, f64)>> {
+        Ok(self.0.get()?.0.result.clone().map(|it| (it.key, it.ttl.as_secs_f64())))
+    }
+
+    fn complete(&self, jobs: &TopicJobs, result: Data) -> PyResult<Operation> {
+        let jobs = jobs.0.get()?.clone();
+        self.with_job(|job| async move { Ok(jobs.complete(job.take().await?, result.0).await?) })
     }
 
     fn bury(&self) -> PyResult<Operation> {
@@ -223,4 +247,9 @@ impl Delivery {
     fn extend(&self) -> PyResult<Operation> {
         self.with_job(|job| async move { Ok(job.extend().await?) })
     }
+}
+
+fn check_delay(after: Duration) -> Result<(), Failure> {
+    let message = "a record can be delayed by at most one day";
+    if after > TIMEOUT_MAX { Err(Failure::new(ErrorCode::InvalidPayload, message)) } else { Ok(()) }
 }

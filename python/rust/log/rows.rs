@@ -137,10 +137,22 @@ pub(super) fn group_row(it: &groups::GroupOptions) -> GroupRow {
 }
 
 /// The fields of `zmesh.GroupStatus`, whose options are a tuple too.
-type StatusRow = (String, GroupRow, u64, u64, u64, u64, u64);
+type StatusRow = (String, GroupRow, u64, u64, u64, u64, u64, Option<f64>, Option<f64>);
 
-pub(super) fn status_row(it: groups::GroupStatus) -> StatusRow {
-    (it.name, group_row(&it.options), it.lag, it.in_flight, it.delayed, it.dead, it.members)
+pub(super) fn status_row(it: groups::GroupStatus, ages: &[groups::GroupAges]) -> StatusRow {
+    let ages = ages.iter().find(|ages| ages.group == it.name).cloned().unwrap_or_default();
+    let [waiting, running] = [ages.waiting, ages.running].map(|age| Some(age?.as_secs_f64()));
+    (
+        it.name,
+        group_row(&it.options),
+        it.lag,
+        it.in_flight,
+        it.delayed,
+        it.dead,
+        it.members,
+        waiting,
+        running,
+    )
 }
 
 /// Encodes the options as the protocol does.

@@ -3,7 +3,9 @@
 //! Each handler of the library lends its delivery to one of Python's threads or tasks, and runs
 //! until that has finished, so the library extends the delivery and counts it in a drain.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use pyo3::prelude::*;
 use tokio::sync::{Mutex, mpsc, watch};
@@ -23,7 +25,9 @@ pub(super) struct Worker(Owned<Arc<Started>>);
 
 struct Started {
     worker: groups::Worker,
-    jobs: Mutex<mpsc::UnboundedReceiver<(Delivery, Loan)>>,
+    jobs: Mutex<mpsc::UnboundedReceiver<(Delivery, Loan, u64)>>,
+    /// The numbers of the loans that have exceeded the time limit.
+    overdue: Mutex<mpsc::UnboundedReceiver<u64>>,
 }
 
 /// Keeps a handler of the library running, until it is ended or dropped.
@@ -34,6 +38,19 @@ pub(super) struct Loan(Owned<watch::Sender<bool>>);
 struct Recall {
     node: zmesh::Node,
     job: Weak<Job>,
+}
+
+impl Recall {
+    /// Fails the job at its time limit, even while Python is blocked.
+    async fn expire(&self, limit: Duration) {
+        tokio::time::sleep(limit).await;
+        if let Some(job) = self.job.upgrade()
+            && let Ok(delivery) = job.take().await
+        {
+            job.lose();
+            self.node.spawn(delivery.fail(format!("the time limit of {limit:?} was exceeded")));
+        }
+    }
 }
 
 impl Drop for Recall {
@@ -51,24 +68,33 @@ impl Worker {
         group: Group,
         name: String,
         concurrency: usize,
+        time_limit: Option<Duration>,
     ) -> Result<Self, Failure> {
         // The library's concurrency limits the queue.
         let (lend, jobs) = mpsc::unbounded_channel();
+        let ((expired, overdue), loans) = (mpsc::unbounded_channel(), AtomicU64::new(1));
         let handler = move |job: groups::Job| {
+            let (expired, number) = (expired.clone(), loans.fetch_add(1, Ordering::Relaxed));
             let (end, mut left) = watch::channel(false);
             let record_time = groups::TIMEOUT_MAX;
             let membership = Membership { node: node.clone(), record_time, left: left.clone() };
             let (lost, job) = (job_lost(&job), Job::new(job.into_delivery(), None));
             let recall = Recall { node: node.clone(), job: Arc::downgrade(&job) };
             let delivery = Delivery::new(engine, job, membership);
-            drop(lend.send((delivery, Loan(Owned::new(engine, end)))));
+            drop(lend.send((delivery, Loan(Owned::new(engine, end)), number)));
             async move {
                 let report = async {
                     lost.await;
                     recall.job.upgrade().inspect(|job| job.lose());
                     std::future::pending::<()>().await;
                 };
+                let expire = async {
+                    recall.expire(time_limit?).await;
+                    expired.send(number).ok()?;
+                    std::future::pending().await
+                };
                 tokio::select! {
+                    Some(()) = expire => {}
                     () = report => {}
                     _ = left.wait_for(|has_ended| *has_ended) => {}
                 }
@@ -77,7 +103,10 @@ impl Worker {
             }
         };
         let worker = group.worker(name).concurrency(concurrency).start(handler).await?;
-        Ok(Self(Owned::new(engine, Arc::new(Started { worker, jobs: jobs.into() }))))
+        Ok(Self(Owned::new(
+            engine,
+            Arc::new(Started { worker, jobs: jobs.into(), overdue: overdue.into() }),
+        )))
     }
 
     fn run<F, T>(&self, call: impl FnOnce(Arc<Started>) -> F) -> PyResult<Operation>
@@ -94,6 +123,11 @@ impl Worker {
     /// The next job, or `None` once the worker has ended.
     fn next(&self) -> PyResult<Operation> {
         self.run(|it| async move { Ok(it.jobs.lock().await.recv().await) })
+    }
+
+    /// The number of the next loan to exceed the time limit, or `None` once the worker has ended.
+    fn overdue(&self) -> PyResult<Operation> {
+        self.run(|it| async move { Ok(it.overdue.lock().await.recv().await) })
     }
 
     fn wait(&self) -> PyResult<Operation> {

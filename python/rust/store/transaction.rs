@@ -88,10 +88,10 @@ impl<'py> FromPyObject<'_, 'py> for Operation {
         let expiry = ttl.map(|ttl| (key.clone(), Some(ttl)));
         let main = match object.getattr("kind")?.extract::<String>()?.as_str() {
             "ack" => {
-                return Ok(Output::Ack(
-                    object.getattr("subject")?.extract::<PyRef<'_, Delivery>>()?.job()?,
-                )
-                .into());
+                let job = object.getattr("subject")?.extract::<PyRef<'_, Delivery>>()?.job()?;
+                let result = expiry.as_ref().map(|_| operand.extract::<Data>()).transpose()?;
+                let main = result.map(|result| kv::Operation::set(key, result.0));
+                return Ok(Self { main, expiry, output: Some(Output::Ack(job)) });
             }
             "append" => {
                 let (topic, NewRecord(record)) = object.getattr("subject")?.extract()?;

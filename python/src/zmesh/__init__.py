@@ -12,6 +12,8 @@ from . import _native, txn
 from ._documents import DocumentChange, View
 from ._entries import Change, Entry, Outcome, Revision
 from ._group import Backoff, DeadLetter, GroupOptions, GroupStatus
+from ._interrupts import TimeLimitExceeded
+from ._jobs import PeriodicJob, encode_job
 from ._mirrors import Mirror, Promotion
 from ._outbox import Backlog, Feed, PendingRecord
 from ._payload import Raw
@@ -23,6 +25,7 @@ from ._sync import (
     Delivery,
     Document,
     Documents,
+    Job,
     Kv,
     Lease,
     Lock,
@@ -72,6 +75,7 @@ __all__ = [
     "GroupStatus",
     "HandlerError",
     "Identity",
+    "Job",
     "Keys",
     "Kv",
     "Lease",
@@ -85,6 +89,7 @@ __all__ = [
     "Outcome",
     "Peer",
     "PendingRecord",
+    "PeriodicJob",
     "Promotion",
     "Publication",
     "QueueHolder",
@@ -96,12 +101,14 @@ __all__ = [
     "ScheduledRecord",
     "Store",
     "Subscription",
+    "TimeLimitExceeded",
     "Topic",
     "TopicOptions",
     "Unreachable",
     "View",
     "Watch",
     "Worker",
+    "encode_job",
     "error_of",
     "txn",
 ]

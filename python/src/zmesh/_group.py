@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import contextlib
+import traceback
 import weakref
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from . import _deprecated, _native
 from ._records import Record
 from ._stream import Stream
+from ._time import Duration
 from .errors import Error
 
 if TYPE_CHECKING:
@@ -114,6 +116,10 @@ class GroupStatus:
     dead: int
     """The number of dead letters."""
     consumers: int
+    oldest_waiting: float | None = field(default=None, compare=False)
+    """Seconds since the first job that waits for a consumer was appended."""
+    oldest_running: float | None = field(default=None, compare=False)
+    """Seconds since the oldest delivery in flight began."""
 
 
 GROUP_DEFAULTS = GroupOptions()
@@ -139,6 +145,11 @@ class DeadLetter:
     tries: int
     record: Record | None
     """None if retention or compaction has removed it."""
+    error: str | None = field(default=None, compare=False)
+    """Why its last attempt failed."""
+    consumer: str | None = field(default=None, compare=False)
+    failed_at: float | None = field(default=None, compare=False)
+    """The time in seconds since the Unix epoch."""
 
 
 class Delivery:
@@ -153,7 +164,7 @@ class Delivery:
         self.tries = tries
         """Number of deliveries of this record, including this one."""
         self._runtime, self._native = runtime, native
-        self._has_verdict, self._receiver = False, runtime.caller()
+        self._has_verdict, self._has_result, self._receiver = False, False, runtime.caller()
 
     @property
     def processed(self) -> bool:
@@ -182,7 +193,7 @@ class Delivery:
             await self.ack()
         else:
             with contextlib.suppress(Error):  # The record is redelivered when it times out.
-                await self.retry()
+                await self._settle(self._native.fail(_described(error), False))
 
     async def ack(self) -> None:
         """Acknowledges the record. Raises :class:`LockLost` if it was redelivered to another consumer.
@@ -192,26 +203,33 @@ class Delivery:
         if not self.processed:
             await self._settle(self._native.ack())
 
-    async def retry(self, after: float | None = None) -> None:
+    async def retry(self, after: Duration | None = None) -> None:
         """Reports a failure. The record is redelivered after the backoff, or else like with `nack`.
 
         >>> await job.retry()
         """
         await self._settle(self._native.nack(after))
 
-    async def nack(self, after: float) -> None:
+    async def nack(self, after: Duration) -> None:
         """Reports a failure. The record is redelivered in ``after`` seconds.
 
         >>> await job.nack(after=60)
         """
         await self.retry(after)
 
-    async def bury(self) -> None:
-        """Makes the record a dead letter, which is not retried.
+    async def postpone(self, after: Duration) -> None:
+        """Has the record redelivered in ``after`` seconds, without using up an attempt.
+
+        >>> await job.postpone(after=60)
+        """
+        await self._settle(self._native.postpone(after))
+
+    async def bury(self, error: str | None = None) -> None:
+        """Makes the record a dead letter, which keeps ``error`` and is not retried.
 
         >>> await job.bury()
         """
-        await self._settle(self._native.bury())
+        await self._settle(self._native.bury() if error is None else self._native.fail(str(error), True))
 
     async def extend(self) -> None:
         """Extends the time to settle the record by restarting :attr:`GroupOptions.ack_timeout`.
@@ -220,7 +238,7 @@ class Delivery:
         """
         await self._runtime.wait(self._native.extend())
 
-    async def wait_lost(self, timeout: float | None = None) -> bool:
+    async def wait_lost(self, timeout: Duration | None = None) -> bool:
         """Waits until the job is `lost`. Returns False if it is not lost after ``timeout``.
 
         >>> await job.wait_lost(timeout=0.1)
@@ -238,7 +256,7 @@ class Delivery:
 class Consumer(Stream[Delivery]):
     """A consumer in a consumer group; see :meth:`Log.join`."""
 
-    def __init__(self, log: Log, topic: str, group: str, prefetch: int, timeout: float | None) -> None:
+    def __init__(self, log: Log, topic: str, group: str, prefetch: int, timeout: Duration | None) -> None:
         super().__init__(timeout)
         self._log, self._runtime = log, log._runtime
         self._topic, self._group, self._prefetch = topic, group, prefetch
@@ -280,3 +298,11 @@ class Consumer(Stream[Delivery]):
         """Whether the calling thread or task has yet to settle the latest record."""
         last = self._last() if self._last else None
         return last is not None and not last._settled and last._receiver == self._runtime.caller()
+
+
+def _described(error: BaseException) -> str:
+    """The exception and the place where it was raised."""
+    text = traceback.format_exception_only(type(error), error)[0].strip()
+    for frame in traceback.extract_tb(error.__traceback__, -1):
+        text += f" ({frame.filename}:{frame.lineno})"
+    return text.encode(errors="replace").decode()

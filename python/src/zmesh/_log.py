@@ -11,9 +11,12 @@ from . import _native
 from ._entries import Text
 from ._group import GROUP_DEFAULTS, Backoff, Consumer, DeadLetter, GroupOptions, GroupStatus
 from ._idempotency import IdempotencyKey, once
-from ._native import encoded
+from ._jobs import Job, PeriodicJob, encode_job
+from ._native import TopicJobs, encoded
 from ._records import Item, QueueHolder, QueueStatus, Record, ScheduledRecord, Topic, TopicOptions
 from ._stream import Stream
+from ._time import Duration, Moment, seconds, timestamp
+from ._tracing import traced
 from ._worker import Worker
 
 if TYPE_CHECKING:
@@ -46,6 +49,9 @@ class Log:
     def _native(self) -> _native.Log:
         return self._node._connection.log
 
+    def _jobs(self, topic: str, timeout: Duration | None = None) -> TopicJobs:
+        return TopicJobs(self._node._connection.kv, self._native, topic, timeout)
+
     # Records
 
     async def append(
@@ -57,7 +63,7 @@ class Log:
         headers: Mapping[str, str] | None = None,
         expect: int | None = None,
         idempotency_key: IdempotencyKey | None = None,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> int:
         """Appends a record and returns its offset. Creates the topic if it does not exist.
 
@@ -76,7 +82,7 @@ class Log:
         *,
         expect: int | None = None,
         idempotency_key: IdempotencyKey | None = None,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> range:
         """Appends several records atomically and returns their offsets.
 
@@ -99,13 +105,15 @@ class Log:
         rows: list[_Row],
         expect: int | None,
         key: IdempotencyKey | None,
-        timeout: float | None,
+        timeout: Duration | None,
     ) -> int:
         hashes = None if key is None else once(key, topic, ["append", [*map(_content, rows)], expect])
+        if traced(None):
+            rows = [(*row[:2], traced(row[2])) for row in rows]
         return await self._runtime.wait(self._native.append(topic, rows, expect, hashes, timeout))
 
     async def read(
-        self, topic: str, offset: int | None = None, *, limit: int = 1_000, timeout: float | None = None
+        self, topic: str, offset: int | None = None, *, limit: int = 1_000, timeout: Duration | None = None
     ) -> list[Record]:
         """Reads up to 1 MiB of records, starting at ``offset`` or at the oldest retained record.
 
@@ -123,7 +131,7 @@ class Log:
         offset: int | None = None,
         *,
         only_new: bool = False,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> Tail:
         """Iterates over the records from ``offset`` or the oldest retained one, then follows new records.
 
@@ -135,6 +143,85 @@ class Log:
         """
         return Tail(self, topic, offset, only_new, timeout)
 
+    # Jobs
+
+    async def enqueue(
+        self,
+        topic: str,
+        payload: object = None,
+        *,
+        key: Text | None = None,
+        headers: Mapping[str, str] | None = None,
+        keep_result: Duration = 3_600,
+        idempotency_key: IdempotencyKey | None = None,
+        timeout: Duration | None = None,
+    ) -> Job:
+        """Appends a job whose `worker` stores a result. The payload is anything that a call takes.
+
+        :param keep_result: how long the store keeps the result, from a second to a year
+
+        >>> job = await log.enqueue("jobs", {"file": "cat.png", "width": 640})
+        """
+        value, hashes = encode_job(payload), None
+        if idempotency_key is not None:
+            hashes = once(idempotency_key, topic, ["enqueue", _content((key, value, headers))])
+        operation = self._jobs(topic, timeout).enqueue((key, value, traced(headers)), keep_result, hashes)
+        return Job(self, topic, await self._runtime.wait(operation))
+
+    def job(self, topic: str, id: str) -> Job:
+        """Returns the job that has this id.
+
+        >>> job = log.job("jobs", (await log.enqueue("jobs", 7)).id)
+        """
+        return Job(self, topic, id)
+
+    async def periodic(
+        self,
+        topic: str,
+        name: str,
+        payload: object = None,
+        *,
+        every: Duration | None = None,
+        cron: str | None = None,
+        zone: str = "UTC",
+        skip_overlap: bool = False,
+        key: Text | None = None,
+        headers: Mapping[str, str] | None = None,
+        timeout: Duration | None = None,
+    ) -> bool:
+        """Declares a job that the cluster appends once for each due time. Returns whether that is a change.
+
+        Every instance of a service can declare it at its start.
+
+        :param cron: five fields, or six with the seconds first, in the IANA time ``zone``
+        :param skip_overlap: skip a run while the last one is unfinished
+
+        >>> await log.periodic("jobs", "nightly", cron="0 3 * * *", zone="Europe/Berlin")
+        True
+        """
+        if (every is None) == (cron is None):
+            raise TypeError("give either `every` or `cron`")
+        jobs, record = self._jobs(topic, timeout), (key, encode_job(payload), headers)
+        return await self._runtime.wait(
+            jobs.declare(name, record, every, cron or "", str(zone), bool(skip_overlap))
+        )
+
+    async def periodic_jobs(self, topic: str, *, timeout: Duration | None = None) -> list[PeriodicJob]:
+        """Lists the periodic jobs of a topic by name.
+
+        >>> [job.name for job in await log.periodic_jobs("jobs")]
+        ['nightly']
+        """
+        return [PeriodicJob(*row) for row in await self._runtime.wait(self._jobs(topic, timeout).periodic())]
+
+    async def delete_periodic(self, topic: str, name: str, *, timeout: Duration | None = None) -> bool:
+        """Deletes a periodic job. Returns whether it existed.
+
+        >>> await log.delete_periodic("jobs", "nightly")
+        True
+        """
+        return await self._runtime.wait(self._jobs(topic, timeout).delete(name))
+
     # Scheduled records
 
     async def schedule(
@@ -142,12 +229,12 @@ class Log:
         topic: str,
         value: Text,
         *,
-        after: float | None = None,
-        at: float | None = None,
+        after: Duration | None = None,
+        at: Moment | None = None,
         key: Text | None = None,
         headers: Mapping[str, str] | None = None,
         idempotency_key: IdempotencyKey | None = None,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> int:
         """Appends a record later, exactly once and never early. Returns an id, which is not its offset.
 
@@ -157,17 +244,17 @@ class Log:
         >>> await log.schedule("jobs", "remind", after=3600)
         12
         """
-        when = at if after is None else after
+        when = seconds(after) if after is not None else None if at is None else timestamp(at)
         if when is None or None not in (after, at):
             raise TypeError("give either `after` or `at`")
         record, hashes = (key, value, headers), None
         if idempotency_key is not None:
             hashes = once(idempotency_key, topic, ["schedule", _content(record), float(when), at is None])
         return await self._runtime.wait(
-            self._native.schedule(topic, record, when, at is None, hashes, timeout)
+            self._native.schedule(topic, (key, value, traced(headers)), when, at is None, hashes, timeout)
         )
 
-    async def cancel(self, topic: str, id: int, *, timeout: float | None = None) -> bool:
+    async def cancel(self, topic: str, id: int, *, timeout: Duration | None = None) -> bool:
         """Cancels a scheduled record. Returns whether it was still pending.
 
         >>> await log.cancel("jobs", await log.schedule("jobs", "remind", after=3600))
@@ -176,7 +263,7 @@ class Log:
         return await self._runtime.wait(self._native.cancel(topic, id, timeout))
 
     async def scheduled(
-        self, topic: str, *, after: int = 0, limit: int = 100, timeout: float | None = None
+        self, topic: str, *, after: int = 0, limit: int = 100, timeout: Duration | None = None
     ) -> list[ScheduledRecord]:
         """Lists a page of the pending records by id, starting after the id ``after``.
 
@@ -189,7 +276,7 @@ class Log:
     # Topics
 
     async def create(
-        self, topic: str, options: TopicOptions = _TOPIC_DEFAULTS, *, timeout: float | None = None
+        self, topic: str, options: TopicOptions = _TOPIC_DEFAULTS, *, timeout: Duration | None = None
     ) -> None:
         """Creates a topic. Does nothing if it already exists with these options.
 
@@ -197,7 +284,7 @@ class Log:
         """
         await self._runtime.wait(self._native.create(topic, options, timeout))
 
-    async def configure(self, topic: str, options: TopicOptions, *, timeout: float | None = None) -> None:
+    async def configure(self, topic: str, options: TopicOptions, *, timeout: Duration | None = None) -> None:
         """Replaces a topic's options.
 
         >>> await log.configure("events", zmesh.TopicOptions(max_records=1_000))
@@ -210,7 +297,7 @@ class Log:
         *,
         until_consumed: bool = True,
         rejects_when_full: bool = True,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> QueueStatus:
         """Makes a topic a job queue, and creates it if it is missing.
 
@@ -224,7 +311,7 @@ class Log:
         options = bool(until_consumed), bool(rejects_when_full)
         return _queue(await self._runtime.wait(self._native.queue(topic, options, timeout)))
 
-    async def queue_status(self, topic: str, *, timeout: float | None = None) -> QueueStatus:
+    async def queue_status(self, topic: str, *, timeout: Duration | None = None) -> QueueStatus:
         """Returns the queue options, and what keeps the oldest record from being discarded.
 
         >>> (await log.queue_status("events")).until_consumed
@@ -232,21 +319,21 @@ class Log:
         """
         return _queue(await self._runtime.wait(self._native.queue(topic, None, timeout)))
 
-    async def delete(self, topic: str, *, timeout: float | None = None) -> None:
+    async def delete(self, topic: str, *, timeout: Duration | None = None) -> None:
         """Deletes a topic with all its records.
 
         >>> await log.delete("events")
         """
         await self._runtime.wait(self._native.delete(topic, timeout))
 
-    async def trim(self, topic: str, before: int, *, timeout: float | None = None) -> None:
+    async def trim(self, topic: str, before: int, *, timeout: Duration | None = None) -> None:
         """Removes the records before an offset.
 
         >>> await log.trim("events", before=100)
         """
         await self._runtime.wait(self._native.trim(topic, before, timeout))
 
-    async def topic(self, topic: str, *, timeout: float | None = None) -> Topic | None:
+    async def topic(self, topic: str, *, timeout: Duration | None = None) -> Topic | None:
         """Returns information about a topic, or None if it does not exist.
 
         >>> (await log.topic("jobs")).next
@@ -255,7 +342,7 @@ class Log:
         row = await self._runtime.wait(self._native.topic(topic, timeout))
         return row and _topic(row)
 
-    async def topics(self, prefix: str = "", *, timeout: float | None = None) -> list[Topic]:
+    async def topics(self, prefix: str = "", *, timeout: Duration | None = None) -> list[Topic]:
         """Lists the topics whose names start with ``prefix``.
 
         >>> [topic.name for topic in await log.topics()]
@@ -263,7 +350,7 @@ class Log:
         """
         return [_topic(row) for row in await self._runtime.wait(self._native.topics(prefix, timeout))]
 
-    async def offset_at(self, topic: str, timestamp: float, *, timeout: float | None = None) -> int:
+    async def offset_at(self, topic: str, timestamp: float, *, timeout: Duration | None = None) -> int:
         """Returns the offset of the first record at or after ``timestamp`` (seconds since the epoch).
 
         >>> await log.offset_at("jobs", time.time() - 3600)
@@ -273,7 +360,7 @@ class Log:
 
     # Cursors
 
-    async def cursor(self, topic: str, cursor: str, *, timeout: float | None = None) -> int | None:
+    async def cursor(self, topic: str, cursor: str, *, timeout: Duration | None = None) -> int | None:
         """Returns the offset of a cursor, or None if the cursor does not exist.
 
         >>> await log.cursor("jobs", "reporting")
@@ -288,7 +375,7 @@ class Log:
         offset: int,
         *,
         expect: int | Literal["any"] | None = "any",
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> None:
         """Stores an offset under a name, so that a reader can resume from it.
 
@@ -301,7 +388,7 @@ class Log:
         operation = self._native.set_cursor(topic, cursor, offset, expect != "any", expected, timeout)
         await self._runtime.wait(operation)
 
-    async def clear_cursor(self, topic: str, cursor: str, *, timeout: float | None = None) -> None:
+    async def clear_cursor(self, topic: str, cursor: str, *, timeout: Duration | None = None) -> None:
         """Deletes a cursor.
 
         >>> await log.clear_cursor("jobs", "reporting")
@@ -320,7 +407,7 @@ class Log:
         backoff: Backoff | None = None,
         ordered_by_key: bool = False,
         update: bool = False,
-        timeout: float | None = None,
+        timeout: Duration | None = None,
     ) -> None:
         """Creates a consumer group. Only needed for non-default options: joining also creates it.
 
@@ -336,7 +423,7 @@ class Log:
         operation = self._native.create_group(topic, group, settings, offset, start == "next", timeout)
         await self._runtime.wait(operation)
 
-    async def group_status(self, topic: str, group: str, *, timeout: float | None = None) -> GroupStatus:
+    async def group_status(self, topic: str, group: str, *, timeout: Duration | None = None) -> GroupStatus:
         """Returns how far a consumer group lags behind its topic, and what it is working on.
 
         >>> (await log.group_status("jobs", "mailers")).lag
@@ -344,7 +431,7 @@ class Log:
         """
         return _status(await self._runtime.wait(self._native.group_status(topic, group, timeout)))
 
-    async def groups(self, topic: str, *, timeout: float | None = None) -> list[GroupStatus]:
+    async def groups(self, topic: str, *, timeout: Duration | None = None) -> list[GroupStatus]:
         """Returns the status of each consumer group of a topic.
 
         >>> {group.name: group.lag for group in await log.groups("jobs")}
@@ -352,14 +439,14 @@ class Log:
         """
         return [_status(row) for row in await self._runtime.wait(self._native.groups(topic, timeout))]
 
-    async def pause_group(self, topic: str, group: str, *, timeout: float | None = None) -> None:
+    async def pause_group(self, topic: str, group: str, *, timeout: Duration | None = None) -> None:
         """Stops deliveries until `resume_group`. Consumers can still settle the records that they have.
 
         >>> await log.pause_group("jobs", "mailers")
         """
         await self._runtime.wait(self._native.pause_group(topic, group, True, timeout))
 
-    async def resume_group(self, topic: str, group: str, *, timeout: float | None = None) -> None:
+    async def resume_group(self, topic: str, group: str, *, timeout: Duration | None = None) -> None:
         """Ends a pause.
 
         >>> await log.resume_group("jobs", "mailers")
@@ -367,7 +454,7 @@ class Log:
         await self._runtime.wait(self._native.pause_group(topic, group, False, timeout))
 
     async def move_group(
-        self, topic: str, group: str, to: int | Literal["first", "next"], *, timeout: float | None = None
+        self, topic: str, group: str, to: int | Literal["first", "next"], *, timeout: Duration | None = None
     ) -> None:
         """Continues at another offset. Every record from there on runs again, and earlier ones are skipped.
 
@@ -376,14 +463,16 @@ class Log:
         offset = None if to == "first" or to == "next" else to
         await self._runtime.wait(self._native.move_group(topic, group, offset, to == "next", timeout))
 
-    async def delete_group(self, topic: str, group: str, *, timeout: float | None = None) -> None:
-        """Deletes a consumer group. The topic keeps its records.
+    async def delete_group(self, topic: str, group: str, *, timeout: Duration | None = None) -> None:
+        """Deletes a consumer group. A queue then discards the records that only this one had yet to process.
 
         >>> await log.delete_group("jobs", "mailers")
         """
         await self._runtime.wait(self._native.delete_group(topic, group, timeout))
 
-    def join(self, topic: str, group: str, *, prefetch: int = 16, timeout: float | None = None) -> Consumer:
+    def join(
+        self, topic: str, group: str, *, prefetch: int = 16, timeout: Duration | None = None
+    ) -> Consumer:
         """Returns a context manager that joins a consumer group, whose consumers share a topic's records.
 
         A record is delivered to one consumer at a time. If it is not settled in time, or the consumer dies,
@@ -401,7 +490,13 @@ class Log:
         return Consumer(self, topic, group, prefetch, timeout)
 
     def worker(
-        self, topic: str, group: str, handler: Callable[[Any], object], *, concurrency: int = 1
+        self,
+        topic: str,
+        group: str,
+        handler: Callable[..., object],
+        *,
+        concurrency: int = 1,
+        time_limit: Duration | None = None,
     ) -> Worker:
         """Returns a context manager that calls ``handler`` with each :class:`Delivery`, concurrently.
 
@@ -410,14 +505,19 @@ class Log:
         drains the worker, and so does a drain of the node. :attr:`GroupOptions.member_pending_max` also
         limits the concurrency.
 
+        A handler with a second parameter gets the payload there, as the annotated type. What it returns is
+        the result of a job from `enqueue`.
+
+        :param time_limit: fail the attempt after this many seconds, and interrupt its handler
+
         >>> async def send(job): print(job.record.text)
         >>> async with log.worker("jobs", "mailers", send, concurrency=8) as worker:
         ...     await worker.drain()  # or `wait`, to work until the node drains
         """
-        return Worker(self, topic, group, handler, concurrency)
+        return Worker(self, topic, group, handler, concurrency, time_limit)
 
     async def dead_records(
-        self, topic: str, group: str, offset: int = 0, *, limit: int = 100, timeout: float | None = None
+        self, topic: str, group: str, offset: int = 0, *, limit: int = 100, timeout: Duration | None = None
     ) -> list[DeadLetter]:
         """Returns a page of dead letters with their records, starting at ``offset``.
 
@@ -425,9 +525,12 @@ class Log:
         ['seven']
         """
         rows = await self._runtime.wait(self._native.dead_records(topic, group, offset, limit, timeout))
-        return [DeadLetter(offset, tries, row and Record(*row)) for offset, tries, row in rows]
+        return [
+            DeadLetter(offset, tries, row and Record(*row), *(failure or (None, None, None)))
+            for offset, tries, row, failure in rows
+        ]
 
-    async def dead_letters(self, topic: str, group: str, *, timeout: float | None = None) -> list[int]:
+    async def dead_letters(self, topic: str, group: str, *, timeout: Duration | None = None) -> list[int]:
         """Returns the offsets of up to 1,024 dead letters: records that are no longer retried.
 
         >>> await log.dead_letters("jobs", "mailers")
@@ -436,7 +539,7 @@ class Log:
         return await self._runtime.wait(self._native.dead_letters(topic, group, timeout))
 
     async def retry_dead_letters(
-        self, topic: str, group: str, offsets: Iterable[int], *, timeout: float | None = None
+        self, topic: str, group: str, offsets: Iterable[int], *, timeout: Duration | None = None
     ) -> None:
         """Requeues dead letters for delivery, and ignores other offsets, so it is safe to repeat.
 
@@ -447,7 +550,7 @@ class Log:
         await self._runtime.wait(self._native.settle_dead_letters(topic, group, [*offsets], True, timeout))
 
     async def drop_dead_letters(
-        self, topic: str, group: str, offsets: Iterable[int], *, timeout: float | None = None
+        self, topic: str, group: str, offsets: Iterable[int], *, timeout: Duration | None = None
     ) -> None:
         """Discards dead letters from a consumer group. The topic keeps the records.
 
@@ -479,7 +582,7 @@ class Tail(Stream[Record]):
     """An iterator that follows a topic; see :meth:`Log.tail`."""
 
     def __init__(
-        self, log: Log, topic: str, offset: int | None, only_new: bool, timeout: float | None
+        self, log: Log, topic: str, offset: int | None, only_new: bool, timeout: Duration | None
     ) -> None:
         super().__init__(timeout)
         self._log, self._runtime = log, log._runtime

@@ -27,15 +27,13 @@ from ._settings import Allow, AllowList, Settings
 from ._store import Kv
 from ._subscription import OnSlow, Options, Subscription
 from ._time import Duration, seconds
-from ._tracing import trace_headers
+from ._tracing import traced
 from .errors import Unreachable, error_of
 from .keys import Keys
 
 UNCONVERTED: Any = None
 """The default of ``into``. Type checkers would take a plain None for the type of the reply."""
 
-_HEADERS_MAX, _HEADERS_BYTES_MAX, _HEADER_OVERHEAD = 64, 8 * 1024, 3
-"""The limits of the wire format."""
 
 H = TypeVar("H", bound=Handler)
 if TYPE_CHECKING:
@@ -319,7 +317,7 @@ class Node:
         """
         read, node = None if into is None else reader(into), self._native
         timeout, within = self._inherit(timeout)
-        headers = _traced(with_unset(headers, payload))
+        headers = traced(with_unset(headers, payload))
         call = _native.Call(node, subject, payload, headers, timeout, idempotent, within)
         reply: R = await self._runtime.wait(call.reply(node, not is_bytes(into)))
         return converted(reply, read) if read else reply
@@ -342,7 +340,7 @@ class Node:
         """
         read, node = reader(Any if into is None else into), self._native
         timeout, within = self._inherit(timeout)
-        headers = _traced(with_unset(headers, payload))
+        headers = traced(with_unset(headers, payload))
         call = _native.Call(node, subject, payload, headers, timeout, False, within)
         return Replies(self, call.replies(node, not is_bytes(into)), read)
 
@@ -416,7 +414,7 @@ class Node:
         timeout = self.timeout if timeout is None else seconds(timeout)
         if self._connection.starting_until:
             timeout = max(0, timeout - await self._joined(to, timeout))
-        headers = _traced(with_unset(headers, payload))
+        headers = traced(with_unset(headers, payload))
         request = _native.request(self._native, to, subject, payload, headers, timeout)
         return await self._runtime.wait(request)
 
@@ -429,7 +427,7 @@ class Node:
         """
         if self._connection.starting_until:
             await self._joined(to, self.timeout)
-        _native.tick(self._native, to, subject, payload, _traced(headers))
+        _native.tick(self._native, to, subject, payload, traced(headers))
 
     async def tick_all(
         self,
@@ -446,7 +444,7 @@ class Node:
         >>> await node.tick_all({"role": "cache"}, "cache.flush")
         3
         """
-        return _native.tick_all(self._native, labels, subject, payload, _traced(headers))
+        return _native.tick_all(self._native, labels, subject, payload, traced(headers))
 
     def on_request(self, subject: str) -> Callable[[H], H]:
         """Registers a request handler that gets each peer's messages one at a time, in order.
@@ -507,7 +505,7 @@ class Node:
         timeout, connection = self.timeout if timeout is None else timeout, self._connection
         starting = None if connection.has_first_links else connection.starting_until - time.monotonic()
         publish = _native.publish(
-            connection.node, subject, payload, _traced(headers), connection.needs_link, starting, timeout
+            connection.node, subject, payload, traced(headers), connection.needs_link, starting, timeout
         )
         try:
             subscribers = await self._runtime.wait(publish)
@@ -645,16 +643,6 @@ def _addresses(given: str | Iterable[str]) -> list[str]:
     if isinstance(given, str):
         return [it.strip() for it in given.split(",") if it.strip()] or [given]
     return list(given)
-
-
-def _traced(headers: Mapping[str, str] | None) -> Mapping[str, str] | None:
-    """Adds the current trace context, unless the headers have their own, or no space for it."""
-    trace = trace_headers()
-    if not trace or any(str(name).lower() in trace for name in headers or ()):
-        return headers
-    merged = {**trace, **(headers or {})}
-    size = sum(len(f"{name}{value}".encode()) + _HEADER_OVERHEAD for name, value in merged.items())
-    return merged if len(merged) <= _HEADERS_MAX and size <= _HEADERS_BYTES_MAX else headers
 
 
 def _decorator(pattern: str, register: Callable[[Handler], None]) -> Callable[[H], H]:

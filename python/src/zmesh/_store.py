@@ -14,6 +14,7 @@ from ._locks import Lease, Lock
 from ._native import encoded
 from ._stream import Stream
 from ._time import Duration, seconds
+from ._tracing import traced
 from .errors import error_of
 
 if TYPE_CHECKING:
@@ -309,6 +310,7 @@ class Kv:
         content = idempotency_key is None or [[_content(it) for it in branch] for branch in (do, otherwise)]
         writer = self._writer(when, idempotency_key, content)
         timeout = self._node.timeout if timeout is None else timeout
+        do, otherwise = tuple(map(_with_trace, do)), tuple(map(_with_trace, otherwise))
         operation = writer.transact(self._node.log._native, when, do, otherwise, bound, timeout)
         revision, failed, rows, committed = await self._runtime.wait(operation)
         results = [_result(row) for row in rows]
@@ -423,6 +425,13 @@ def _listed(keys: Iterable[Text]) -> list[Text]:
     if isinstance(keys, (str, bytes, bytearray, memoryview)):
         raise TypeError("expected a list of keys, not a single key")
     return list(keys)
+
+
+def _with_trace(it: txn.Operation) -> txn.Operation:
+    if not isinstance(it.subject, tuple):
+        return it
+    topic, (key, value, headers), *rest = it.subject
+    return txn.Operation(it.kind, b"", subject=(topic, (key, value, traced(headers)), *rest))
 
 
 def _content(it: txn.Operation) -> object:

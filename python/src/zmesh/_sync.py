@@ -6,9 +6,8 @@ Each class wraps its asyncio counterpart as ``_inner``, whose coroutines block i
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import AsyncIterator, Coroutine, Mapping
-from typing import TYPE_CHECKING, Any, Callable, Generic, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
 
 from . import _native, _warnings, aio
 from ._documents import DocumentChange
@@ -316,6 +315,7 @@ class Delivery(_Entered[aio.Delivery]):
     bury = blocking(aio.Delivery.bury)
     extend = more_time = blocking(aio.Delivery.extend)
     nack = blocking(aio.Delivery.nack)
+    postpone = blocking(aio.Delivery.postpone)
     retry = blocking(aio.Delivery.retry)
     wait_lost = blocking(aio.Delivery.wait_lost)
 
@@ -360,6 +360,26 @@ class Outbox(_Counterpart[aio.Outbox]):
     discard_scheduled = blocking(aio.Outbox.discard_scheduled)
 
 
+class Job(_Counterpart[aio.Job]):
+    __doc__ = plain(aio.Job.__doc__)
+
+    @property
+    def id(self) -> str:
+        """The text with which any program gets this job from :meth:`Log.job`."""
+        return self._inner.id
+
+    result = blocking(aio.Job.result)
+
+
+def _enqueued(enqueueing: Coroutine[Any, Any, aio.Job]) -> Job:
+    return Job(run(enqueueing))
+
+
+def _blocking_worker(inner: aio.Worker) -> Worker:
+    inner._present = Delivery
+    return Worker(inner)
+
+
 class Log(_Counterpart[aio.Log]):
     __doc__ = plain(aio.Log.__doc__)
 
@@ -376,7 +396,12 @@ class Log(_Counterpart[aio.Log]):
     dead_records = blocking(aio.Log.dead_records)
     delete = blocking(aio.Log.delete)
     delete_group = blocking(aio.Log.delete_group)
+    delete_periodic = blocking(aio.Log.delete_periodic)
     drop_dead_letters = blocking(aio.Log.drop_dead_letters)
+    enqueue = wrapping(aio.Log.enqueue, _enqueued)
+    job = wrapping(aio.Log.job, Job)
+    periodic = blocking(aio.Log.periodic)
+    periodic_jobs = blocking(aio.Log.periodic_jobs)
     group_status = blocking(aio.Log.group_status)
     groups = blocking(aio.Log.groups)
     join = wrapping(aio.Log.join, Consumer)
@@ -395,17 +420,7 @@ class Log(_Counterpart[aio.Log]):
     topics = blocking(aio.Log.topics)
     trim = blocking(aio.Log.trim)
 
-    def worker(
-        self, topic: str, group: str, handler: Callable[[Delivery], object], *, concurrency: int = 1
-    ) -> Worker:
-        def handle(job: aio.Delivery) -> object:
-            return handler(Delivery(job))
-
-        # The inner worker rejects an `async` function.
-        inner: Any = handler if inspect.iscoroutinefunction(handler) else handle
-        return Worker(self._inner.worker(topic, group, inner, concurrency=concurrency))
-
-    worker.__doc__ = plain(aio.Log.worker.__doc__)
+    worker = wrapping(aio.Log.worker, _blocking_worker)
 
 
 class Document(_Counterpart[aio.Document]):

@@ -11,6 +11,8 @@ from collections.abc import Iterator, Mapping
 from contextvars import ContextVar
 
 _NAMES = ("traceparent", "tracestate")
+_HEADERS_MAX, _HEADERS_BYTES_MAX, _HEADER_OVERHEAD = 64, 8 * 1024, 3
+"""The limits of the wire format."""
 
 _incoming: ContextVar[Mapping[str, str] | None] = ContextVar("zmesh_trace", default=None)
 
@@ -25,6 +27,16 @@ def trace_headers() -> dict[str, str]:
     if not headers and (incoming := _incoming.get()):
         headers.update(incoming)
     return headers
+
+
+def traced(headers: Mapping[str, str] | None) -> Mapping[str, str] | None:
+    """Adds the current trace context, unless the headers have their own, or no space for it."""
+    trace = trace_headers()
+    if not trace or any(str(name).lower() in trace for name in headers or ()):
+        return headers
+    merged = {**trace, **(headers or {})}
+    size = sum(len(f"{name}{value}".encode()) + _HEADER_OVERHEAD for name, value in merged.items())
+    return merged if len(merged) <= _HEADERS_MAX and size <= _HEADERS_BYTES_MAX else headers
 
 
 @contextlib.contextmanager

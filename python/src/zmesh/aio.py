@@ -9,6 +9,7 @@ It has the same names as `zmesh`, with coroutines instead of blocking functions:
 from ._calls import Replies
 from ._documents import Document, DocumentChanges, Documents
 from ._group import Consumer, Delivery
+from ._jobs import Job
 from ._locks import Lease, Lock
 from ._log import Log, Tail
 from ._node import Node
@@ -26,6 +27,7 @@ __all__ = [
     "Document",
     "DocumentChanges",
     "Documents",
+    "Job",
     "Kv",
     "Lease",
     "Lock",

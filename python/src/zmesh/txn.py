@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Literal, Protocol, get_args
 from . import _deprecated, _native
 from ._entries import Revision, Text
 from ._native import encoded
+from ._time import Duration, Moment, seconds, timestamp
 
 if TYPE_CHECKING:
     from . import _sync, aio
@@ -125,7 +126,8 @@ class Operation:
         return data
 
 
-def _checked(ttl: float) -> float:
+def _checked(ttl: Duration) -> float:
+    ttl = seconds(ttl)
     if not 0 < ttl < math.inf:
         raise ValueError(f"a TTL must be a finite number of seconds above 0, not {ttl}")
     return max(ttl, 0.001)
@@ -169,7 +171,7 @@ def set(
     *,
     lease: HeldLease | None = None,
     previous: bool = False,
-    ttl: float | None = None,
+    ttl: Duration | None = None,
 ) -> Operation:
     """Sets a key, for ``ttl`` seconds if given. The result is None or, with ``previous``, the old entry."""
     ttl = None if ttl is None else _checked(ttl)
@@ -177,7 +179,7 @@ def set(
     return Operation("set", encoded(key), encoded(value), previous, ttl, lease_id, cluster)
 
 
-def expire(key: Text, ttl: float) -> Operation:
+def expire(key: Text, ttl: Duration) -> Operation:
     """Makes a key expire after ``ttl`` seconds. The result is whether the key exists."""
     return Operation("expire", encoded(key), ttl=_checked(ttl))
 
@@ -221,26 +223,29 @@ def schedule(
     topic: str,
     value: Text,
     *,
-    after: float | None = None,
-    at: float | None = None,
+    after: Duration | None = None,
+    at: Moment | None = None,
     key: Text | None = None,
     headers: Mapping[str, str] | None = None,
 ) -> Operation:
     """Appends a record ``after`` some seconds or ``at`` a Unix time, exactly once. The result is None."""
-    when = at if after is None else after
+    when = seconds(after) if after is not None else None if at is None else timestamp(at)
     if when is None or None not in (after, at):
         raise TypeError("give either `after` or `at`")
     record = None if key is None else encoded(key), encoded(value), dict(headers or {})
     return Operation("schedule", b"", subject=(topic, record, when, at is None))
 
 
-def ack(job: _sync.Delivery | aio.Delivery) -> Operation:
-    """Acknowledges a delivery. The result is None.
+def ack(job: _sync.Delivery | aio.Delivery, *, result: object = ...) -> Operation:
+    """Acknowledges a delivery, and stores the ``result`` of a job from `Log.enqueue`. Its own result is None.
 
     If any consumer has processed the record before, the whole transaction is skipped; see
     :attr:`zmesh.Outcome.was_processed`. So it is safe to repeat after an unknown outcome.
     """
     delivery: Any = getattr(job, "_inner", job)
+    if result is not ... and (wanted := delivery._native.result_key()):
+        delivery._has_result, value = True, _native.encode_job(result)
+        return Operation("ack", encoded(wanted[0]), value, ttl=wanted[1], subject=delivery._native)
     return Operation("ack", b"", subject=delivery._native)
 
 

@@ -90,6 +90,20 @@ async fn command_waits_through_an_outage_and_is_applied_once() {
 }
 
 #[tokio::test]
+async fn primary_that_is_down_sends_a_client_to_the_next_sentinel() {
+    let mut mesh = Mesh::start().await;
+    let primary = mesh.primary(&[0, 1, 2]).await;
+    let mut client = mesh.client(primary).await;
+    for other in [1, 2] {
+        mesh.cluster.kill((primary + other) % 3);
+    }
+    assert!(client.is_closed().await);
+    let mut client = mesh.client(primary).await;
+    client.send("SENTINEL get-master-addr-by-name app").await;
+    assert!(client.is_closed().await);
+}
+
+#[tokio::test]
 async fn setting_keeps_the_explicit_errors() {
     let mut options = RedisOptions::default();
     options.has_explicit_errors = true;

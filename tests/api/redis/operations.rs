@@ -6,7 +6,7 @@ use zmesh_testkit::waiting::until;
 use super::{Client, Mesh};
 
 impl Client {
-    async fn is_closed(&mut self) -> bool {
+    pub(super) async fn is_closed(&mut self) -> bool {
         !matches!(self.0.read(&mut [0]).await, Ok(1..))
     }
 
@@ -68,7 +68,6 @@ async fn member_without_a_leader_fails_health_checks_and_releases_sentinel_clien
     assert!(client.is_closed().await);
     let mut client = mesh.client(0).await;
     assert!(client.call("PING").await.starts_with("LOADING"));
-    assert_eq!(client.call("SENTINEL get-master-addr-by-name any").await, "nil");
     assert!(client.call("SENTINEL MASTERS").await.contains("name mymaster"));
     assert!(client.info("replication").await.contains(&"role:slave".to_owned()));
 }

@@ -230,7 +230,7 @@ impl Log {
                     if self.node.is_stopped() {
                         ClientError::Stopped { effect: Effect::None }
                     } else {
-                        ClientError::NoReplica
+                        ClientError::NoReplica.or_shut_out(&self.node)
                     }
                 })?;
                 self.groups_of_peers()?

@@ -1,6 +1,6 @@
 //! Shell: Whether the port is of use to a client, which health checks and Sentinel clients ask.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -24,14 +24,20 @@ const DOWN: Error = Error::classified(
 
 #[derive(Debug, Default)]
 pub(super) struct PortHealth {
-    is_down: AtomicBool,
+    /// The number of polls since the last progress.
+    polls: AtomicU32,
     /// Whether a client has asked for the primary. It asks again only if its connection ends.
     pub(super) has_sentinel_clients: AtomicBool,
 }
 
 impl PortHealth {
     pub(super) fn is_down(&self) -> bool {
-        self.is_down.load(Ordering::Relaxed)
+        self.polls.load(Ordering::Relaxed) >= DOWN_POLLS
+    }
+
+    /// Whether it is not even about to be down.
+    pub(super) fn is_fit(&self) -> bool {
+        self.polls.load(Ordering::Relaxed) == 0
     }
 
     pub(super) fn check(&self) -> Answer<()> {
@@ -48,7 +54,7 @@ impl PortHealth {
             let is_stuck = is_stalled(store);
             let is_fit = is_led && !is_stuck && !is_catching_up(store);
             polls = if is_fit || !has_store { 0 } else { polls.saturating_add(1) };
-            self.is_down.store(polls >= DOWN_POLLS, Ordering::Relaxed);
+            self.polls.store(polls, Ordering::Relaxed);
             // A stall is a fault of this member, so any client is better off with another.
             let moves_clients = is_stuck || self.has_sentinel_clients.load(Ordering::Relaxed);
             if polls == DISCONNECT_POLLS && moves_clients {

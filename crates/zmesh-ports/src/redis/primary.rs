@@ -60,6 +60,8 @@ struct SentinelView {
     has_named_itself: bool,
     /// The master names that clients have asked for, the latest last.
     asked: VecDeque<String>,
+    /// The primary when this port was last fit, if that was another.
+    last_primary: Option<PortAddress>,
 }
 
 /// A port, as `SENTINEL` describes it.
@@ -89,6 +91,15 @@ impl Sentinel {
 
     pub(super) fn subscribe(&self) -> broadcast::Receiver<SentinelEvent> {
         self.events.subscribe()
+    }
+
+    /// Whom this port names while it is down, as a Sentinel in a minority does.
+    pub(super) fn last_primary(&self) -> Option<PortAddress> {
+        self.view.lock().last_primary.clone().filter(|_| !self.options.has_explicit_errors)
+    }
+
+    pub(super) fn has_explicit_errors(&self) -> bool {
+        self.options.has_explicit_errors
     }
 
     /// Notes where a Sentinel client has connected. Returns whether the port has learned its address.
@@ -177,7 +188,7 @@ impl Sentinel {
         let announce = async {
             let mut has_announced = false;
             loop {
-                let own = self.decide(health.is_down()).filter(|own| {
+                let own = self.decide(health).filter(|own| {
                     !own.address.is_loopback() || own.machine != self.node.id().as_str()
                 });
                 if std::mem::replace(&mut has_announced, own.is_some()) || has_announced {
@@ -246,13 +257,13 @@ impl Sentinel {
     }
 
     /// Publishes the events that are due, and returns what the port announces.
-    fn decide(&self, is_down: bool) -> Option<Candidacy> {
+    fn decide(&self, health: &PortHealth) -> Option<Candidacy> {
         let (mut view, now) = (self.view.lock(), self.node.clock().now());
         // The others have replaced a port that was paused, and it must not take over again.
         if view.decided.replace(now).is_some_and(|last| now - last > SILENCE_MAX) {
             view.since_ms = None;
         }
-        let address = view.address.clone().filter(|_| !is_down);
+        let address = view.address.clone().filter(|_| !health.is_down());
         view.since_ms =
             address.as_ref().map(|_| view.since_ms.unwrap_or_else(|| self.node.wall().unix_ms()));
         let own = address.zip(view.since_ms).map(|(address, since_ms)| Candidacy {
@@ -267,6 +278,10 @@ impl Sentinel {
             None => view.election.lose(self.node.id()),
         }
         let failovers = view.election.decide(now);
+        if health.is_fit() {
+            let other = view.election.primary().filter(|(node, _)| *node != self.node.id());
+            view.last_primary = other.map(|(_, it)| it.address.clone());
+        }
         drop(view);
         failovers.iter().for_each(|failover| self.publish(failover));
         own

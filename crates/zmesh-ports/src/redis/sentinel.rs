@@ -2,7 +2,8 @@
 //!
 //! Every port is a Sentinel as well as a server. The ports [agree](super::primary) on one of them as the
 //! primary, and announce its successor when it fails. A port that is [down](super::health) names
-//! none, so that a client asks the next in its list.
+//! the last one that it knew. If that was itself, it closes the connection, so that the client asks
+//! the next in its list.
 
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
@@ -38,6 +39,8 @@ const CHANNELS: &str = "+switch-master switch-master +sdown -sdown +odown -odown
     +slave-reconf-done +replica-reconf-done +convert-to-slave +tilt -tilt";
 /// How long the first client of a port waits, so that the next port that it asks has heard of this one.
 const INTRODUCTION_DELAY: Duration = Duration::from_millis(50);
+/// How long a port that is down delays `ROLE`. Clients give up after a number of wrong roles.
+const ROLE_DELAY: Duration = Duration::from_secs(2);
 
 /// Whether a subscription is made for Sentinel's events, unlike a pattern such as `*`.
 pub(super) fn is_for_events(name: &[u8], glob: Option<&Glob>) -> bool {
@@ -79,7 +82,8 @@ pub(super) async fn answer(port: &Shared, address: SocketAddr, args: &mut Args<'
         "MYID" => port.node.incarnation().to_string().into(),
         "REPLICAS" | "SLAVES" => others(sentinel.replicas(), "slave"),
         "SENTINELS" => others(sentinel.sentinels(), "sentinel"),
-        _ if port.health.is_down() => Reply::NullArray,
+        _ if port.health.is_down() => (sentinel.last_primary())
+            .map_or(Reply::NullArray, |it| Reply::pair(it.host, it.port.to_string())),
         _ => {
             let address = sentinel.primary(address).address;
             Reply::pair(address.host, address.port.to_string())
@@ -88,7 +92,10 @@ pub(super) async fn answer(port: &Shared, address: SocketAddr, args: &mut Args<'
 }
 
 /// Runs `ROLE`. A port that is down looks like a replica that has lost its primary.
-pub(super) fn role(port: &Shared) -> Reply {
+pub(super) async fn role(port: &Shared) -> Reply {
+    if port.health.is_down() && !port.sentinel.has_explicit_errors() {
+        sleep(ROLE_DELAY).await;
+    }
     let replica = |host: &str, port: u16, state: &str, offset: i64| {
         vec!["slave".into(), host.into(), u64::from(port).into(), state.into(), offset.into()]
     };

@@ -412,6 +412,13 @@ impl Session<'_> {
             }
             _ if name.ends_with("subscribe") => self.subscribe(name, args.rest()).await,
             "exec" => self.exec().await,
+            "sentinel" => match self.answer(name, &request.words).await {
+                // Some clients take null for an unknown name, and ask no other Sentinel.
+                Ok(Reply::NullArray) if !self.port.sentinel.has_explicit_errors() => {
+                    return Err(MustClose(None));
+                }
+                answer => answer,
+            },
             "watch" => self.watch(&request.words).await,
             "quit" => {
                 self.deliver_held().await?;
@@ -468,7 +475,7 @@ impl Session<'_> {
                 port.clients.lock().get(self.id).reset();
                 Ok(Reply::Status("RESET"))
             }
-            "role" => Ok(sentinel::role(port)),
+            "role" => Ok(sentinel::role(port).await),
             "script" => scripts::kill(&port.store).await,
             "sentinel" => sentinel::answer(port, self.local_address, args).await,
             "slowlog" => {

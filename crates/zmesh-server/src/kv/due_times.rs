@@ -105,7 +105,7 @@ fn locate(expression: &str, error: &str) -> String {
             FIELDS[1..].join(", ")
         ),
     };
-    format!("invalid cron expression {expression:?}: {mistake}")
+    format!("invalid cron expression {expression:?}: {}", mistake.trim_end_matches('.'))
 }
 
 #[cfg(test)]

@@ -42,7 +42,7 @@ async fn parts(node: &Node) -> Result<Parts, Failure> {
     let (kv, mut parts) = (Kv::new(node), Parts::new());
     let mut pages = kv.list(KeyRange::all()).pages();
     while let Some((page, attributes)) = pages.next_with_attributes().await? {
-        for (key, of) in page.entries.iter().zip(attributes).filter(|it| it.0.lease == 0) {
+        for (key, of) in page.entries.iter().zip(attributes).filter(|it| it.0.lease.is_none()) {
             let content = format!("{:?}", (&key.value, of.kind, of.expires_at));
             parts.insert(format!("key {:?}", key.key), content);
         }
@@ -111,8 +111,8 @@ async fn restore(mut story: Story) -> Result<usize, Failure> {
     traffic.abort();
     settle(&source).await?;
     let (dumped, mut import) = (dump(&source).await?, Import::new(&target));
-    let counts = import.check(|| Reader::new(dumped.as_bytes())).await?;
-    import.run(Reader::new(dumped.as_bytes())?, counts, &mut |_, _, _| {}).await?;
+    import.check(|| Reader::new(dumped.as_bytes())).await?;
+    import.run(Reader::new(dumped.as_bytes())?, Default::default(), &mut |_, _, _| {}).await?;
     let (original, copy) = (parts(&source).await?, parts(&target).await?);
     if let Some(part) =
         original.keys().chain(copy.keys()).find(|it| original.get(*it) != copy.get(*it))
