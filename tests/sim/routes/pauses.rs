@@ -116,6 +116,16 @@ fn losses_of_a_long_pause_are_reported() {
     }
 }
 
+/// A script may have come and gone.
+#[tokio::test(start_paused = true)]
+async fn long_stop_of_the_process_is_a_possible_gap() {
+    for (pause, gaps) in [(4, vec![]), (14, vec![0])] {
+        let (_world, events) = paused_subscriber(Setup::Dials, Duration::ZERO).await;
+        tokio::time::advance(SECOND * pause).await;
+        assert_eq!(read(events).await.1, gaps);
+    }
+}
+
 /// The first ones wait for the subscriptions, and later ones must not overtake them.
 #[tokio::test(start_paused = true)]
 async fn overlapping_publications_keep_their_order() {

@@ -52,6 +52,8 @@ pub(super) struct Attempts {
     /// The deadline that servers are given.
     deadline: Time,
     tried: Vec<Tried>,
+    /// Whether the call has waited for a new route to servers that it found absent.
+    has_rerouted: bool,
     /// The error to return if no other server is left.
     error: Option<RequestError>,
 }
@@ -89,8 +91,19 @@ impl Attempts {
         let timeout = options.timeout.or(inherited).unwrap_or_else(|| node.request_timeout());
         let (timeout, began) = (timeout.min(limit), node.clock().now());
         let deadline = began + if options.is_stream { limit } else { timeout };
-        let (service, tried, error) = (Service::of(&node), Vec::new(), None);
-        Ok(Self { node, service, options, body, span, began, timeout, deadline, tried, error })
+        Ok(Self {
+            service: Service::of(&node),
+            node,
+            options,
+            body,
+            span,
+            began,
+            timeout,
+            deadline,
+            tried: Vec::new(),
+            has_rerouted: false,
+            error: None,
+        })
     }
 
     /// Sends the call to the best server that has not been tried.
@@ -113,6 +126,11 @@ impl Attempts {
                 FoundServer::Server(server) => server,
                 FoundServer::Later(until) if now < end => {
                     self.check()?;
+                    // Without an error, a server that is not busy was only absent.
+                    if !self.tried.is_empty() && self.error.is_none() && !self.has_rerouted {
+                        self.has_rerouted = true;
+                        self.tried.retain(Tried::is_busy);
+                    }
                     return Ok(SendAttempt::Later(until.min(if now < halfway {
                         halfway
                     } else {

@@ -43,7 +43,9 @@ impl<T> Core<T> {
         let starting = self.isolation.linking_until(now, &self.discovery);
         let is_missing = |node: &str| self.peers.first_hop(node).is_none();
         let rerouting = self.unreached.rerouting(now).filter(|it| is_missing(it.0.as_str()));
-        starting.or_else(|| self.awaits_unreached(now)).or(rerouting.map(|(_, until)| until))
+        starting
+            .or_else(|| self.awaits_unreached(now))
+            .or_else(|| rerouting.map(|(_, until)| until))
     }
 
     pub(crate) fn started(&self) -> Time {

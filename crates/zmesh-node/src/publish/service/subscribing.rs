@@ -27,6 +27,8 @@ use crate::time::Time;
 
 /// How long a change of the subscriptions waits for a publisher's confirmation by default.
 pub(in crate::publish) const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
+/// A busy machine may not run a process for a moment, which is no reason to report a gap.
+const LONG_PAUSE_MIN: Duration = Duration::from_secs(5);
 /// The number of publishers that can fill a blocking subscription within the memory budget.
 const BLOCKED_FEEDS: usize = 4;
 /// How long a publisher may take to answer before the update is repeated.
@@ -350,14 +352,17 @@ struct SubscribingTask(Arc<Service>);
 impl SubscribingTask {
     async fn run(self, node: Node, mut events: Events, mut rights: watch::Receiver<()>) {
         let service = &self.0;
+        // The last ping may have been sent some time before a pause.
+        let long_pause = (node.ghost_timeout() / 5 * 4).max(LONG_PAUSE_MIN);
+        let mut last_turn = service.clock.now();
         loop {
-            let until = service.send_updates(&node);
-            let sleep = async {
-                match until {
-                    Some(until) => tokio::time::sleep_until(service.clock.instant(until)).await,
-                    None => std::future::pending().await,
-                }
-            };
+            let now = service.clock.now();
+            if now > std::mem::replace(&mut last_turn, now) + long_pause {
+                service.subscribing.lock().table.resumed(&service.own);
+            }
+            let until =
+                service.send_updates(&node).into_iter().fold(now + long_pause / 4, Time::min);
+            let sleep = tokio::time::sleep_until(service.clock.instant(until));
             tokio::select! {
                 biased;
                 changed = rights.changed() => match changed {

@@ -116,6 +116,15 @@ impl Subscriber {
         }
     }
 
+    /// Handles a pause of this node after which its peers may have given it up. The publishers that
+    /// came and went meanwhile are unknown, so the gap has the node's `own` name.
+    pub(in crate::publish) fn resumed(&mut self, own: &NodeId) {
+        for (id, subscription) in &mut self.subscriptions {
+            subscription.inbox.push_gap(own);
+            self.woken.push(*id);
+        }
+    }
+
     /// Handles the goodbye of a link, which is all that a publisher without final counts sends.
     pub(in crate::publish) fn said_goodbye(&mut self, node: &NodeId, incarnation: Incarnation) {
         if let Some(publisher) = self.publisher_mut(node, incarnation) {
