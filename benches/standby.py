@@ -93,7 +93,11 @@ class Bench:
     async def lag(self, standby: tuple[str, int]) -> float | None:
         """The seconds that the standby is behind, once it follows."""
         reports = await self.run(standby, "mirror", "status")
-        return float(reports[0].get("lag_seconds") or 0) if reports and reports[0]["state"] == "following" else None
+        return (
+            float(reports[0].get("lag_seconds") or 0)
+            if reports and reports[0]["state"] == "following"
+            else None
+        )
 
     async def trip(self, source: tuple[str, int], target: tuple[str, int]) -> float:
         """The seconds until a write arrives, since the mirror of a prefix reports its lag in revisions."""
@@ -111,7 +115,12 @@ class Bench:
             await self.member("standby"),
         )
         await self.start(
-            "mirror", "--prefix=" if self.args.prefix else "--all", "--from", url(await self.distant(source)), "--connect", url(standby)
+            "mirror",
+            "--prefix=" if self.args.prefix else "--all",
+            "--from",
+            url(await self.distant(source)),
+            "--connect",
+            url(standby),
         )
         deadline = time.monotonic() + 60
         while await self.lag(standby) is None:

@@ -211,6 +211,12 @@ async fn standby_lacks_the_rotated_token_with_which_its_mirror_reads_the_source(
     let named =
         tokens.each_ref().map(|it| ["\"orders\"", "\"admin\""].map(|word| it.contains(word)));
     assert_eq!(named, [[true, true], [true, false]], "{tokens:?}");
+
+    source.ok("access rotate operator --overlap 1h");
+    source.ok("kv set later 1");
+    until("the rotation is copied", async || (standby.run("kv get later").exit == 0).then_some(()))
+        .await;
+    assert!(!standby.ok("token list --json").contains("\"admin\""), "it has the next token");
 }
 
 #[tokio::test]

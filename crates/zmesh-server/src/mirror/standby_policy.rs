@@ -5,7 +5,8 @@
 //! source and that has dropped it. That the source lacks one says nothing.
 //!
 //! The mirror's two credentials are exceptions. The source cannot end the one for the standby. The one
-//! for the source is not copied, because its revocation would cut the mirror off before it arrives.
+//! for the source is not copied, because its revocation would cut the mirror off before it arrives;
+//! nor is the token that a rotation gives its identity.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,6 +45,7 @@ pub(super) struct StandbyPolicy<'a> {
     credentials: &'a RestoredCredentials,
     /// The key or the join token with which the mirror has entered each.
     at_source: Option<CredentialId>,
+    name_at_source: Option<NodeId>,
     at_target: Option<CredentialId>,
 }
 
@@ -53,8 +55,9 @@ impl<'a> StandbyPolicy<'a> {
         target: &'a Node,
         credentials: &'a RestoredCredentials,
     ) -> Result<Self, MirrorError> {
-        let (at_source, at_target) = (credential_of(source).await?, credential_of(target).await?);
-        Ok(Self { source, target, credentials, at_source, at_target })
+        let ((at_source, name_at_source), (at_target, _)) =
+            (credential_of(source).await?, credential_of(target).await?);
+        Ok(Self { source, target, credentials, at_source, name_at_source, at_target })
     }
 
     /// Returns the first memo of a standby that replaces its data. Its clients count as the source's,
@@ -80,9 +83,14 @@ impl<'a> StandbyPolicy<'a> {
         }
         // Both clusters know all join tokens, so that either can revoke them. A service recognizes
         // the standby only by a key of the source.
-        let cluster_keys =
-            self.credentials.select(&mut source.clone(), &ledger).map_err(AccessError::from)?;
-        source.join_tokens.retain(|token| token.role != Role::Peer);
+        let select = |it: &RestoredCredentials| it.select(&mut source.clone(), &ledger);
+        let cluster_keys = select(self.credentials).or_else(|error| {
+            // After a rotation, only the mirror's new credential opens them.
+            select(&RestoredCredentials::WithJoinTokens(self.source.keys().cloned().ok_or(error)?))
+        });
+        let cluster_keys = cluster_keys.map_err(AccessError::from)?;
+        let is_own = |token: &JoinToken| token.name.is_some() && token.name == self.name_at_source;
+        source.join_tokens.retain(|token| token.role != Role::Peer && !is_own(token));
         self.at_source.into_iter().for_each(|credential| withhold(&mut source, credential));
         let roster = Admin::new(self.target, kv::SERVICE).members(OPERATION_TIMEOUT).await;
         let members =
@@ -92,7 +100,10 @@ impl<'a> StandbyPolicy<'a> {
         let own = own_key.iter().map(CredentialId::from).chain(self.at_target);
         own.for_each(|credential| ledger.spare(credential));
         let next = |own: &Definition| {
-            let next = merged(own, &source, &adopted, &needed);
+            let mut next = merged(own, &source, &adopted, &needed);
+            // A mirror with another credential may have copied it.
+            let unwanted = self.at_source.filter(|_| self.at_source != self.at_target);
+            next.join_tokens.retain(|token| Some((&token.key).into()) != unwanted);
             Ok(Some((next, policy_copy::sealed_for(own, &cluster_keys)?)))
         };
         policy_copy::rewrite(&self.target.access().with_timeout(OPERATION_TIMEOUT), &ledger, next)
@@ -107,12 +118,16 @@ impl<'a> StandbyPolicy<'a> {
     }
 }
 
-/// The join token that has admitted a node, or else its key.
-async fn credential_of(node: &Node) -> Result<Option<CredentialId>, MirrorError> {
-    let Some(key) = node.keys().map(|keys| keys.public()) else { return Ok(None) };
+/// The join token that has admitted a node, or else its key; and the name of its identity.
+async fn credential_of(node: &Node) -> Result<(Option<CredentialId>, Option<NodeId>), MirrorError> {
+    let Some(key) = node.keys().map(|keys| keys.public()) else { return Ok((None, None)) };
     let policy = stored_policy(&node.access().with_timeout(OPERATION_TIMEOUT)).await?;
     let token = token_of_guest(&policy.definition, key);
-    Ok(Some(token.map_or_else(|| policy.ledger.origin_of(&key), |it| (&it.key).into())))
+    let account = policy.definition.identities.iter().find(|(_, it)| it.keys.contains(&key));
+    Ok(match token {
+        Some(token) => (Some((&token.key).into()), token.name.clone()),
+        None => (Some(policy.ledger.origin_of(&key)), account.map(|(name, _)| name.clone())),
+    })
 }
 
 /// The join token from which a command has derived its key, as with a rotated `admin.token`.

@@ -18,7 +18,10 @@ type Parts = BTreeMap<String, String>;
 async fn topics(node: &Node) -> Result<Vec<Topic>, Failure> {
     let log = Log::new(node).with_timeout(TIMEOUT);
     let names = log.topics("", "", 100).await?.into_iter().map(|(name, _)| name);
-    Ok(names.filter(|it| it != zmesh::access::AUDIT_TOPIC).map(|it| log.topic(it)).collect())
+    Ok(names
+        .filter(|it| !it.starts_with(zmesh::access::AUDIT_TOPIC))
+        .map(|it| log.topic(it))
+        .collect())
 }
 
 /// Ends what changes a cluster by itself within the time of a restore.
