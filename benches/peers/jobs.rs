@@ -43,6 +43,7 @@ enum Queue {
 struct Pending(Mutex<(u64, HashMap<u64, oneshot::Sender<Handled>>)>);
 
 /// A job that a worker has handled, and that is not acknowledged yet.
+#[expect(clippy::large_enum_variant, reason = "a box would add to what is measured")]
 enum Handled {
     /// The connection for acknowledgements, and the reply subject.
     Jetstream(nats::Slot, String),

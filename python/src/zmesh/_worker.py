@@ -149,11 +149,16 @@ class Worker:
         if not (wanted := job._native.result_key()) or job._has_verdict:
             return
         if not job.processed:
-            await job._settle(job._native.complete(self._jobs, encode_job(result)))
+            try:
+                encoded = encode_job(result)
+            except Exception as error:  # Another attempt would only repeat the job's effects.
+                await job.bury(f"the job has run, but its result cannot be stored: {error}")
+                raise
+            await job._settle(job._native.complete(self._jobs, encoded))
         elif not job._has_result:
             key, ttl = wanted
             await self._log._node.kv.transact(
-                [txn.set(key, encode_job(result), ttl=ttl)], when=[txn.absent(key)]
+                [txn.set(key, encode_job(result), ttl=ttl)], when=[txn.absent(key)] if result is None else []
             )
 
     async def _handle(self, delivery: _native.Delivery, block: Interruptible) -> None:

@@ -109,6 +109,11 @@ async fn schedule_and_failures_continue_in_a_promoted_standby_and_a_restored_dum
     source.jobs.periodic("tick", Timing::every(SECOND), &()).await.unwrap();
     let mut consumer = source.group(1).await.consumer("ada").join().await.unwrap();
     consumer.next().await.unwrap().fail("no paper").await.unwrap();
+    let slow = Jobs::new(&source.node, "slow");
+    let id = slow.enqueue(&()).await.unwrap().id();
+    let mut consumer = slow.topic().group("workers").consumer("ada").join().await.unwrap();
+    consumer.next().await.unwrap().bury_with("no ink").await.unwrap();
+    slow.periodic("tick", Timing::every(SECOND), &()).skip_overlap(true).await.unwrap();
     let mirror = ClusterMirror::new(&source.node, &standby.node);
     let compare = async {
         sleep(SECOND * 5).await;
@@ -131,6 +136,10 @@ async fn schedule_and_failures_continue_in_a_promoted_standby_and_a_restored_dum
     for copy in [standby, restored] {
         assert!(copy.assert_each_second_counts().await.missed > 3);
         assert_eq!(copy.group(1).await.failures(0, 9).await.unwrap()[&0].error, "no paper");
+        let slow = Jobs::new(&copy.node, "slow");
+        assert_eq!(slow.topic().end().await, Ok(2), "the unfinished run is the only one");
+        let error = slow.job(&id).unwrap().result_bytes(MINUTE).await.unwrap_err();
+        assert!(error.to_string().ends_with("no ink"), "{error}");
     }
 }
 
@@ -150,7 +159,10 @@ async fn runs_do_not_pile_up_behind_a_full_queue() {
 #[tokio::test(start_paused = true)]
 async fn run_is_skipped_while_the_last_one_is_unfinished() {
     let world = World::start(0).await;
-    let slow = async |_, (): ()| Ok(sleep(ms(2_500)).await);
+    let slow = async |_, (): ()| {
+        sleep(ms(2_500)).await;
+        Ok(())
+    };
     let _worker = world.jobs.worker("workers").concurrency(9).serve(slow).await.unwrap();
     world.jobs.periodic("tick", Timing::every(SECOND), &()).skip_overlap(true).await.unwrap();
     sleep(ms(9_500)).await;
@@ -180,9 +192,9 @@ async fn producer_gets_the_result_or_the_last_error() {
     let _worker = group.worker("ada").time_limit(SECOND * 2).serve(act).await.unwrap();
     let outcome = async |action: &str| {
         let id = jobs.enqueue(action).await.unwrap().id();
-        jobs.job(&id).unwrap().result::<u32>(MINUTE).await.map_err(|error| match error {
-            Error::Failed(failure) => format!("{}: {}", failure.consumer, failure.error),
-            other => panic!("{other}"),
+        jobs.job(&id).unwrap().result::<u32>(MINUTE).await.map_err(|error| {
+            let Error::Failed(failure) = error else { panic!("{error}") };
+            format!("{}: {}", failure.consumer, failure.error)
         })
     };
     assert_eq!([outcome("work").await, outcome("fail once").await], [Ok(1), Ok(2)]);
@@ -197,6 +209,49 @@ async fn producer_gets_the_result_or_the_last_error() {
     assert_eq!(brief.result(Duration::ZERO).await, Ok(1));
     sleep(SECOND * 5).await;
     assert_eq!(brief.result::<u32>(MINUTE).await, Err(Error::NoResult));
+}
+
+#[tokio::test(start_paused = true)]
+async fn first_value_of_several_consumer_groups_is_the_result() {
+    type Plan = [(u64, Result<Option<u8>, String>); 2];
+    let world = World::start(0).await;
+    let mut workers = Vec::new();
+    for (number, group) in
+        [world.group(1).await, world.jobs.topic().group("other")].iter().enumerate()
+    {
+        let follow = move |_, plan: Plan| async move {
+            sleep(ms(plan[number].0)).await;
+            Ok(plan[number].1.clone()?)
+        };
+        workers.push(group.worker("ada").serve(follow).await.unwrap());
+    }
+    for delay in [0, 4_000] {
+        for (one, other) in [Ok(None), Ok(Some(1)), Err(String::new())]
+            .into_iter()
+            .flat_map(|it| [(it.clone(), None), (it, Some(2))])
+        {
+            let is_first = delay == 0 && one == Ok(Some(1));
+            let expected = if is_first || other.is_none() { one.clone().ok() } else { Some(other) };
+            let plan: Plan = [(delay, one), (2_000, Ok(other))];
+            let job = world.jobs.enqueue(&plan).await.unwrap();
+            assert_eq!(job.result(MINUTE).await.ok(), expected, "{plan:?}");
+            sleep(SECOND * 3).await;
+            assert_eq!(job.result(Duration::ZERO).await.ok(), expected, "later: {plan:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn job_runs_once_although_its_result_is_refused() {
+    let world = World::start(0).await;
+    let group = world.group(5).await;
+    let large = async |job: Job, (): ()| Ok("x".repeat(if job.tries == 1 { 9 << 20 } else { 1 }));
+    let _worker = group.worker("ada").serve(large).await.unwrap();
+    let job = world.jobs.enqueue(&()).await.unwrap();
+    let error = job.result_bytes(MINUTE).await.unwrap_err();
+    assert!(error.to_string().contains("the job has run, but"), "{error}");
+    world.jobs.topic().delete().await.unwrap();
+    assert_eq!(job.result_bytes(MINUTE).await, Err(Error::NoResult));
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,7 +1,8 @@
 //! Shell: Enqueues a job, and waits for its result or its last error.
 //!
 //! The result is a key, which the record names in a header. A worker that crashes stores nothing, so
-//! the error comes from the dead letter.
+//! the error comes from the dead letter. Of several consumer groups, the first that returns a value
+//! decides, so an empty result or an error counts only when all are done.
 
 use std::pin::Pin;
 use std::time::Duration;
@@ -163,21 +164,27 @@ impl JobHandle {
     ///
     /// Safe to drop and to call again.
     pub async fn result_bytes(&self, wait: Duration) -> Result<Bytes, Error> {
-        let expired = async {
+        let watched = async {
+            let result = self.stored().await?;
+            if !is_empty_result(&result) {
+                return Ok(result);
+            }
+            self.poll(Duration::ZERO).await
+        };
+        let polled = async {
             if wait > CHECKS.first {
-                return timeout(wait, self.poll_state()).await.unwrap_or(Error::Timeout(wait));
+                return timeout(wait, self.poll(CHECKS.first))
+                    .await
+                    .map_err(|_| Error::Timeout(wait))?;
             }
             // A short wait would end before the cluster has answered.
             sleep(wait).await;
-            self.check_state().await.err().unwrap_or(Error::Timeout(wait))
+            self.check().await?.ok_or(Error::Timeout(wait))
         };
         tokio::select! {
             biased;
-            stored = self.stored() => stored,
-            error = expired => match error {
-                Error::Timeout(_) if wait > CHECKS.first => Err(error),
-                error => self.jobs.kv.get(self.key()).await?.map(|it| it.value).ok_or(error),
-            },
+            result = Box::pin(watched) => result,
+            result = Box::pin(polled) => result,
         }
     }
 
@@ -209,29 +216,56 @@ impl JobHandle {
         }
     }
 
-    /// Waits until the log shows that no result will come.
-    async fn poll_state(&self) -> Error {
-        for check in 0..u32::MAX {
-            sleep(CHECKS.delay(check, 0.0)).await;
-            if let Err(error) = self.check_state().await {
-                return error;
+    /// Checks for the outcome until there is one.
+    async fn poll(&self, after: Duration) -> Result<Bytes, Error> {
+        if !after.is_zero() {
+            sleep(after).await;
+        }
+        for check in 1..u32::MAX {
+            match self.check().await {
+                Ok(Some(result)) => return Ok(result),
+                Err(error) if !error.is_retryable() => return Err(error),
+                Ok(None) | Err(_) => sleep(CHECKS.delay(check, 0.0)).await,
             }
         }
-        Error::NoResult
+        Err(Error::NoResult)
     }
 
-    async fn check_state(&self) -> Result<(), Error> {
-        let Some(place) = self.place else { return Ok(()) };
-        match self.jobs.topic.job_state(place).await {
-            Ok(JobState::Dead(failure)) => Err(Error::Failed(failure)),
-            Ok(JobState::Finished) => {
+    /// Returns `None` while the job is unfinished.
+    async fn check(&self) -> Result<Option<Bytes>, Error> {
+        let get = async || Ok::<_, Error>(self.jobs.kv.get(self.key()).await?.map(|it| it.value));
+        // In this order, because a result is stored before the log learns of its acknowledgement.
+        let (state, result) = (self.state().await, get().await?);
+        if result.as_ref().is_some_and(|it| !is_empty_result(it)) {
+            return Ok(result);
+        }
+        match state? {
+            JobState::Dead(failure) => Err(Error::Failed(failure)),
+            JobState::Finished if result.is_none() => {
                 sleep(RESULT_LAG).await;
-                Err(Error::NoResult)
+                get().await?.ok_or(Error::NoResult).map(Some)
             }
-            // The result may still come, also in a cluster that has been restored.
-            Ok(JobState::Unfinished) | Err(_) => Ok(()),
+            JobState::Finished | JobState::Unfinished => Ok(result),
+            JobState::PartlyUnfinished => Ok(None),
         }
     }
+
+    async fn state(&self) -> Result<JobState, Error> {
+        let topic = &self.jobs.topic;
+        let is_job =
+            |it: &Headers| ResultKey::of(topic.name(), it).is_some_and(|it| it.key == self.key());
+        match self.place {
+            Some(place) if topic.has_job_control().await? => {
+                Ok(topic.job_state(place, is_job).await?)
+            }
+            _ => Ok(JobState::Unfinished),
+        }
+    }
+}
+
+/// Whether a handler or a command has returned nothing.
+pub(super) fn is_empty_result(result: &[u8]) -> bool {
+    matches!(result, b"" | b"null")
 }
 
 impl ResultKey {

@@ -6,7 +6,9 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::results::is_empty_result;
 use super::{Error, Jobs, ResultKey, encode};
+use crate::error::Effect;
 use crate::kv::{Condition, Operation, OutboxTxn};
 use crate::log::groups::{Delivery, GroupError, Job, JobError, Worker, WorkerBuilder};
 
@@ -37,14 +39,18 @@ impl WorkerBuilder {
                     return handler(job, payload).await.map(drop);
                 }
                 let intercepted = job.intercept();
-                let result = encode(&handler(job, payload).await?)?;
+                let result = encode(&handler(job, payload).await?);
                 let Some(delivery) = intercepted.take().await else { return Ok(()) };
+                let result = match result {
+                    Ok(result) => result,
+                    Err(error) => return Ok(delivery.bury_with(unstored(&error)).await?),
+                };
                 // The next handler need not wait for the commit. A drain waits for the delivery.
                 let (node, jobs) = (&jobs.topic.log().node, jobs.clone());
                 node.spawn_task(async move {
                     let (topic, offset) = (jobs.topic.name(), delivery.offset);
                     if let Err(error) = jobs.complete(delivery, result).await {
-                        tracing::warn!(topic, offset, %error, "no result: the job may be repeated");
+                        tracing::warn!(topic, offset, %error, "cannot store the result of a job");
                     }
                 });
                 Ok(())
@@ -60,22 +66,46 @@ impl Jobs {
     ///
     /// # Errors
     ///
-    /// As [`OutboxTxn`]. The attempt is then reported as failed, with that error.
+    /// As [`OutboxTxn`]. Unless the error is retryable, the job becomes a dead letter at once,
+    /// because further attempts would only repeat its effects.
     ///
     /// # Cancel safety
     ///
     /// If the future is dropped, the job is either complete or retried.
     pub async fn complete(&self, delivery: Delivery, result: Bytes) -> Result<(), Error> {
         let Some(wanted) = result_key(&delivery) else { return Ok(delivery.ack().await?) };
-        let txn = OutboxTxn::from(self.kv.txn());
-        let txn = if delivery.is_processed() {
-            txn.when(Condition::absent(wanted.key.clone())).then_store(wanted, result)
-        } else {
-            txn.then_result(&delivery, result)
+        let Err(error) = self.store(&delivery, wanted, result).await else {
+            return Ok(delivery.ack().await?);
         };
-        let Err(error) = txn.await else { return Ok(()) };
-        let _retried_anyway = delivery.fail(format!("cannot store the result: {error}")).await;
-        Err(error.into())
+        let _retried_anyway = if error.is_retryable() || error.effect() == Effect::Unknown {
+            delivery.fail(unstored(&error)).await
+        } else {
+            delivery.bury_with(unstored(&error)).await
+        };
+        Err(error)
+    }
+
+    /// Stores a result with its acknowledgement, unless another consumer group has stored a value.
+    async fn store(
+        &self,
+        delivery: &Delivery,
+        wanted: ResultKey,
+        result: Bytes,
+    ) -> Result<(), Error> {
+        let absent = Condition::absent(wanted.key.clone());
+        let mut condition = absent.clone();
+        loop {
+            let txn = OutboxTxn::from(self.kv.txn()).when(condition);
+            let txn = if delivery.is_processed() { txn } else { txn.then_ack(delivery) };
+            if txn.then_store(wanted.clone(), result.clone()).await?.unmet.is_none() {
+                return Ok(());
+            }
+            condition = match self.kv.get(wanted.key.clone()).await? {
+                Some(it) if is_empty_result(&it.value) => Condition::value(it.key, it.value),
+                Some(_) => return Ok(()),
+                None => absent.clone(),
+            };
+        }
     }
 }
 
@@ -92,6 +122,10 @@ impl OutboxTxn {
     fn then_store(self, ResultKey { key, ttl }: ResultKey, result: Bytes) -> Self {
         self.then(Operation::set(key.clone(), result)).then_expire(key, Some(ttl))
     }
+}
+
+fn unstored(error: &impl std::fmt::Display) -> String {
+    format!("the job has run, but its result cannot be stored: {error}")
 }
 
 fn result_key(delivery: &Delivery) -> Option<ResultKey> {

@@ -108,6 +108,9 @@ async fn is_unfinished(topic: &Topic, offset: Option<u64>) -> Result<bool, log::
     let query = QueryGroups { topic: topic.name_bytes().try_into()?, query };
     match request::query(&*topic.client().await?, query).await {
         Err(log::Error::Refused(Refusal::TopicUnknown)) => Ok(false),
-        response => Ok(GetJobState::response(&response?) == Some(JobState::Unfinished)),
+        response => Ok(matches!(
+            GetJobState::response(&response?),
+            Some(JobState::Unfinished | JobState::PartlyUnfinished)
+        )),
     }
 }

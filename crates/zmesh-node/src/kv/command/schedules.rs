@@ -64,10 +64,10 @@ pub struct ScheduleProgress {
     pub skipped: u64,
     /// How many were missed since the last run.
     pub unreported: u64,
-    /// The revision of the last run, or 0. Like its offset, it has no meaning in a dump.
+    /// The revision of the last run, or 0. It has no meaning in a dump.
     #[serde(skip)]
     pub last_revision: u64,
-    #[serde(skip)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[wire(with = Optional)]
     pub last_offset: Option<u64>,
 }

@@ -48,6 +48,9 @@ pub enum JobState {
     /// One has made it a dead letter.
     #[wire(tag = 2)]
     Dead(JobFailure),
+    /// Unfinished in one of several consumer groups, whatever the others have made of it.
+    #[wire(tag = 3)]
+    PartlyUnfinished,
 }
 
 /// The oldest jobs of a consumer group.

@@ -26,6 +26,7 @@ use crate::replica::Effects;
 
 impl KvMachine {
     /// Returns the encoded response, or the refusal.
+    #[expect(clippy::too_many_lines, reason = "a table with one row for each command")]
     pub(super) fn run(
         &mut self,
         revision: u64,

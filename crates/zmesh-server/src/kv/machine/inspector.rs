@@ -86,6 +86,7 @@ impl Inspector for StoreInspector {
 }
 
 impl RightsCheck<'_, '_> {
+    #[expect(clippy::too_many_lines, reason = "a table with one row for each command")]
     fn command(&mut self, bytes: &Bytes) -> Checked {
         use StoreCommand as C;
         let Ok(command) = StoreCommand::read(bytes, |_| true) else {

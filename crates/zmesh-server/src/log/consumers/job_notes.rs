@@ -81,17 +81,18 @@ impl Groups {
     }
 
     pub(in crate::log) fn job_state(&self, offset: u64, bounds: Bounds) -> JobState {
-        let mut groups = self.groups.values();
-        if let Some(group) = groups.clone().find(|it| it.dead.contains_key(&offset)) {
-            return JobState::Dead(
-                group.failures.get(&offset).map(|it| (**it).clone()).unwrap_or_default(),
-            );
-        }
+        let is_dead = |it: &&Arc<GroupState>| it.dead.contains_key(&offset);
+        let is_over = |it| is_dead(&it) || it.has_finished(offset);
         let is_retained = (bounds.first..bounds.next).contains(&offset);
-        if is_retained && (self.is_empty() || !groups.all(|it| it.has_finished(offset))) {
-            JobState::Unfinished
-        } else {
-            JobState::Finished
+        if is_retained && (self.is_empty() || !self.groups.values().all(is_over)) {
+            return if self.groups.len() > 1 {
+                JobState::PartlyUnfinished
+            } else {
+                JobState::Unfinished
+            };
         }
+        self.groups.values().find(is_dead).map_or(JobState::Finished, |group| {
+            JobState::Dead(group.failures.get(&offset).map(|it| (**it).clone()).unwrap_or_default())
+        })
     }
 }

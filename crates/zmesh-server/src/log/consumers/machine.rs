@@ -373,6 +373,7 @@ impl Groups {
         Ok(Self { groups, paused: paused.into_iter().collect(), deleted })
     }
 
+    #[expect(clippy::too_many_lines, reason = "a table with one row for each command")]
     fn change(
         &mut self,
         context: GroupContext,

@@ -19,8 +19,8 @@ use zmesh::ErrorCode;
 use zmesh::config::Period;
 use zmesh::jobs::{Jobs, ResultKey};
 use zmesh::kv::{Kv, OutboxTxn};
+use zmesh::log::Stored;
 use zmesh::log::groups::{Delivery, Group, GroupError, Job, JobError, Worker};
-use zmesh::log::{RECORD_BYTES_MAX, Stored};
 
 use super::{Effect, LogFailure, LogSession, print};
 use crate::cli::connect::development::Development;
@@ -343,16 +343,15 @@ async fn finish(mut child: Child, delivery: &Delivery) -> CommandOutcome {
         }
     };
     let reading = async move {
-        let Some(output) = output else { return Ok(None) };
+        let Some(mut output) = output else { return Ok(None) };
         let mut result = Vec::new();
-        match output.take(RECORD_BYTES_MAX as u64 + 1).read_to_end(&mut result).await {
-            Ok(0..=RECORD_BYTES_MAX) => Ok(Some(result)),
-            Ok(_) => Err("its output is too large for a result".to_owned()),
-            Err(error) => Err(error.to_string()),
-        }
+        // The store refuses a result that is cut off here.
+        (&mut output).take(zmesh::kv::VALUE_BYTES_MAX as u64 + 1).read_to_end(&mut result).await?;
+        tokio::io::copy(&mut output, &mut tokio::io::sink()).await.map(|_| Some(result))
     };
     let (status, (), result) = tokio::join!(child.wait(), feeding, reading);
-    let (result, status) = (result?, status.map_err(|error| error.to_string())?);
+    let (result, status) =
+        (result.map_err(|error| error.to_string())?, status.map_err(|error| error.to_string())?);
     if status.success() { Ok(result) } else { Err(status.to_string()) }
 }
 

@@ -5,9 +5,11 @@ use std::time::Duration;
 use zmesh_base::feature::Feature;
 
 use super::error::GroupError;
+use crate::error::ErrorCode;
 use crate::log::consumers::failure::{JobState, OldestJobs};
 use crate::log::consumers::table::{GetJobState, ListOldest};
 use crate::log::{Bookmark, Error, ReadLimits, Refusal, Topic};
+use crate::protocol::headers::Headers;
 
 /// The ages of a consumer group's oldest jobs, from [`Topic::group_ages`].
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -53,16 +55,29 @@ impl Topic {
         }
     }
 
-    /// Fails if the offset has another meaning by now, as after a restore.
-    pub(crate) async fn job_state(&self, job: Bookmark) -> Result<JobState, GroupError> {
-        let state = self.query_groups(GetJobState { offset: job.offset }).await?;
-        if state != JobState::Unfinished {
-            self.check(job.origin, self.clock().now()).await?;
+    /// A job that is gone counts as finished. After a restore, or in a recreated topic, its offset may
+    /// be that of another record, which `is_job` tells.
+    pub(crate) async fn job_state(
+        &self,
+        job: Bookmark,
+        is_job: impl Fn(&Headers) -> bool,
+    ) -> Result<JobState, GroupError> {
+        let state = match self.query_groups(GetJobState { offset: job.offset }).await {
+            Err(error) if error.code() == ErrorCode::TopicUnknown => JobState::Finished,
+            state => state?,
+        };
+        if !matches!(state, JobState::Dead(_))
+            || self.lookup(self.clock().now()).await?.0 == job.origin
+        {
+            return Ok(state);
         }
-        Ok(state)
+        let (topic, one) =
+            (self.log().topic(self.name()), ReadLimits { records: 1, ..ReadLimits::default() });
+        let (_, headers) = topic.read_with_headers(job.offset, one).await?;
+        Ok(if headers.first().is_some_and(is_job) { state } else { JobState::Finished })
     }
 
-    pub(super) async fn has_job_control(&self) -> Result<bool, Error> {
+    pub(crate) async fn has_job_control(&self) -> Result<bool, Error> {
         let client = self.client_of(None, self.clock().now()).await?;
         Ok(Feature::JobControl.is_enabled_at(client.agreed_level()))
     }
