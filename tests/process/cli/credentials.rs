@@ -204,7 +204,7 @@ async fn standby_lacks_the_rotated_token_with_which_its_mirror_reads_the_source(
     mirror.args(
         "mirror --all --from-token-file source.token --join-token-file a/admin.token".split(' '),
     );
-    let _mirror = mirror.args(["--from", &source.address("a")]).kill_on_drop(true).spawn().unwrap();
+    let _mirror = mirror.kill_on_drop(true).spawn().unwrap();
     until("the key is copied", async || (standby.run("kv get colour").exit == 0).then_some(()))
         .await;
     let tokens = [&source, &standby].map(|it| it.ok("token list --json"));
@@ -217,6 +217,30 @@ async fn standby_lacks_the_rotated_token_with_which_its_mirror_reads_the_source(
     until("the rotation is copied", async || (standby.run("kv get later").exit == 0).then_some(()))
         .await;
     assert!(!standby.ok("token list --json").contains("\"admin\""), "it has the next token");
+}
+
+#[tokio::test]
+async fn standby_drops_the_key_with_which_a_later_mirror_reads_the_source() {
+    let (source, mut standby) = (one_member().await, Machines::new());
+    standby.init();
+    let file = source.dir.path().join("a/admin.token");
+    let key = zmesh::env::read_join_token(&file).unwrap().guest().unwrap().public().to_string();
+    let own = source.ok("token create --role admin --name mirror");
+    for (token, is_copied) in [(own, true), (fs::read_to_string(file).unwrap(), false)] {
+        standby.write("source.token", &token);
+        let mut mirror = tokio::process::Command::from(super::zmesh(standby.dir.path()));
+        mirror.args(
+            "mirror --all --from-token-file source.token --join-token-file a/admin.token"
+                .split(' '),
+        );
+        let _mirror = mirror.kill_on_drop(true).spawn().unwrap();
+        source.ok(&format!("kv set {is_copied} 1"));
+        until("the copy", async || {
+            (standby.run(&format!("kv get {is_copied}")).exit == 0).then_some(())
+        })
+        .await;
+        assert_eq!(standby.ok("access show").contains(&key), is_copied);
+    }
 }
 
 #[tokio::test]

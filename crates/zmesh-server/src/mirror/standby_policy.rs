@@ -104,6 +104,8 @@ impl<'a> StandbyPolicy<'a> {
             // A mirror with another credential may have copied it.
             let unwanted = self.at_source.filter(|_| self.at_source != self.at_target);
             next.join_tokens.retain(|token| Some((&token.key).into()) != unwanted);
+            let is_copied = |id: &CredentialId| adopted.0.values().any(|keys| keys.contains(id));
+            unwanted.filter(is_copied).into_iter().for_each(|key| withhold(&mut next, key));
             Ok(Some((next, policy_copy::sealed_for(own, &cluster_keys)?)))
         };
         policy_copy::rewrite(&self.target.access().with_timeout(OPERATION_TIMEOUT), &ledger, next)
