@@ -166,8 +166,8 @@ async fn hundred_concurrent_clients_each_read_what_they_wrote() {
     }
     let leader = cluster.leader().await.unwrap();
     let waiting = status(cluster.replica(leader)).await.waiting;
-    // The one read is the long poll of the outbox's relay.
-    assert_eq!((waiting.proposals, waiting.bytes, waiting.reads), (0, 0, 1));
+    // The reads are the long polls of the outbox's relay and of the scheduler.
+    assert_eq!((waiting.proposals, waiting.bytes, waiting.reads), (0, 0, 2));
 }
 
 /// A single-member cluster is its own quorum and persists its writes.

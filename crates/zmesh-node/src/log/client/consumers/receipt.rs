@@ -212,13 +212,19 @@ impl fmt::Display for Receipt {
 
 impl Receipt {
     /// Like [`Delivery::fail`], or with `buries` like [`Delivery::bury_with`].
-    #[doc(hidden)]
+    ///
+    /// # Errors
+    ///
+    /// As [`Delivery::fail`].
     pub async fn fail(self, group: &Group, error: &str, buries: bool) -> Result<(), GroupError> {
         group.report_one(self, DeliveryReport::Failed { buries }, error).await
     }
 
     /// Like [`Delivery::postpone`].
-    #[doc(hidden)]
+    ///
+    /// # Errors
+    ///
+    /// As [`Delivery::postpone`].
     pub async fn postpone(self, group: &Group, after: Duration) -> Result<(), GroupError> {
         group.report_one(self, DeliveryReport::Postponed(after), "").await
     }

@@ -56,8 +56,9 @@ fn processed_offsets_merge_and_survive_a_snapshot() {
 #[test]
 fn unknown_consumer_group_must_be_checked_once_any_was_forgotten() {
     let mut machine = KvMachine::new();
-    process(&mut machine, 3, 0, 0);
+    // The id that is used last fences the other.
     process(&mut machine, 4, 0, 0);
+    process(&mut machine, 3, 0, 0);
     apply(&mut machine, &ForgetGroup { group: group(4) });
     let revision = machine.revision();
     assert_eq!(process(&mut machine, 4, 0, revision - 1), Transacted::Unchecked { revision });
