@@ -52,7 +52,7 @@ pub(super) struct Attempts {
     /// The deadline that servers are given.
     deadline: Time,
     tried: Vec<Tried>,
-    /// Whether the call has waited for a new route to servers that it found absent.
+    /// Whether the call has found a server absent, and has given it a second chance.
     has_rerouted: bool,
     /// The error to return if no other server is left.
     error: Option<RequestError>,
@@ -126,11 +126,6 @@ impl Attempts {
                 FoundServer::Server(server) => server,
                 FoundServer::Later(until) if now < end => {
                     self.check()?;
-                    // Without an error, a server that is not busy was only absent.
-                    if !self.tried.is_empty() && self.error.is_none() && !self.has_rerouted {
-                        self.has_rerouted = true;
-                        self.tried.retain(Tried::is_busy);
-                    }
                     return Ok(SendAttempt::Later(until.min(if now < halfway {
                         halfway
                     } else {
@@ -249,6 +244,10 @@ impl Attempts {
         }
         if !(is_absent || may_fail_over(&error) || is_lost && self.options.is_idempotent) {
             return Err(error);
+        }
+        // A relay may take the place of the link that has just ended.
+        if is_absent && !std::mem::replace(&mut self.has_rerouted, true) {
+            return Ok(());
         }
         let tried = server.tried(matches!(code, ErrorCode::Busy | ErrorCode::WouldBlock));
         self.tried.retain(|other| !other.is_same_server(&tried));

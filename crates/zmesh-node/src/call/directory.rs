@@ -353,10 +353,6 @@ impl Chosen {
 }
 
 impl Tried {
-    pub(super) fn is_busy(&self) -> bool {
-        self.is_busy
-    }
-
     pub(super) fn is_same_server(&self, other: &Self) -> bool {
         self.offer == other.offer && self.node == other.node
     }
