@@ -9,6 +9,7 @@ import pytest
 from conftest import Cluster
 
 import zmesh
+from zmesh import _development
 
 
 def test_node_finds_the_cluster_above_its_directory(
@@ -30,3 +31,8 @@ def test_server_on_the_port_of_a_stopped_cluster_is_refused(
     port = int(own_cluster.addresses[0].rpartition(":")[2])
     with socket.create_server(("127.0.0.1", port)), pytest.raises(zmesh.Unreachable, match="another process"):
         zmesh.Node()
+
+
+def test_directory_without_a_cluster_selects_none(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("ZMESH_CLUSTER_DIR", str(tmp_path))
+    assert _development.DevelopmentCluster.find() is None

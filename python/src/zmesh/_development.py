@@ -35,6 +35,9 @@ class DevelopmentCluster:
         file = Path(named, "cluster.json") if named else _nearest_file()
         if file is None:
             return None
+        if not file.exists():  # Released programs ignore the variable.
+            _log.warning("ZMESH_CLUSTER_DIR has no cluster, so the default address is used: %s", named)
+            return None
         try:
             state = json.loads(file.read_bytes())
             running = [
