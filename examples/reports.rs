@@ -19,7 +19,7 @@ async fn build(job: Job, month: String) -> Result<String, JobError> {
 #[expect(clippy::print_stdout, reason = "an example shows its result")]
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let cluster = zmesh::testing::TestCluster::builder(1).start().await?;
+    let cluster = zmesh::testing::TestCluster::builder(1).log_groups(1).start().await?;
     let jobs = Jobs::of(&cluster.kv(), &cluster.log().topic("reports"));
     let _worker = jobs.worker("builders").time_limit(Duration::from_secs(30)).serve(build).await?;
     jobs.topic().configure_queue(zmesh::log::QueueOptions::JOBS).await?;
