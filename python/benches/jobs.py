@@ -29,7 +29,14 @@ import zmesh
 ROUNDS, BATCH, SCHEDULES, IDLE_SECONDS = (1, 10, 10, 1) if "--test" in sys.argv else (5, 1_000, 10_000, 20)
 PORT = os.environ.setdefault("VALKEY_PORT", str(free_port()))
 app = Celery(broker=f"redis://127.0.0.1:{PORT}", backend=f"redis://127.0.0.1:{PORT}")
-double = app.task(name="double")(lambda number: 2 * number)
+
+
+def twice(number: int) -> int:
+    """The job."""
+    return 2 * number
+
+
+double = app.task(name="double")(twice)
 
 Enqueue = Callable[[int], Callable[[], Any]]
 """Enqueues a job, and returns what waits for its result."""
