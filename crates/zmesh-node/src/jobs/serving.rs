@@ -66,7 +66,7 @@ impl Jobs {
     ///
     /// # Errors
     ///
-    /// As [`OutboxTxn`]. Unless the error is retryable, the job becomes a dead letter at once,
+    /// As [`OutboxTxn`]. Unless the error is retryable, the job becomes a dead letter immediately,
     /// because further attempts would only repeat its effects.
     ///
     /// # Cancel safety

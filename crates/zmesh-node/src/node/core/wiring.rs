@@ -315,10 +315,10 @@ impl<T> Core<T> {
     }
 
     fn left(&mut self, now: Time, route: Route, reason: LeaveReason) {
-        // The connections of a process that ends are closed at once.
-        let patience = self.settings.heartbeat.ping_interval / 4 * 5;
+        // The connections of a process that ends are closed immediately.
+        let timeout = self.settings.heartbeat.ping_interval / 4 * 5;
         let was_silent = matches!(reason, LeaveReason::ConnectionLost | LeaveReason::Ghost)
-            && self.queues().peek(route).is_some_and(|link| now > link.heard + patience);
+            && self.queues().peek(route).is_some_and(|link| now > link.heard + timeout);
         let departure = self.links.leave(now, route, reason, &mut self.peers);
         let Some(LeftPeer { peer, incarnation, unsent }) = departure else { return };
         if let Route::Downstream(route) = route {
