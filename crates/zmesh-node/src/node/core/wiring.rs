@@ -316,7 +316,7 @@ impl<T> Core<T> {
 
     fn left(&mut self, now: Time, route: Route, reason: LeaveReason) {
         // The connections of a process that ends are closed immediately.
-        let timeout = self.settings.heartbeat.ping_interval / 4 * 5;
+        let timeout = self.settings.heartbeat.ping_interval.saturating_mul(5) / 4;
         let was_silent = matches!(reason, LeaveReason::ConnectionLost | LeaveReason::Ghost)
             && self.queues().peek(route).is_some_and(|link| now > link.heard + timeout);
         let departure = self.links.leave(now, route, reason, &mut self.peers);
