@@ -88,9 +88,12 @@ def _cluster(folder: Path, name: str) -> Iterator[Cluster]:
         cluster.run("cluster", "stop", "--dir", str(cluster.folder), check=False)
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """A cluster shared by all tests that do not stop members."""
+    """A cluster shared by the tests of one file that do not stop members.
+
+    They run in any order, so each needs keys, topics and prefixes that are unique within the file.
+    """
     yield from _cluster(tmp_path_factory.mktemp("shared"), "shared")
 
 

@@ -35,25 +35,25 @@ def test_topics_follow_their_retention_options(node: zmesh.Node) -> None:
     """Topics are also listed across all Raft groups of the log."""
     log, options = node.log, zmesh.TopicOptions(max_records=2, max_age=86_400)
     for number in range(6):
-        log.create(f"t{number}", options)
-    log.create("t0", options)
+        log.create(f"retained{number}", options)
+    log.create("retained0", options)
     with pytest.raises(zmesh.Conflict):
-        log.create("t0", zmesh.TopicOptions())
-    assert [topic.name for topic in log.topics("t")] == [f"t{number}" for number in range(6)]
-    log.extend("t0", ["a", "b", "c"])
-    topic = log.topic("t0")
+        log.create("retained0", zmesh.TopicOptions())
+    assert [topic.name for topic in log.topics("retained")] == [f"retained{number}" for number in range(6)]
+    log.extend("retained0", ["a", "b", "c"])
+    topic = log.topic("retained0")
     assert topic and topic.options == options and (topic.first, topic.next) == (1, 3)
-    assert [record.text for record in log.read("t0")] == ["b", "c"], "reads from the oldest retained record"
+    assert [record.text for record in log.read("retained0")] == ["b", "c"], "reads from the oldest record"
     with pytest.raises(zmesh.Gone) as caught:
-        log.read("t0", 0)
+        log.read("retained0", 0)
     assert caught.value.detail == 1
-    log.configure("t0", zmesh.TopicOptions(compact=50))
+    log.configure("retained0", zmesh.TopicOptions(compact=50))
     with pytest.raises(zmesh.Error, match="must have a key"):
-        log.append("t0", "without")
-    log.delete("t0")
-    assert log.topic("t0") is None
+        log.append("retained0", "without")
+    log.delete("retained0")
+    assert log.topic("retained0") is None
     with pytest.raises(zmesh.Error) as gone:
-        log.trim("t0", 1)
+        log.trim("retained0", 1)
     assert gone.value.code == "TOPIC_UNKNOWN"
 
 
