@@ -1,6 +1,7 @@
 //! Shell: Relays one lane of the outbox until it is empty.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use zmesh_base::backoff::ExponentialBackoff;
@@ -21,6 +22,11 @@ use crate::replica::{Client, ReplicaError};
 
 /// The delay before a step that the log has failed is repeated.
 const BACKOFF: ExponentialBackoff = ExponentialBackoff::from_millis(20, 1_000);
+/// How long acknowledgements accumulate if they keep arriving, since each step costs two writes.
+/// Consumers of the library do not wait for that: they also acknowledge in the log.
+const ACK_BATCH_DELAY: Duration = Duration::from_millis(10);
+/// With this many in a step, the two writes no longer matter.
+const ACK_BATCH: usize = 32;
 
 type SettledGroups = Vec<(GroupId, Vec<Run>)>;
 
@@ -50,6 +56,8 @@ struct LaneRelay {
     retries: u32,
     /// The reason that the store has for the lane, or nothing.
     reason: String,
+    /// Whether acknowledgements were relayed since the lane was last empty.
+    has_relayed: bool,
     is_empty: bool,
 }
 
@@ -62,6 +70,7 @@ pub(super) async fn drain(store: Leader, clients: RelayClients, lane: Lane) -> L
         probed_entries: usize::MAX,
         retries: 0,
         reason: String::new(),
+        has_relayed: false,
         is_empty: false,
     };
     store.run(|| new.clone()).await;
@@ -107,8 +116,13 @@ impl LaneRelay {
             None if is_copying => {}
             None => return Ok(false),
             Some(last) if self.lane.is_acks => {
+                let is_trickle =
+                    std::mem::replace(&mut self.has_relayed, true) && entries.len() < ACK_BATCH;
                 let settled = self.acknowledge(entries).await?;
                 self.confirm(store, last, settled).await?;
+                if is_trickle {
+                    tokio::time::sleep(ACK_BATCH_DELAY).await;
+                }
             }
             Some(last) => {
                 if relay_trims_unconfirmed::is_planted() {
