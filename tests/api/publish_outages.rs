@@ -103,8 +103,8 @@ async fn late_confirmation_is_a_possible_gap_only_if_the_node_has_published_sinc
 }
 
 #[tokio::test(start_paused = true)]
-async fn absent_subscriber_learns_the_size_of_a_short_gap_and_of_a_long_gap_at_all() {
-    for (absence, expected) in [(10, "-3"), (400, "?"), (2_000, "?")] {
+async fn absent_subscriber_gets_its_messages_or_their_count_and_much_later_a_gap() {
+    for (absence, expected) in [(10, ["1 1 1", "-3"]), (400, ["?"; 2]), (2_000, ["?"; 2])] {
         let world = World::new();
         let (node, station) = world.peer("worker").await;
         let mut plain = node.subscribe("jobs").await.unwrap();
@@ -115,7 +115,7 @@ async fn absent_subscriber_learns_the_size_of_a_short_gap_and_of_a_long_gap_at_a
             assert_eq!(world.hub.publish("jobs", &1).await, Ok(0));
         }
         world.network.heal();
-        for subscription in [&mut plain, &mut member] {
+        for (subscription, expected) in [&mut plain, &mut member].into_iter().zip(expected) {
             assert_eq!(read(subscription).await, expected, "after {absence} s");
         }
     }

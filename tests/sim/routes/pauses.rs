@@ -99,6 +99,33 @@ fn short_pause_loses_nothing_and_delays_nobody() {
     }
 }
 
+/// The links end, so the publisher replays. It may be idle by then, or have sent bursts.
+#[test]
+fn long_pause_loses_nothing_of_a_running_publisher() {
+    for (subscriber, publisher) in PAIRS {
+        for (pause, rounds, burst) in [(14, 1, 1), (14, 200, 1), (14, 200, 30), (120, 1_400, 1)] {
+            simulate(async {
+                let (world, events) = paused_subscriber(subscriber, Duration::ZERO).await;
+                let node = start(&world, "publisher", 11, publisher).await;
+                let _healthy =
+                    start(&world, "other", 12, subscriber).await.subscribe("event").await;
+                sleep(SECOND * 3).await;
+                world.machine("subscriber").hang(SECOND * pause);
+                for number in 0..rounds * burst {
+                    node.publish("event", &number).await.unwrap();
+                    if number % burst == 0 {
+                        sleep(SECOND / 10).await;
+                    }
+                }
+                let (numbers, losses) = read(events).await;
+                let case =
+                    format!("{subscriber:?}, {publisher:?}, {pause} s, {rounds}: {losses:?}");
+                assert!(numbers.into_iter().eq(0..rounds * burst), "{case}");
+            });
+        }
+    }
+}
+
 /// The later publisher starts when the mesh has given the subscriber up.
 #[test]
 fn losses_of_a_long_pause_are_reported() {

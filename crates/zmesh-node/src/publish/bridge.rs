@@ -188,7 +188,7 @@ impl Bridge {
         let Message { format, subject, payload, headers, .. } = message;
         let content = Publication { format, subject, payload, headers };
         let is_skipped = |own: Option<u64>, other: &str| own.is_some() || other != group;
-        let sent = publish_except(&self.node, self.node.id(), &content, is_skipped).await;
+        let sent = publish_except(&self.node, self.node.id(), &content, false, is_skipped).await;
         sent.is_ok_and(|sent| sent > 0)
     }
 
@@ -236,7 +236,10 @@ impl Bridge {
             let is_member = self.patterns.lock().get(&id).copied();
             is_member.is_some_and(|it| !it || excluded.contains(&PatternId::new(id - self.id)))
         };
-        Box::pin(publish_except(&self.node, self.node.id(), &content, is_skipped)).await
+        // A request, whose reply subject is a header, must not arrive after the port has reported that
+        // nobody got it. Nor must a message for a mailbox, which the port then sends elsewhere.
+        let may_hold = content.headers.is_empty() && !Self::is_mailbox(content.subject.as_str());
+        Box::pin(publish_except(&self.node, self.node.id(), &content, may_hold, is_skipped)).await
     }
 }
 

@@ -6,8 +6,8 @@
 //! ```
 //!
 //! A subscriber that loses its link is remembered for a while. The messages that it misses are
-//! counted, and reported when it returns. A queue group is treated as one recipient with several
-//! candidate subscriptions.
+//! [replayed](replay) when it returns, or else counted and reported. A queue group is treated as one
+//! recipient with several candidate subscriptions.
 //!
 //! Pure: time enters as `now`.
 //!
@@ -30,10 +30,13 @@ use crate::time::{Time, earliest};
 mod bursts;
 mod expected;
 mod groups;
+mod replay;
 mod rights;
 
 pub(super) use bursts::BurstAudience;
 use expected::ExpectedInterest;
+use replay::ReplayBuffer;
+pub(super) use replay::{REPLAY_BYTES_MAX, RecentTick, TickContent};
 
 /// The maximum number of subscriptions of one node. Their list must also fit into one message.
 pub const SUBSCRIPTIONS_MAX: usize = 200_000;
@@ -62,6 +65,8 @@ pub(super) struct Publisher {
     /// The number of [`SubscribedNode`] records ever created.
     epochs: u64,
     last_published: Option<Time>,
+    /// The memory of all [`ReplayBuffer`]s.
+    pub(super) replay_bytes_max: usize,
     /// Only the publisher's fields are set.
     pub(super) totals: Publications,
 }
@@ -88,6 +93,7 @@ struct SubscribedNode {
     /// When the link was lost.
     disconnected: Option<Time>,
     subscriptions: BTreeMap<u64, RemoteSubscription>,
+    replay: ReplayBuffer,
 }
 
 #[derive(Debug)]
@@ -104,6 +110,8 @@ struct RemoteSubscription {
     turn: u64,
     /// How many of the dropped messages its queue group missed while no member was connected.
     unclaimed: u64,
+    /// How many of the messages that count as sent wait for its node to return.
+    held: u64,
 }
 
 /// The flow-control credit of a blocking subscription.
@@ -124,6 +132,8 @@ struct Credit {
 #[derive(Debug)]
 pub(super) struct OfferedMessage {
     began: Time,
+    /// Whether it may wait for a subscriber that has lost its link.
+    may_hold: bool,
     bytes: usize,
     open: Vec<OpenRecipient>,
     /// Nodes whose send queues are currently full.
@@ -150,6 +160,8 @@ pub(super) struct NodeBatch {
     pub(super) node: NodeId,
     /// The subscription ids, each with the counts that it will have once the message is sent.
     pub(super) targets: Vec<(u64, SentCounts)>,
+    /// Whether it must not be sent now. The caller settles it as if it had been.
+    pub(super) is_held: bool,
     open: Vec<OpenRecipient>,
 }
 
@@ -205,11 +217,13 @@ impl Publisher {
         let mut gone = Vec::new();
         self.expected.retain(|node, _| linked.contains_key(node));
         for (node, peer) in &mut self.peers {
+            peer.replay.may_have_lost = true;
             match linked.get(node) {
                 Some(link) if link.incarnation == peer.incarnation => {
                     peer.distance = link.distance;
                     // The node's subscriptions may have changed while it was disconnected.
-                    if peer.disconnected.take().is_some() {
+                    if peer.disconnected.is_some() {
+                        self.totals.sent += peer.reconnect(now);
                         self.expected.insert(node.clone(), ExpectedInterest::new(now, link));
                     }
                 }
@@ -254,6 +268,8 @@ impl Publisher {
         if known.is_none() {
             self.forget(node);
             self.epochs += 1;
+            let share = self.replay_share();
+            self.peers.values_mut().for_each(|peer| peer.replay.trim(share));
         }
         let peer = self.peers.entry(node.clone()).or_insert_with(|| SubscribedNode {
             incarnation,
@@ -264,12 +280,16 @@ impl Publisher {
             subscriber: Principal::default(),
             disconnected: None,
             subscriptions: BTreeMap::new(),
+            replay: ReplayBuffer::default(),
         });
-        (peer.revision, peer.disconnected) = (interest.revision, None);
+        peer.revision = interest.revision;
+        self.totals.sent += peer.reconnect(now);
         let removed = match interest.base {
             0 => {
-                let wanted: BTreeSet<u64> = interest.added.iter().map(|wanted| wanted.id).collect();
-                peer.subscriptions.keys().copied().filter(|id| !wanted.contains(id)).collect()
+                let seen =
+                    BTreeMap::from_iter(interest.added.iter().map(|it| (it.id, it.counts.sent)));
+                peer.replay.rewind(|id, last| seen.get(&id).is_some_and(|seen| *seen < last));
+                peer.subscriptions.keys().copied().filter(|id| !seen.contains_key(id)).collect()
             }
             _ => interest.removed,
         };
@@ -327,6 +347,7 @@ impl Publisher {
     fn unsubscribe(&mut self, node: &NodeId, id: u64) -> Option<SentCounts> {
         let removed = self.peers.get_mut(node)?.subscriptions.remove(&id)?;
         self.served -= 1;
+        self.totals.dropped += removed.held;
         self.index.remove(&removed.pattern, &(node.clone(), id));
         Some(removed.counts)
     }
@@ -344,9 +365,9 @@ impl Publisher {
     }
 
     fn unsubscribe_all(&mut self, node: &NodeId) {
-        let ids = self.peers.get(node).into_iter().flat_map(|peer| peer.subscriptions.keys());
-        let ids: Vec<u64> = ids.copied().collect();
-        for id in ids {
+        let Some(peer) = self.peers.get_mut(node) else { return };
+        peer.replay = ReplayBuffer::default();
+        for id in Vec::from_iter(peer.subscriptions.keys().copied()) {
             self.unsubscribe(node, id);
         }
     }
@@ -387,7 +408,7 @@ impl Publisher {
         subject: &str,
         bytes: usize,
     ) -> OfferedMessage {
-        self.offer_except(now, from, subject, bytes, |_, _| false)
+        self.offer_except(now, from, subject, bytes, true, |_, _| false)
     }
 
     /// Finds the recipients of a message of `bytes` bytes that `from` has published, without those that
@@ -398,34 +419,38 @@ impl Publisher {
         from: &NodeId,
         subject: &str,
         bytes: usize,
+        may_hold: bool,
         is_skipped: impl Fn(Option<u64>, &str) -> bool,
     ) -> OfferedMessage {
         self.totals.published += 1;
         self.last_published = Some(now);
         let mut open = Vec::new();
         let mut groups: BTreeMap<Box<str>, Vec<Key>> = BTreeMap::new();
+        let share = self.replay_share();
         for key in self.index.matching(subject) {
             let Some(peer) = self.peers.get_mut(&key.0) else { continue };
-            let Some(subscription) = peer.subscriptions.get_mut(&key.1) else { continue };
+            let Some(subscription) = peer.subscriptions.get(&key.1) else { continue };
             let own = (key.0 == *from).then_some(key.1);
             let is_echo = own.is_some() && !subscription.echo;
             if is_echo || is_skipped(own, &subscription.group) || !subscription.wants(subject) {
                 continue;
             }
-            match (&*subscription.group, peer.disconnected) {
-                ("", None) => open.push(OpenRecipient(vec![key.clone()])),
-                ("", Some(_)) => {
-                    subscription.counts.dropped += 1;
-                    self.totals.dropped += 1;
-                }
-                (group, _) => groups.entry(group.into()).or_default().push(key.clone()),
+            if !subscription.group.is_empty() {
+                groups.entry(subscription.group.clone()).or_default().push(key.clone());
+            } else if peer.disconnected.is_none()
+                || may_hold && peer.can_hold(subscription, bytes, share)
+            {
+                open.push(OpenRecipient(vec![key.clone()]));
+            } else if let Some(subscription) = peer.subscriptions.get_mut(&key.1) {
+                subscription.counts.dropped += 1;
+                self.totals.dropped += 1;
             }
         }
         for mut members in groups.into_values() {
             members.sort_unstable_by(|one, other| self.compare_members(one, other));
             open.push(OpenRecipient(members));
         }
-        OfferedMessage { began: now, bytes, open, full: BTreeSet::new(), sent: 0 }
+        OfferedMessage { began: now, may_hold, bytes, open, full: BTreeSet::new(), sent: 0 }
     }
 
     /// Removes from an offer the recipients that have capacity now, and returns them grouped by
@@ -445,7 +470,8 @@ impl Publisher {
             let batches = by_node.entry(node.clone()).or_default();
             if batches.last().is_none_or(|batch| batch.targets.len() >= TARGETS_MAX) {
                 let (targets, open) = (Vec::new(), Vec::new());
-                batches.push(NodeBatch { node, targets, open });
+                let is_held = self.peers.get(&node).is_some_and(SubscribedNode::is_holding);
+                batches.push(NodeBatch { node, targets, is_held, open });
             }
             if let Some(batch) = batches.last_mut() {
                 batch.targets.push((id, counts));
@@ -459,33 +485,44 @@ impl Publisher {
     /// The counts of a subscription after this message, if it can be sent.
     fn next_counts(&self, key: &Key, offer: &OfferedMessage) -> Option<SentCounts> {
         let (node, id) = key;
-        let peer = self.peers.get(node).filter(|peer| peer.disconnected.is_none())?;
+        let peer = self.peers.get(node).filter(|it| it.disconnected.is_none() || offer.may_hold)?;
         let subscription = peer.subscriptions.get(id).filter(|it| it.is_allowed)?;
-        let has_capacity =
-            subscription.credit.as_ref().is_none_or(|it| it.has_capacity(offer.bytes));
+        let has_capacity = if peer.is_holding() {
+            peer.can_hold(subscription, offer.bytes, self.replay_share())
+        } else {
+            subscription.credit.as_ref().is_none_or(|it| it.has_capacity(offer.bytes))
+        };
         let SentCounts { sent, dropped } = subscription.counts;
         let is_free = has_capacity && !offer.full.contains(node);
         is_free.then_some(SentCounts { sent: sent + 1, dropped })
     }
 
-    /// Records the result of sending a batch.
+    /// Records the result of sending a batch, and keeps its `content` for a replay.
     pub(super) fn settle(
         &mut self,
         now: Time,
         offer: &mut OfferedMessage,
         batch: NodeBatch,
         sent: SentBatch,
+        content: Option<TickContent>,
     ) {
+        let share = self.replay_share();
         let Some(peer) = self.peers.get_mut(&batch.node) else { return };
         match sent {
             SentBatch::Yes => {
-                offer.sent += batch.targets.len();
-                for (id, counts) in batch.targets {
-                    self.totals.sent += 1;
-                    if let Some(subscription) = peer.subscriptions.get_mut(&id) {
+                for &(id, counts) in &batch.targets {
+                    let Some(subscription) = peer.subscriptions.get_mut(&id) else { continue };
+                    subscription.sent(counts, offer.bytes);
+                    if peer.disconnected.is_some() {
+                        subscription.held += 1;
+                    } else {
+                        offer.sent += 1;
+                        self.totals.sent += 1;
                         subscription.turn = self.totals.sent;
-                        subscription.sent(counts, offer.bytes);
                     }
+                }
+                if let Some(content) = content {
+                    peer.keep(batch.targets, content, share);
                 }
                 return;
             }
@@ -513,7 +550,7 @@ impl Publisher {
             end.is_some()
         });
         // A link does not signal when it has capacity again, so poll.
-        if full.is_empty() {
+        if until.is_none() || full.is_empty() && !self.is_replaying() {
             until
         } else {
             until.map(|until| until.min(now + CAPACITY_POLL_INTERVAL))
@@ -554,8 +591,8 @@ impl Publisher {
             pattern: subscription.pattern.to_string(),
             group: (!subscription.group.is_empty()).then(|| subscription.group.to_string()),
             linked: peer.disconnected.is_none(),
-            sent: subscription.counts.sent,
-            lost: subscription.counts.dropped + subscription.progress.lost,
+            sent: subscription.counts.sent - subscription.held,
+            lost: subscription.counts.dropped + subscription.progress.lost + subscription.held,
         })
         .collect()
     }
@@ -587,6 +624,7 @@ impl RemoteSubscription {
             credit,
             turn: 0,
             unclaimed: 0,
+            held: 0,
         }
     }
 

@@ -115,7 +115,7 @@ pub(super) async fn publish(
     path: PublishPath,
 ) -> Result<usize, PublishError> {
     let service = Service::of(node);
-    let direct = || publish_except(node, from, content, |_, _| false);
+    let direct = || publish_except(node, from, content, true, |_, _| false);
     if matches!(path, PublishPath::Direct) && service.turns.is_free() && service.is_ready(node) {
         return direct().await;
     }
@@ -138,6 +138,7 @@ pub(super) async fn publish_except(
     node: &Node,
     from: &NodeId,
     content: &Publication,
+    may_hold: bool,
     is_skipped: impl Fn(Option<u64>, &str) -> bool,
 ) -> Result<usize, PublishError> {
     if node.is_stopped() {
@@ -149,7 +150,7 @@ pub(super) async fn publish_except(
     let itself = node.acts_for().map(|_| node.itself());
     let node = itself.as_ref().unwrap_or(node);
     let service = Service::of(node);
-    let try_offer = || service.offer(node, from, content, &is_skipped);
+    let try_offer = || service.offer(node, from, content, may_hold, &is_skipped);
     let offer = match try_offer() {
         Ok(offer) => offer,
         Err(_until) => service.wait(try_offer).await,

@@ -18,7 +18,8 @@ use zmesh_protocol::access::Verb;
 use super::counters::{Publications, ReceivedTotals};
 use super::legacy::{self, PublishPath};
 use super::publisher::{
-    BurstAudience, LinkedNode, NodeBatch, OfferedMessage, Publisher, SentBatch, SubscriberView,
+    BurstAudience, LinkedNode, NodeBatch, OfferedMessage, Publisher, REPLAY_BYTES_MAX, SentBatch,
+    SubscriberView, TickContent,
 };
 use super::screening::Screening;
 use super::turns::Turns;
@@ -37,6 +38,7 @@ use crate::time::{Clock, Time, earliest};
 mod bridging;
 mod drain;
 mod lookup;
+mod replay;
 mod subscribing;
 
 pub(super) use subscribing::CONFIRM_TIMEOUT;
@@ -79,6 +81,7 @@ struct Publishing {
     audience: Option<BurstAudience>,
     /// Since when messages wait for the policy.
     awaits_policy: Option<Time>,
+    has_replay_task: bool,
 }
 
 /// The linked nodes that support pub/sub.
@@ -108,6 +111,7 @@ impl Service {
                 links: Arc::default(),
                 audience: None,
                 awaits_policy: None,
+                has_replay_task: false,
             }),
             changed: Notify::new(),
             pending: AtomicUsize::new(0),
@@ -131,6 +135,7 @@ impl Service {
         node: &Node,
         from: &NodeId,
         content: &Publication,
+        may_hold: bool,
         is_skipped: impl Fn(Option<u64>, &str) -> bool,
     ) -> Result<OfferedMessage, Time> {
         let mut publishing = self.publishing.lock();
@@ -138,7 +143,7 @@ impl Service {
         self.refresh(node, now, &mut publishing);
         publishing.check_ready(node, now)?;
         let (subject, bytes) = (content.subject.as_str(), content.payload.len());
-        Ok(publishing.table.offer_except(now, from, subject, bytes, is_skipped))
+        Ok(publishing.table.offer_except(now, from, subject, bytes, may_hold, is_skipped))
     }
 
     /// Retries `attempt` until it succeeds. Each retry follows a notification on `changed`, or the
@@ -182,25 +187,42 @@ impl Service {
                 && let Some(mut found) = table.audience(from, &content.subject, &batches)
                 && self.burst(links, &batches, from, content).is_some_and(|it| node.begin_burst(it))
             {
-                found.add(content.payload.len());
+                found.add(content);
+                found.set_batches(batches, (*from != self.own).then(|| from.clone()));
                 offer.sent = audience.insert(found).len();
                 return Ok(None);
             }
             let from = (*from != self.own).then_some(from);
+            let tick = |tail| TickContent {
+                subject: MESSAGE,
+                from: from.cloned(),
+                tail,
+                headers: content.headers.clone(),
+                messages: 1,
+            };
             let (spread, single) = if node.has_remote() {
-                batches.into_iter().partition(|batch| batch.node != self.own)
+                batches.into_iter().partition(|batch| batch.node != self.own && !batch.is_held)
             } else {
                 (Vec::new(), batches)
             };
             for batch in single {
                 let bytes =
                     PublishEnvelope::encode(self.incarnation, &batch.targets, from, content);
-                let sent = self.send(node, links, &batch.node, bytes, &content.headers)?;
-                table.settle(now, offer, batch, sent);
+                let tail = || tick(bytes.slice(bytes.len() - content.len()..));
+                let kept = (batch.node != self.own).then(tail);
+                let sent = if batch.is_held {
+                    SentBatch::Yes
+                } else {
+                    self.send(node, links, &batch.node, bytes, &content.headers)?
+                };
+                table.settle(now, offer, batch, sent, kept);
             }
-            let sent = self.spread(node, links, &spread, from, content)?;
-            for (batch, sent) in spread.into_iter().zip(sent) {
-                table.settle(now, offer, batch, sent);
+            if !spread.is_empty() {
+                let tick = tick(content.encode());
+                let sent = self.spread(node, links, &spread, &tick)?;
+                for (batch, sent) in spread.into_iter().zip(sent) {
+                    table.settle(now, offer, batch, sent, Some(tick.clone()));
+                }
             }
         }
     }
@@ -217,8 +239,9 @@ impl Service {
         let mut tail = BytesMut::with_capacity(content.bytes_in_burst()?);
         content.put_in_burst(&mut tail);
         let from = (*from != self.own).then_some(from);
-        let heads = batches.iter().map(|batch| self.head(links, batch, from));
-        Some(Burst { subject: BURST, heads: heads.collect::<Option<_>>()?, tail })
+        let heads = batches.iter().filter(|it| !it.is_held).map(|it| self.head(links, it, from));
+        let heads: Vec<_> = heads.collect::<Option<_>>()?;
+        (!heads.is_empty()).then_some(Burst { subject: BURST, heads, tail })
     }
 
     /// Appends a message to the last burst if possible. Returns the number of subscriptions that
@@ -238,7 +261,7 @@ impl Service {
             && !rights.has_rate_quota()
             && table.continues(audience, &self.own, &content.subject, bytes)
             && node.extend_burst(in_burst, |tail| content.put_in_burst(tail));
-        is_added.then(|| (audience.len(), audience.add(bytes)))
+        is_added.then(|| (audience.len(), audience.add(content)))
     }
 
     /// The per-node head of a message for several nodes.
@@ -263,17 +286,14 @@ impl Service {
         node: &Node,
         links: &LinkedNodes,
         batches: &[NodeBatch],
-        from: Option<&NodeId>,
-        content: &Publication,
+        content: &TickContent,
     ) -> Result<Vec<SentBatch>, TickError> {
-        if batches.is_empty() {
-            return Ok(Vec::new());
-        }
+        let from = content.from.as_ref();
         let heads: Vec<_> =
             batches.iter().filter_map(|batch| self.head(links, batch, from)).collect();
         let subject = Subject::new(MESSAGE).map_err(|_| TickError::Stopped)?;
         let mut results =
-            node.system_spread(&subject, heads, &content.encode(), &content.headers).into_iter();
+            node.system_spread(&subject, heads, &content.tail, &content.headers).into_iter();
         let sent = |batch: &NodeBatch| {
             if links.announced.contains_key(&batch.node) {
                 sent(results.next().unwrap_or(Err(TickError::Stopped)))
@@ -375,10 +395,12 @@ impl Service {
         let (mut found, restricted) = LinkedNodes::of(node, now);
         let (incarnation, distance) = (self.incarnation, Distance::default());
         found.nodes.insert(self.own.clone(), LinkedNode { incarnation, subscribes: 0, distance });
+        table.replay_bytes_max = Self::blocking_window(node, REPLAY_BYTES_MAX);
         table.linked(now, &found.nodes);
         table.restrict(restricted);
         table.take_denials().iter().for_each(|denied| node.guard().denied(denied));
         *links = Arc::new(found);
+        self.start_replay(node, now, publishing);
         self.changed.notify_waiters();
     }
 
@@ -397,8 +419,12 @@ impl Service {
             HandlerError::new(ErrorCode::Busy, "the sender's _publish label has not arrived yet")
         };
         let link = links.nodes.get(from).ok_or_else(unknown)?;
+        let is_full_list = interest.base == 0;
         let answer = table.apply(now, from, *link, interest);
         table.take_denials().iter().for_each(|denied| node.guard().denied(denied));
+        if is_full_list {
+            self.start_replay(node, now, &mut publishing);
+        }
         self.changed.notify_waiters();
         answer.map_err(|refusal| HandlerError::refused(refusal.to_string()))
     }

@@ -366,7 +366,7 @@ impl Publication {
         })
     }
 
-    fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         2 + self.subject.as_bytes().len() + self.payload.len()
     }
 }

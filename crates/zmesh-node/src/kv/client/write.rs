@@ -258,7 +258,7 @@ impl Txn {
     /// Deletes a range of any size if all conditions hold. The transaction must have no other
     /// operation. Its result is [`StepResult::ClearedRange`].
     ///
-    /// The store does nothing else meanwhile. Deleting more keys than the history holds also
+    /// Other writes wait meanwhile. Deleting more keys than the history holds also
     /// compacts the history, so watches fail with `Compacted`. For bounded steps, repeat
     /// [`Operation::ClearRange`] instead.
     pub fn then_clear_all(self, range: KeyRange) -> Self {

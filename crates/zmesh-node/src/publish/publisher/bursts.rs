@@ -4,10 +4,12 @@
 //! Pure. Invariant: nothing else is sent or subscribed between [`Publisher::audience`] and
 //! [`Publisher::count`].
 
-use super::{Key, NodeBatch, Publisher};
+use bytes::{Bytes, BytesMut};
+
+use super::{Key, NodeBatch, Publisher, TickContent};
 use crate::id::NodeId;
 use crate::protocol::envelope::Subject;
-use crate::publish::wire::BURST_MESSAGES_MAX;
+use crate::publish::wire::{BURST, BURST_MESSAGES_MAX, Publication};
 
 /// The subscriptions that get a burst.
 #[derive(Debug)]
@@ -16,7 +18,13 @@ pub(in crate::publish) struct BurstAudience {
     subject: Subject,
     /// Whether subjects that match the same patterns can differ in their recipients.
     has_prefixes: bool,
-    keys: Vec<Key>,
+    batches: Vec<NodeBatch>,
+    /// The number of their subscriptions whose nodes are linked.
+    linked: usize,
+    /// The publisher, if it is another node.
+    relayed_for: Option<NodeId>,
+    /// A copy of the messages, for a replay.
+    tail: BytesMut,
     /// Subscriptions that miss the burst because their node is disconnected.
     disconnected: Vec<Key>,
     /// The minimum remaining capacity of all recipients.
@@ -28,16 +36,28 @@ pub(in crate::publish) struct BurstAudience {
 
 impl BurstAudience {
     /// Adds a message to the burst, and returns the number of messages in it.
-    pub(in crate::publish) fn add(&mut self, bytes: usize) -> usize {
+    pub(in crate::publish) fn add(&mut self, content: &Publication) -> usize {
+        let bytes = content.payload.len();
+        self.tail.reserve(content.bytes_in_burst().unwrap_or(0));
+        content.put_in_burst(&mut self.tail);
         self.messages_left = self.messages_left.saturating_sub(1);
         self.bytes_left = self.bytes_left.saturating_sub(bytes);
         self.sizes.push(bytes);
         self.sizes.len()
     }
 
-    /// The number of subscriptions.
+    /// Takes over the batches for which the audience was computed.
+    pub(in crate::publish) fn set_batches(
+        &mut self,
+        batches: Vec<NodeBatch>,
+        relayed_for: Option<NodeId>,
+    ) {
+        (self.batches, self.relayed_for) = (batches, relayed_for);
+    }
+
+    /// The number of linked subscriptions.
     pub(in crate::publish) fn len(&self) -> usize {
-        self.keys.len()
+        self.linked
     }
 }
 
@@ -51,7 +71,7 @@ impl Publisher {
         subject: &Subject,
         batches: &[NodeBatch],
     ) -> Option<BurstAudience> {
-        let (mut keys, mut disconnected) = (Vec::new(), Vec::new());
+        let (mut served, mut linked, mut disconnected) = (0, 0, Vec::new());
         let (mut messages_left, mut bytes_left) = (BURST_MESSAGES_MAX, usize::MAX);
         let mut has_prefixes = false;
         for key in self.index.matching(subject.as_str()) {
@@ -66,27 +86,31 @@ impl Publisher {
             {
                 return None;
             }
-            if let Some(credit) =
-                subscription.credit.as_ref().filter(|_| peer.disconnected.is_none())
-            {
+            let holds =
+                |it: &NodeBatch| it.node == key.0 && it.targets.iter().any(|it| it.0 == key.1);
+            if peer.disconnected.is_some() && !batches.iter().any(holds) {
+                disconnected.push(key.clone());
+                continue;
+            }
+            served += 1;
+            linked += usize::from(peer.disconnected.is_none());
+            if let Some(credit) = &subscription.credit {
                 let capacity = credit.messages_max.saturating_sub(credit.outstanding.len());
                 messages_left = messages_left.min(capacity);
                 bytes_left = bytes_left.min(credit.bytes_max.saturating_sub(credit.bytes));
             }
-            if peer.disconnected.is_some() {
-                disconnected.push(key.clone())
-            } else {
-                keys.push(key.clone())
-            }
         }
-        let is_all = batches.iter().map(|batch| batch.targets.len()).sum::<usize>() == keys.len();
+        let is_all = batches.iter().map(|batch| batch.targets.len()).sum::<usize>() == served;
         let is_apart = batches.windows(2).all(|pair| pair[0].node != pair[1].node);
         let (from, subject, sizes) = (from.clone(), subject.clone(), Vec::new());
         (is_all && is_apart).then_some(BurstAudience {
             from,
             subject,
             has_prefixes,
-            keys,
+            batches: Vec::new(),
+            linked,
+            relayed_for: None,
+            tail: BytesMut::new(),
             disconnected,
             messages_left,
             bytes_left,
@@ -117,20 +141,29 @@ impl Publisher {
         // The first message was counted when its offer was created.
         self.totals.published += messages - 1;
         self.totals.dropped += (messages - 1) * audience.disconnected.len() as u64;
-        self.totals.sent += messages * audience.keys.len() as u64;
-        for (node, id) in audience.keys.iter().chain(&audience.disconnected) {
-            let Some(peer) = self.peers.get_mut(node) else { continue };
-            let Some(subscription) = peer.subscriptions.get_mut(id) else { continue };
-            if peer.disconnected.is_some() {
-                // The first message was already counted as dropped when its offer was created.
+        self.totals.sent += messages * audience.linked as u64;
+        for (node, id) in &audience.disconnected {
+            if let Some(subscription) = self.subscription_mut(node, *id) {
                 subscription.counts.dropped += messages - 1;
-                continue;
             }
-            subscription.counts.sent += messages;
-            if let Some(credit) = &mut subscription.credit {
-                credit.outstanding.extend(&audience.sizes);
-                credit.bytes += bytes;
+        }
+        // The copy has no spare capacity, which the buffers would not count.
+        let (from, tail) = (audience.relayed_for, Bytes::copy_from_slice(&audience.tail));
+        let content =
+            TickContent { subject: BURST, from, tail, messages, ..TickContent::default() };
+        let share = self.replay_share();
+        for NodeBatch { node, targets, .. } in audience.batches {
+            let Some(peer) = self.peers.get_mut(&node) else { continue };
+            for (id, _) in &targets {
+                let Some(subscription) = peer.subscriptions.get_mut(id) else { continue };
+                subscription.counts.sent += messages;
+                subscription.held += peer.disconnected.map_or(0, |_| messages);
+                if let Some(credit) = &mut subscription.credit {
+                    credit.outstanding.extend(&audience.sizes);
+                    credit.bytes += bytes;
+                }
             }
+            peer.keep(targets, content.clone(), share);
         }
     }
 }

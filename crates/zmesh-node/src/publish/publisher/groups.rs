@@ -77,7 +77,11 @@ impl Publisher {
         all.all(|it| *it.group == *group || !it.wants(subject))
     }
 
-    fn subscription_mut(&mut self, node: &NodeId, id: u64) -> Option<&mut RemoteSubscription> {
+    pub(super) fn subscription_mut(
+        &mut self,
+        node: &NodeId,
+        id: u64,
+    ) -> Option<&mut RemoteSubscription> {
         self.peers.get_mut(node)?.subscriptions.get_mut(&id)
     }
 }

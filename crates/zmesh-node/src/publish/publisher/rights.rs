@@ -57,6 +57,8 @@ impl Publisher {
                 (Err(_), false) | (Ok(()), true) => {}
             }
         }
+        let is_allowed = |id| peer.subscriptions.get(&id).is_some_and(|it| it.is_allowed);
+        peer.replay.retain_subscriptions(is_allowed);
         peer.subscriber = subscriber;
     }
 

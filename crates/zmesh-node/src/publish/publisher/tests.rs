@@ -63,7 +63,13 @@ fn send(publisher: &mut Publisher, now: Time, offer: &mut OfferedMessage) -> Vec
     let mut got = Vec::new();
     for batch in publisher.batches(offer) {
         got.extend(batch.targets.iter().map(|(id, _)| format!("{}{id}", batch.node)));
-        publisher.settle(now, offer, batch, SentBatch::Yes);
+        publisher.settle(
+            now,
+            offer,
+            batch,
+            SentBatch::Yes,
+            Some(TickContent { messages: 1, ..TickContent::default() }),
+        );
     }
     got
 }
@@ -221,7 +227,7 @@ fn one_subscription_of_a_queue_group_gets_a_message() {
     let mut offer = publisher.offer(secs(0), &node("me"), "x", 10);
     for batch in publisher.batches(&mut offer) {
         let sent = if batch.node == node("b") { SentBatch::Full } else { SentBatch::Yes };
-        publisher.settle(secs(0), &mut offer, batch, sent);
+        publisher.settle(secs(0), &mut offer, batch, sent, None);
     }
     assert!(publisher.batches(&mut offer).is_empty());
     assert_eq!(publisher.wait_until(secs(0), &mut offer), Some(secs(0) + CAPACITY_POLL_INTERVAL));
@@ -312,4 +318,43 @@ fn only_a_starting_publisher_waits_longer_for_a_long_list_of_subscriptions() {
         publisher.linked(secs(linked), &[(node("gateway"), gateway)].into());
         assert_eq!(publisher.expects_until(secs(linked)), Some(secs(until)));
     }
+}
+
+/// The numbers of the messages that are replayed after a node has reported `seen` of them.
+fn replayed(publisher: &mut Publisher, seen: u64) -> Vec<u64> {
+    let counts = SentCounts { sent: seen, dropped: 0 };
+    let all = everything(vec![Wanted { counts, ..wanted(1, "a") }]);
+    publisher
+        .apply(secs(0), &node("n"), link(1), Interest { supports_bursts: true, ..all })
+        .unwrap();
+    let mut numbers = Vec::new();
+    publisher.replay(secs(0), |_, tick| {
+        numbers.push(tick.targets[0].1.sent);
+        SentBatch::Yes
+    });
+    numbers
+}
+
+#[test]
+fn message_is_repeated_once_and_only_after_links_have_changed() {
+    let mut publisher = Publisher { replay_bytes_max: 1 << 20, ..Publisher::default() };
+    replayed(&mut publisher, 0);
+    (1..=3).for_each(|_| drop(publish(&mut publisher, secs(0), "a")));
+    assert!(replayed(&mut publisher, 1).is_empty());
+    publisher.linked(secs(0), &BTreeMap::new());
+    publish(&mut publisher, secs(0), "a");
+    assert_eq!(replayed(&mut publisher, 1), [2, 3, 4]);
+    publisher.linked(secs(0), &BTreeMap::new());
+    assert_eq!(replayed(&mut publisher, 1), [4]);
+}
+
+#[test]
+fn messages_beyond_the_replay_buffer_count_as_dropped() {
+    let mut publisher = Publisher { replay_bytes_max: 2_000, ..Publisher::default() };
+    replayed(&mut publisher, 0);
+    publisher.linked(secs(0), &BTreeMap::new());
+    (0..100).for_each(|_| drop(publish(&mut publisher, secs(0), "a")));
+    let held = replayed(&mut publisher, 0).len() as u64;
+    assert!((1..20).contains(&held), "{held}");
+    assert_eq!((publisher.totals.sent, publisher.totals.dropped), (held, 100 - held));
 }

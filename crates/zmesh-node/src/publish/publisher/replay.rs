@@ -1,0 +1,205 @@
+//! Replay: a subscriber that returns gets what it missed, as far as the publisher still has it.
+//!
+//! A link ends after the ghost timeout, and what it carried is lost, although the subscriber may only
+//! have paused. No broker keeps those messages, so the publisher does:
+//!
+//! ```text
+//! sent: 6 7 8 | held: 9 10    The link ended after 8. The subscriber returns, and reports 6.
+//! sent:       | held: 7..10   These are sent in order, and a new message queues behind them.
+//! ```
+//!
+//! The subscriber discards duplicates by their counts, and reports what has not come as lost. Nothing
+//! is held for an absent member of a queue group, because the application may publish it again.
+//!
+//! Pure. Invariant: a message is repeated at most once, so that a congested link does not collapse.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::{CAPACITY_POLL_INTERVAL, Publisher, RemoteSubscription, SentBatch, SubscribedNode};
+use crate::id::NodeId;
+use crate::protocol::headers::Headers;
+use crate::publish::wire::SentCounts;
+use crate::time::{Time, earliest};
+
+/// The memory for one node: about what the socket buffers between a broker and its client hold.
+const NODE_BYTES_MAX: usize = 4 << 20;
+/// The memory for all nodes, which get equal shares.
+pub(in crate::publish) const REPLAY_BYTES_MAX: usize = 32 << 20;
+/// How long held messages wait for a returning node to report what it has.
+const REPORT_WAIT: Duration = Duration::from_secs(1);
+
+/// The part of a tick that is the same for all nodes.
+#[derive(Clone, Debug, Default)]
+pub(in crate::publish) struct TickContent {
+    pub(in crate::publish) subject: &'static str,
+    pub(in crate::publish) from: Option<NodeId>,
+    pub(in crate::publish) tail: Bytes,
+    pub(in crate::publish) headers: Headers,
+    pub(in crate::publish) messages: u64,
+}
+
+/// A tick for one node.
+#[derive(Debug)]
+pub(in crate::publish) struct RecentTick {
+    pub(in crate::publish) targets: Vec<(u64, SentCounts)>,
+    pub(in crate::publish) content: TickContent,
+    is_repeated: bool,
+}
+
+impl RecentTick {
+    fn bytes(&self) -> usize {
+        let TickContent { tail, headers, .. } = &self.content;
+        size_of::<Self>()
+            + self.targets.capacity() * size_of::<(u64, SentCounts)>()
+            + tail.len()
+            + headers.as_bytes().len()
+    }
+}
+
+/// Ticks in the order of their counts.
+#[derive(Debug, Default)]
+struct TickQueue {
+    ticks: VecDeque<RecentTick>,
+    bytes: usize,
+}
+
+impl TickQueue {
+    fn push(&mut self, tick: RecentTick) {
+        self.bytes += tick.bytes();
+        self.ticks.push_back(tick);
+    }
+
+    fn pop(&mut self) -> Option<RecentTick> {
+        self.ticks.pop_front().inspect(|tick| self.bytes -= tick.bytes())
+    }
+
+    /// Keeps the targets for which `is_wanted` accepts the id and the number of the last message.
+    fn retain(&mut self, is_wanted: impl Fn(u64, u64) -> bool) {
+        for mut tick in std::mem::take(self).ticks {
+            let further = tick.content.messages.saturating_sub(1);
+            tick.targets.retain(|(id, first)| is_wanted(*id, first.sent.saturating_add(further)));
+            if !tick.targets.is_empty() {
+                self.push(tick);
+            }
+        }
+    }
+}
+
+/// The latest ticks for one node.
+#[derive(Debug, Default)]
+pub(super) struct ReplayBuffer {
+    sent: TickQueue,
+    held: TickQueue,
+    resumes_at: Time,
+    /// Whether links have changed since the last rewind. If not, the missing ticks are in transit.
+    pub(super) may_have_lost: bool,
+}
+
+impl ReplayBuffer {
+    /// Queues the sent ticks again that the subscriber `lacks`; see [`TickQueue::retain`].
+    pub(super) fn rewind(&mut self, lacks: impl Fn(u64, u64) -> bool) {
+        self.resumes_at = Time::ZERO;
+        if !std::mem::take(&mut self.may_have_lost) {
+            return;
+        }
+        self.sent.retain(lacks);
+        self.sent.ticks.iter_mut().for_each(|tick| tick.is_repeated = true);
+        let later = std::mem::replace(&mut self.held, std::mem::take(&mut self.sent));
+        later.ticks.into_iter().for_each(|tick| self.held.push(tick));
+    }
+
+    pub(super) fn retain_subscriptions(&mut self, is_kept: impl Fn(u64) -> bool) {
+        self.sent.retain(|id, _| is_kept(id));
+        self.held.retain(|id, _| is_kept(id));
+    }
+
+    /// Drops the oldest sent ticks, which have most likely arrived.
+    pub(super) fn trim(&mut self, bytes_max: usize) {
+        while self.sent.bytes + self.held.bytes > bytes_max && self.sent.pop().is_some() {}
+    }
+}
+
+impl SubscribedNode {
+    /// Whether a new message must be held instead of being sent.
+    pub(super) fn is_holding(&self) -> bool {
+        self.disconnected.is_some() || !self.replay.held.ticks.is_empty()
+    }
+
+    fn is_catching_up(&self) -> bool {
+        self.disconnected.is_none() && self.is_holding()
+    }
+
+    /// Marks the node as linked, and returns how many messages were held in its absence.
+    pub(super) fn reconnect(&mut self, now: Time) -> u64 {
+        if self.disconnected.take().is_none() {
+            return 0;
+        }
+        self.replay.resumes_at = now + REPORT_WAIT;
+        self.subscriptions.values_mut().map(|it| std::mem::take(&mut it.held)).sum()
+    }
+
+    /// Whether a message of `bytes` can be held for a subscription of this node.
+    pub(super) fn can_hold(&self, of: &RemoteSubscription, bytes: usize, share: usize) -> bool {
+        // The clients without bursts may not expect duplicates either.
+        self.supports_bursts
+            && (self.disconnected.is_none() || of.group.is_empty())
+            && of.credit.as_ref().is_none_or(|it| it.has_capacity(bytes))
+            && self.replay.held.bytes + bytes < share
+    }
+
+    /// Keeps a tick that was sent, or that the node [is holding](Self::is_holding).
+    pub(super) fn keep(
+        &mut self,
+        targets: Vec<(u64, SentCounts)>,
+        content: TickContent,
+        share: usize,
+    ) {
+        let tick = RecentTick { targets, content, is_repeated: false };
+        if self.is_holding() {
+            self.replay.held.push(tick);
+        } else if self.supports_bursts {
+            self.replay.sent.push(tick);
+        }
+        self.replay.trim(share);
+    }
+}
+
+impl Publisher {
+    /// The bytes that each node's buffer may take.
+    pub(super) fn replay_share(&self) -> usize {
+        (self.replay_bytes_max / self.peers.len().max(1)).min(NODE_BYTES_MAX)
+    }
+
+    pub(super) fn is_replaying(&self) -> bool {
+        self.peers.values().any(SubscribedNode::is_catching_up)
+    }
+
+    /// Sends the held ticks of the linked nodes. Returns when to continue, if some are left.
+    pub(in crate::publish) fn replay(
+        &mut self,
+        now: Time,
+        mut send: impl FnMut(&NodeId, &RecentTick) -> SentBatch,
+    ) -> Option<Time> {
+        let mut next = None;
+        for (node, peer) in self.peers.iter_mut().filter(|(_, it)| it.is_catching_up()) {
+            let ReplayBuffer { sent, held, resumes_at, .. } = &mut peer.replay;
+            while let Some(tick) = held.ticks.front() {
+                match if now < *resumes_at { SentBatch::Full } else { send(node, tick) } {
+                    SentBatch::Yes => {
+                        if let Some(tick) = held.pop().filter(|it| !it.is_repeated) {
+                            sent.push(tick);
+                        }
+                        continue;
+                    }
+                    SentBatch::Gone => peer.disconnected = Some(now),
+                    SentBatch::Full => next = earliest(next, Some(now + CAPACITY_POLL_INTERVAL)),
+                }
+                break;
+            }
+        }
+        next
+    }
+}
