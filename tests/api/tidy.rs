@@ -19,20 +19,18 @@ use imports::Imports;
 const LAYERS: &[&[&str]] = &[
     &["error", "id", "mutant", "time", "codec", "cow", "member", "pending", "platform", "text"],
     &["backoff", "feature", "limit", "memory", "origin", "polling", "tier", "timestamp", "watch"],
-    &["account", "digest", "keys", "layout"],
+    &["account", "keys", "layout"],
     &["expand"],
     &["transport"],
     &["protocol"],
     &["link"],
-    &["guard"],
-    &["node"],
-    &["site"],
+    &["mesh"],
     &["wal"],
     &["consensus"],
-    &["replica"],
+    &["client", "replica"],
     &["kv", "log", "publish", "restriction"],
-    &["access", "call", "document", "jobs", "service"],
-    &["copies", "copy_request", "cut_clients", "join", "redis_clients", "status", "relay"],
+    &["access"],
+    &["copies", "join", "redis_clients", "status", "relay"],
     &["scheduler"],
     &["host", "start"],
     &["feed_repair", "policy_copy"],
@@ -151,8 +149,9 @@ fn tests_start_programs_without_the_developers_settings() {
 /// receivers, with a generator that a simulation cannot seed.
 #[test]
 fn simulated_code_uses_no_randomness_of_tokio() {
-    for (file, text) in
-        ["node", "replica", "server"].map(|it| sources(&format!("crates/zmesh-{it}/src"))).concat()
+    for (file, text) in ["log", "node", "replica", "server", "store"]
+        .map(|it| sources(&format!("crates/zmesh-{it}/src")))
+        .concat()
     {
         let code = code(&text);
         let is_biased = |branches: &str| branches.trim_start().starts_with("biased;");
@@ -168,7 +167,7 @@ fn background_tasks_start_with_spawn_task() {
     // The drivers and the handlers of a node and of its replicas must finish their work at a stop,
     // and so must a worker and a pinned view, which have something to give back.
     let exempt = [
-        "/src/node/",
+        "/mesh/node/",
         "/disk/",
         "/driver/slow_work.rs",
         "/placement.rs",
@@ -179,8 +178,9 @@ fn background_tasks_start_with_spawn_task() {
     ];
     let signs =
         ["tokio::spawn(", "node.spawn(", "node().spawn(", "runtime.spawn(", "runtime().spawn("];
-    let folders = ["crates/zmesh-node/src", "crates/zmesh-replica/src", "crates/zmesh-server/src"];
-    for (file, text) in folders.map(sources).concat() {
+    let folders =
+        ["log", "node", "replica", "server", "store"].map(|it| format!("crates/zmesh-{it}/src"));
+    for (file, text) in folders.map(|it| sources(&it)).concat() {
         let code: String = code(&text).split_whitespace().collect();
         let found = signs.iter().find(|sign| code.contains(*sign));
         let is_exempt = exempt.iter().any(|it| file.contains(it));
@@ -198,6 +198,10 @@ fn every_file_says_what_it_is_for() {
 #[test]
 fn layers_import_downwards_only() {
     for (folder, imports) in source_folders().zip(&*IMPORTS) {
+        // A state machine has no layers beyond the absence of cycles.
+        if folder.contains("zmesh-store") || folder.contains("zmesh-log") {
+            continue;
+        }
         let layers = if folder.contains("zmesh-replica") { REPLICA_LAYERS } else { LAYERS };
         let layer = |name: &String| {
             let layer = layers.iter().position(|modules| modules.contains(&name.as_str()));

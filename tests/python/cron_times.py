@@ -1,7 +1,7 @@
 """Prints what croniter computes for random expressions and zones, for the test in `kv/due_times.rs`.
 
     pip install croniter
-    python tests/python/cron_times.py >crates/zmesh-server/src/kv/due_times/croniter.txt
+    python tests/python/cron_times.py >crates/zmesh-store/src/outbox/due_times/croniter.txt
 
 The times are in the past, so that they do not depend on the age of a database of time zones. Near a change
 of offset, croniter runs a fixed time twice, so a case ends before one, and Rust has its own test for that.

@@ -1,35 +1,31 @@
 //! The zmesh node: messaging, publish/subscribe, and clients of the store and the log.
 //!
-//! These share a crate because their public types refer to each other: `Node::subscribe` can replay
-//! a topic, and `Log::local` takes a `Replica`, the handle that runs `zmesh-replica` on a node. The
-//! state machines are in `zmesh-server`.
+//! The `client`s of the data import the `mesh`, and never the other way round. The other modules use
+//! both: a subscription can replay a topic, and the access policy is in the store. All share a crate
+//! because `Node` has released methods that name their types.
 //!
 //! This is an internal layer. Use the `zmesh` crate, which re-exports the public API.
 
 pub mod __private;
 pub mod access;
-pub mod backup;
-pub mod call;
-mod copy_request;
-mod cut_clients;
-#[cfg(feature = "document")]
-pub mod document;
-mod guard;
-pub mod jobs;
+mod client;
 pub mod join;
-pub mod kv;
-pub mod log;
-mod mirror;
-pub mod node;
+mod mesh;
 mod pending;
 pub mod publish;
 mod redis_clients;
-pub mod replica;
-pub mod service;
-pub mod site;
+#[cfg(feature = "replica")]
+#[allow(missing_docs, clippy::missing_errors_doc, clippy::missing_panics_doc, reason = "no API")]
+pub mod restriction;
 mod start;
 pub mod status;
 
+#[cfg(feature = "document")]
+pub use client::document;
+pub use client::{backup, jobs, kv, log, replica, service};
+pub(crate) use client::{copy_request, cut_clients, mirror};
+pub(crate) use mesh::guard;
+pub use mesh::{call, node, site};
 use zmesh_base::{error, feature, id, member, memory, time};
 use zmesh_protocol::{codec, link, protocol};
 #[cfg(feature = "replica")]

@@ -48,7 +48,6 @@ mod bridge;
 mod counters;
 mod error;
 mod inbox;
-pub(crate) mod index;
 mod kept;
 mod legacy;
 mod message;

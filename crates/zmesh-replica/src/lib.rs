@@ -8,6 +8,8 @@
 pub mod __private;
 mod applied_log;
 mod core;
+#[allow(missing_docs, clippy::missing_errors_doc, clippy::missing_panics_doc, reason = "no API")]
+pub mod digest;
 mod disk;
 mod driver;
 mod hashes;

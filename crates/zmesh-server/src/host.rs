@@ -29,6 +29,7 @@ use zmesh_node::__private::spawn_leader_task;
 use zmesh_node::__private::state_account;
 use zmesh_node::access::{Membership, POLICY_FILE};
 use zmesh_storage::__private::ReservingDisk;
+use zmesh_store::HostedStore;
 
 use crate::copies::CopyService;
 use crate::id::NodeId;

@@ -1,16 +1,14 @@
-//! The state machine of the key-value store. Commands and client are re-exported from `zmesh-node`.
+//! The store under one name: its state machine from `zmesh-store`, its client from `zmesh-node`, and
+//! what a member builds on that client.
 
-pub(crate) mod due_times;
 pub(crate) mod history_cutter;
-#[allow(missing_docs, clippy::missing_errors_doc, clippy::missing_panics_doc, reason = "no API")]
-pub mod layout;
-mod machine;
-pub mod mirror;
-pub(crate) mod outbox;
 pub mod script;
 pub(crate) mod whole;
 
-pub use machine::{KvMachine, LEASE_KEYS_MAX, LEASE_TTL_MAX, LEASE_TTL_MIN, LEASES_MAX, redis};
-pub use machine::{Rehearsal, messages, notifications, rehearse};
-pub(crate) use machine::{StoreBase, restore_allowance};
 pub use zmesh_node::kv::*;
+pub use zmesh_store::redis::{self, messages};
+pub(crate) use zmesh_store::rows::outbox;
+pub use zmesh_store::rows::{layout, mirror};
+pub use zmesh_store::{KvMachine, LEASE_KEYS_MAX, LEASE_TTL_MAX, LEASE_TTL_MIN, LEASES_MAX};
+pub use zmesh_store::{Rehearsal, notifications, rehearse};
+pub(crate) use zmesh_store::{StoreBase, due_times, restore_allowance};

@@ -1,10 +1,9 @@
-//! The state machines of the zmesh store and log, and the code that hosts, dumps and mirrors them.
+//! A member of a zmesh cluster: it hosts the store and the log, connects them, and copies them.
 //!
 //! This is an internal layer. Use the `zmesh` crate, which re-exports the public API.
 
 pub mod backup;
 mod copies;
-mod digest;
 pub mod dump;
 mod feed_repair;
 pub mod host;
@@ -14,7 +13,6 @@ pub mod mirror;
 pub mod mutant;
 mod policy_copy;
 mod relay;
-mod restriction;
 mod scheduler;
 pub mod serve;
 #[cfg(feature = "testing")]
@@ -23,6 +21,6 @@ pub mod testing;
 use zmesh_base::{error, id, text};
 use zmesh_node::{node, replica, service};
 use zmesh_protocol::{codec, protocol};
-use zmesh_storage::{cow, wal};
+use zmesh_storage::wal;
 #[cfg(feature = "testing")]
 use {zmesh_protocol::link, zmesh_transport::transport};

@@ -88,10 +88,29 @@ pub(crate) fn check(level: &str) -> Result<EnvFilter, Failure> {
 /// Expands a directive for `zmesh::MODULE` to every crate of the workspace, so that a filter can
 /// use a module's public path regardless of which crate defines it.
 fn in_every_crate(directive: &str) -> Vec<String> {
-    const CRATES: [&str; 7] =
-        ["base", "node", "ports", "protocol", "server", "storage", "transport"];
+    const CRATES: [&str; 9] = [
+        "base",
+        "node",
+        "node::client",
+        "node::mesh",
+        "ports",
+        "protocol",
+        "server",
+        "storage",
+        "transport",
+    ];
     /// The starts of directives that also select what a release has logged under them.
-    const MOVED: [(&str, &str); 6] = [
+    const MOVED: [(&str, &str); 16] = [
+        ("zmesh::kv::machine", "zmesh_store"),
+        ("zmesh::kv=", "zmesh_store="),
+        ("zmesh::log", "zmesh_log"),
+        ("zmesh_node::", "zmesh_node::client::"),
+        ("zmesh_node::", "zmesh_node::mesh::"),
+        ("zmesh_server=", "zmesh_log="),
+        ("zmesh_server=", "zmesh_store="),
+        ("zmesh_server::kv::machine", "zmesh_store"),
+        ("zmesh_server::kv=", "zmesh_store="),
+        ("zmesh_server::log", "zmesh_log"),
         ("zmesh::cli=", "zmesh::serve="),
         ("zmesh::cli::serve", "zmesh::cli::commands::node::serve"),
         ("zmesh::cli::serve", "zmesh::serve"),

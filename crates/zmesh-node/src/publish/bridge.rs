@@ -22,7 +22,6 @@ use zmesh_protocol::access::Verb;
 
 use super::error::{PublishError, SubscribeError};
 use super::inbox::OnSlow;
-use super::index::MAILBOX_PREFIX;
 use super::message::{Loss, Message, PatternId};
 use super::sending::publish_except;
 use super::service::Service;
@@ -30,6 +29,7 @@ use super::subscriber::Options;
 use super::subscription::{GROUP_BYTES_MAX, check};
 use super::wire::Publication;
 use crate::id::NodeId;
+use crate::mesh::subject_index::MAILBOX_PREFIX;
 use crate::node::route::sticky_weight;
 use crate::node::{InvalidMessage, Node};
 use crate::protocol::envelope::{Format, Subject};

@@ -19,9 +19,9 @@ use std::time::Duration;
 use zmesh_protocol::access::{Denied, Verb};
 
 use super::counters::Publications;
-use super::index::Index;
 use super::wire::{Answer, Continuity, Interest, ReadProgress, SentCounts, TARGETS_MAX, Wanted};
 use crate::id::{Incarnation, NodeId};
+use crate::mesh::subject_index::Index;
 use crate::node::Principal;
 use crate::node::distance::Distance;
 use crate::protocol::handlers::{InvalidPattern, Pattern};

@@ -5,6 +5,8 @@
 //! The port subscribes as the node and checks the client's rights itself, because a shard channel
 //! is named like a plain one in rules, and a notification needs only the right to read its key.
 
+mod message_order;
+
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::pending;
@@ -17,7 +19,6 @@ use bytes::Bytes;
 use tokio::sync::broadcast;
 use tokio::time::sleep;
 
-use super::message_order::{CommittedFeed, HeldMessage, MessageOrder, OrderStep};
 use super::notifications::{
     self, DeliveredBy, FeedMessage, FeedSource, LAG_BYTES_MAX, Notifications,
 };
@@ -40,6 +41,7 @@ use crate::port::problem::Problem;
 use crate::port::subject::{escape, unescape};
 use crate::publish::{Bridge, Loss, Message, OnSlow, PatternId, SubscribeError, Subscription};
 use crate::time::Time;
+use message_order::{CommittedFeed, HeldMessage, MessageOrder, OrderStep};
 
 /// The memory of a subscription, apart from its name and its messages.
 const SUBSCRIPTION_BYTES: usize = 1 << 10;
@@ -286,7 +288,7 @@ impl Channels {
         revision.parse().ok().filter(|_| cluster.parse() == Ok(own))
     }
 
-    /// Takes the next message that is in [order](super::message_order). Otherwise it returns when to
+    /// Takes the next message that is in [order](message_order). Otherwise it returns when to
     /// try again at the latest.
     fn step(&mut self, caller: &Caller) -> ControlFlow<Option<Answer>, Option<Time>> {
         let Some(feed) = self.committed.as_deref() else { return ControlFlow::Continue(None) };

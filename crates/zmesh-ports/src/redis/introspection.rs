@@ -1,5 +1,7 @@
 //! Shell: The introspection commands: `HELLO`, `CONFIG` and `COMMAND`.
 
+mod key_arguments;
+
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
@@ -9,7 +11,7 @@ use zmesh_base::feature::Feature;
 use super::decoder::COMMAND_BYTES_MAX;
 use super::request::PORT_COMMANDS;
 use super::shared::{CONNECTIONS_MAX, Shared};
-use super::{key_arguments, slow_log};
+use super::slow_log;
 use crate::kv::layout::DATABASE_COUNT;
 use crate::kv::notifications::Flags;
 use crate::kv::redis::args::{Args, parsed};

@@ -1,5 +1,10 @@
 //! Shell: Runs command batches on the store.
 
+mod cursors;
+mod plain_reads;
+mod reply_memory;
+mod spool;
+
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -16,10 +21,10 @@ use zmesh_node::__private::{
     always_in_session, has_caller_left, has_leader, until_caller_gives_up,
 };
 
-use super::cursors::Cursors;
-use super::reply_memory::{PopQueue, has_pop};
 use super::scalars::scalars;
-use super::{plain_reads, spool};
+use cursors::Cursors;
+use reply_memory::{PopQueue, has_pop};
+
 use crate::access::Identity;
 use crate::error::{Effect, ErrorCode};
 use crate::kv;

@@ -3,6 +3,8 @@
 //! A record's id is `OFFSET-1`. Its fields are `key`, if it has one, and `value`. Any other set of
 //! fields is stored as a JSON array, marked by a header.
 
+mod entries;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
@@ -13,7 +15,6 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use super::entries::StreamEntries;
 use crate::access::{Identity, Verb};
 use crate::kv::VALUE_BYTES_MAX;
 use crate::kv::redis::args::Args;
@@ -25,6 +26,7 @@ use crate::log::{self, Log, ReadLimits, Record, Refusal, Stored, Topic, TopicVie
 use crate::port::caller::Caller;
 use crate::port::problem::Problem;
 use crate::protocol::headers::Headers;
+use entries::StreamEntries;
 
 const FIELDS: (&str, &str) = ("content-type", "application/redis-fields+json");
 /// The maximum number of deliveries awaiting `XACK`. Beyond it, the oldest receipt is discarded and

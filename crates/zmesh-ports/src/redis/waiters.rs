@@ -1,5 +1,7 @@
 //! Shell: Blocked clients: the single watch that wakes them, and the announcements by which ports
-//! agree on [their order](super::lines).
+//! agree on [their order](lines).
+
+mod lines;
 
 use std::collections::BTreeSet;
 use std::future::poll_fn;
@@ -12,13 +14,13 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::lines::{self, LineName, LinePlace, WaitLines};
 use crate::kv::layout::HEADERS;
 use crate::kv::redis::batch::Blocked;
 use crate::kv::redis::reply::{Error, ErrorClass};
 use crate::kv::{KeyRange, Kv};
 use crate::node::Node;
 use crate::publish::Bridge;
+use lines::{LineName, LinePlace, WaitLines};
 
 /// The memory that a waiter needs for each of its keys, without the key itself.
 pub(super) const KEY_BYTES: usize = 768;

@@ -8,6 +8,8 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use zmesh_log::HostedLog;
+use zmesh_store::HostedStore;
 
 use super::cut::{ClusterCut, Cutter, lacks_records};
 use super::pages::PageWriter;

@@ -1,9 +1,12 @@
 //! Shell: Streams the digests of all parts of a cut.
 
+use zmesh_log::HostedLog;
+use zmesh_replica::digest::PartDigests;
+use zmesh_store::HostedStore;
+
 use super::cut::{ClusterCut, Cutter, lacks_records};
 use super::pages::PageWriter;
 use super::wire::StreamPiece;
-use crate::digest::PartDigests;
 use crate::log::table::ReadRecords;
 use crate::node::HandlerError;
 

@@ -19,6 +19,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use zmesh_base::feature::Feature;
+use zmesh_log::payloads::id_in;
 use zmesh_node::__private::stored_policy;
 use zmesh_node::access::Access;
 use zmesh_protocol::access::ledger::StoredPolicy;
@@ -36,7 +37,6 @@ use crate::kv::whole::{Key, KeyContent, Pin, PinnedView};
 use crate::kv::{self, KeyRange, Kind, Kv};
 use crate::log::control::MARK;
 use crate::log::groups::GroupError;
-use crate::log::schedule::payloads::id_in;
 use crate::log::{self, Log, ReadLimits, Record, Refusal, Stored, Topic, TopicView};
 use crate::node::{HandlerError, Node};
 use crate::protocol::headers::Headers;

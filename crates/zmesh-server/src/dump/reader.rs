@@ -7,6 +7,7 @@ use std::io::{self, BufRead, Read};
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_log::payloads;
 use zmesh_node::access::AUDIT_TOPIC;
 use zmesh_protocol::access::ledger::StoredPolicy;
 
@@ -21,7 +22,7 @@ use super::{Counts, DumpError, Header, Item, QUEUES_VERSION, TYPED_VERSION, VERS
 use crate::kv::InvalidCommand;
 use crate::kv::command::is_internal;
 use crate::kv::layout::mixed;
-use crate::log::schedule::{NUMBER_MAX, payloads};
+use crate::log::schedule::NUMBER_MAX;
 use crate::log::{Batch, Compaction, Record, TopicOptions};
 use crate::protocol::headers::Headers;
 

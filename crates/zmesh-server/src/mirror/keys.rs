@@ -6,6 +6,9 @@
 //! Invariant: every edit leaves each key as the source had it at some revision, with its type,
 //! elements and expiry.
 
+mod holder;
+mod steps;
+
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
@@ -17,10 +20,8 @@ use zmesh_base::feature::Feature;
 use super::checkpoint::{self, MirrorCheckpoint, Promoted};
 use super::checks::{Clusters, check_start, first_contact};
 use super::compare::{KeyComparison, KeyMatch, next_mirrored};
-use super::holder::OutboxHolder;
 use super::replaced::Replacement;
 use super::revisions::{self, LeaseTtls};
-use super::steps::{ChangeWindow, KeyTracker};
 use super::{
     Mirror, MirrorError, OPERATION_TIMEOUT, REPORT_INTERVAL, RETRY_DELAY, held, is_compacted,
     is_source_replaced, outbox, standby, status,
@@ -33,6 +34,8 @@ use crate::kv::{
     self, EventQuery, Events, Failure, KeyRange, Kv, PAGE_BYTES_MAX, PAGE_LIMIT_MAX, Position,
     Revision,
 };
+use holder::OutboxHolder;
+use steps::{ChangeWindow, KeyTracker};
 
 /// The longest collection that is copied from the source's history, without pinning it first.
 const UNPINNED_LENGTH_MAX: usize = 10_000;

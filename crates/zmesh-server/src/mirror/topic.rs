@@ -11,17 +11,19 @@ use std::time::Duration;
 use zmesh_base::watch;
 
 use super::checkpoint::{self, MirrorCheckpoint};
-use super::tombstones::Tombstones;
 use super::{Mirror, MirrorError, target};
 use crate::kv::Kv;
 use crate::log::control::MirrorAction;
 use crate::log::{Bookmark, Error, ReadLimits, Refusal, Stored, Tail, Topic, TopicView};
 use crate::protocol::headers::Headers;
+use tombstones::Tombstones;
 
 pub(super) mod gate;
+mod positions;
 mod report;
 mod scheduled;
 mod start;
+mod tombstones;
 
 use gate::KeysGate;
 use scheduled::{ScheduleFollower, ScheduleVersion};

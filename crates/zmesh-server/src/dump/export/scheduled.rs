@@ -7,9 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 
+use zmesh_log::payloads::id_in;
+
 use super::{ExportError, read_range};
 use crate::dump::Writer;
-use crate::log::schedule::payloads::id_in;
 use crate::log::schedule::{IDS_MAX, Listing};
 use crate::log::{self, Refusal, Stored, Topic, record};
 use crate::protocol::headers::Headers;

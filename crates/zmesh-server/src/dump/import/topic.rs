@@ -9,10 +9,11 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use zmesh_log::payloads::id_in;
+
 use super::error::ImportError;
 use crate::log::ScheduleCommand;
 use crate::log::position::HOLD;
-use crate::log::schedule::payloads::id_in;
 use crate::log::table::CopyScheduled;
 use crate::log::{
     self, Log, ReadLimits, Refusal, Stored, Topic, TopicOptions, TopicView, WithHeaders,

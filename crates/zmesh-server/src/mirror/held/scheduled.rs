@@ -1,12 +1,12 @@
 //! Shell: Holds the scheduled records that mirrored keys have processed, and their topic lacks.
 
 use uuid::Uuid;
+use zmesh_log::payloads::id_in;
 
 use super::HeldKind;
 use crate::codec::Wire;
 use crate::kv::{Error, Kv, OPERATIONS_MAX, Operation, Txn};
 use crate::log::relayed::Parcel;
-use crate::log::schedule::payloads::id_in;
 use crate::log::{self, ReadLimits, Refusal, Topic};
 use crate::mirror::target;
 

@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use super::positions::{PositionSender, Positions};
 use super::scheduled::ScheduleVersion;
 use super::{POLL_INTERVAL, TopicMirror, start};
 use crate::kv;
@@ -11,7 +12,6 @@ use crate::log::position::client::hold;
 use crate::log::{Error, QueueOptions};
 use crate::mirror::checkpoint::{self, MirrorCheckpoint, OutboxCheckpoint};
 use crate::mirror::outbox::RelayedRevision;
-use crate::mirror::positions::{PositionSender, Positions};
 use crate::mirror::{MirrorError, REPORT_INTERVAL, held, target};
 
 /// How long a queue keeps its consumed records for a mirror that has stopped: a day, so that the

@@ -6,11 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use zmesh_replica::digest::RULES;
+
 use super::of_member;
 use crate::copies::note::StandbyNote;
 use crate::copies::reader::{CopyMember, LOG_KEYS, SessionReader};
 use crate::copies::wire::{CopyRequest, StreamPiece};
-use crate::digest::RULES;
 use crate::error::ErrorCode;
 use crate::kv::Kv;
 use crate::mirror::standby_groups::state_of;

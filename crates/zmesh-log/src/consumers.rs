@@ -1,0 +1,39 @@
+//! The replicated state of consumer groups, in which several consumers share the work of a topic.
+//!
+//! Each record is delivered to one consumer at a time. It is redelivered if it is not acknowledged
+//! in time, if its consumer leaves or times out, or if the consumer reports a failure; after too
+//! many attempts it becomes a dead letter. Delivery is therefore at least once, as with JetStream's
+//! pull consumers and Kafka's share groups.
+//!
+//! The log's state machine has one [`Groups`] per topic and passes it the consumer group commands.
+//! A consumer group stores only offsets, never records.
+//!
+//! Pure and deterministic: equal commands produce equal states and snapshots. Time enters as log
+//! time or, below feature level 4, through [alarms](GroupAlarm).
+
+mod changes;
+mod clock;
+mod compacted;
+mod dead_letters;
+mod group;
+mod job_notes;
+pub(crate) mod keys;
+mod legacy;
+mod machine;
+mod order;
+mod position;
+mod relayed;
+mod revocations;
+mod snapshot;
+mod takeover;
+mod timing;
+mod unfinished;
+mod wheel;
+
+pub use legacy::{AlarmChange, GroupAlarm};
+pub(crate) use machine::GroupContext;
+pub use machine::Groups;
+pub(crate) use zmesh_node::log::consumers::*;
+
+#[cfg(test)]
+mod tests;

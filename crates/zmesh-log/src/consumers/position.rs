@@ -1,0 +1,56 @@
+//! Converts between the state of a consumer group and its [position](GroupPosition).
+//!
+//! Pure and deterministic.
+
+use std::ops::Bound;
+use std::sync::Arc;
+
+use super::group::{DeliveryHistory, GroupState};
+use super::order::KeyOrder;
+use super::{Bounds, GROUPS_MAX, Groups};
+use crate::position::GroupPosition;
+
+impl Groups {
+    /// The position of the first consumer group whose name follows `after`.
+    pub(crate) fn position_after(&self, after: &str) -> Option<GroupPosition> {
+        let later = (Bound::Excluded(after), Bound::Unbounded);
+        let (name, group) = self.groups.range::<str, _>(later).next()?;
+        let GroupState { options, policy, next, repeats: finished, .. } = **group;
+        let alive =
+            group.in_flight.keys().chain(group.available.keys()).chain(group.delayed.keys());
+        let (mut open, keys) = match &group.order {
+            Some(order) => {
+                order.backlogs(alive.copied(), |offset| group.dead.contains_key(&offset))
+            }
+            None => (alive.copied().collect(), Vec::new()),
+        };
+        open.sort_unstable();
+        let (name, dead) = (name.clone(), group.dead_letters(0, usize::MAX));
+        Some(GroupPosition { name, options, policy, next, open, dead, keys, finished })
+    }
+
+    /// Creates or replaces a consumer group without consumers, and so without timers, at a position
+    /// from another cluster. A replaced one keeps its id, and thereby what the store knows about it.
+    /// Returns false if the topic has too many.
+    pub(crate) fn place(&mut self, index: u64, bounds: Bounds, at: &GroupPosition) -> bool {
+        if self.groups.len() >= GROUPS_MAX && !self.contains(&at.name) {
+            return false;
+        }
+        let GroupPosition { name, options, policy, next, open, dead, keys, finished } =
+            at.within(bounds.first..bounds.next);
+        let mut group = GroupState::new(self.id(&name).unwrap_or(index), options, policy, next);
+        group.repeats = bounds.next.saturating_sub(next).min(finished);
+        let tried = |tries| DeliveryHistory { tries, delivery: 1, is_suspect: false };
+        group
+            .dead
+            .extend(dead.iter().map(|it| (it.offset, tried(it.tries.min(options.tries_max)))));
+        if policy.ordered_by_key {
+            group.order = Some(KeyOrder::placed(group.dead.keys().copied(), open, &keys));
+        } else {
+            group.available.extend(open.into_iter().map(|offset| (offset, tried(0))));
+        }
+        group.deliveries = u64::from(!group.dead.is_empty() || !group.available.is_empty());
+        self.groups.insert(name, Arc::new(group));
+        true
+    }
+}

@@ -1,0 +1,35 @@
+//! Consumer groups that a standby has copied from its source.
+//!
+//! Pure and deterministic.
+
+use std::sync::Arc;
+
+use super::{GroupOptions, GroupPolicy, Groups};
+
+impl Groups {
+    pub(crate) fn settings(&self, name: &str) -> Option<(GroupOptions, GroupPolicy)> {
+        self.groups.get(name).map(|group| (group.options, group.policy))
+    }
+
+    /// Whether a consumer group has delivered a record, and not finished it.
+    pub(crate) fn has_delivery(&self, offset: u64) -> bool {
+        self.groups.values().any(|group| group.last_delivery(offset).is_some())
+    }
+
+    /// Continues at log time `now`, which is `shift` ahead of the source's. The consumers stay with the
+    /// source. Their records are not at fault, so those lose no attempt.
+    pub(crate) fn take_over(&mut self, now: u64, shift: i64) {
+        for group in self.groups.values_mut().map(Arc::make_mut) {
+            for (offset, mut record) in std::mem::take(&mut group.in_flight) {
+                record.tried.tries -= 1;
+                group.available.insert(offset, record.tried);
+            }
+            group.members.clear();
+            group
+                .delayed
+                .values_mut()
+                .for_each(|it| it.time = it.time.saturating_add_signed(shift));
+            group.restart_timeouts(now);
+        }
+    }
+}

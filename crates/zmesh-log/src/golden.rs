@@ -1,0 +1,181 @@
+//! Digests of what the releases answer to a seeded [`corpus`] of valid, truncated and mutated
+//! commands and queries: a3273874 up to feature level 4, and 4536904f at level 5.
+//!
+//! Members of different releases apply the same Raft log, so the digest of a released level must
+//! never change. This file uses only the released API, so that it compiles against a release.
+
+mod corpus;
+mod rows;
+
+use std::collections::BTreeSet;
+use std::fmt::Debug;
+
+use bytes::Bytes;
+
+use crate::LogMachine;
+use crate::groups::{GroupCommand, GroupQuery, GroupResponse};
+use crate::log::{Answer, Command, Query};
+use crate::replica::{
+    AppliedCommands, AppliedLog, AppliedLogError, Effects, FEATURE_LEVEL, Machine, Stamp,
+};
+use corpus::Corpus;
+
+const STEPS: usize = 1_500;
+
+/// Every command that was ever submitted, from log index 1.
+#[derive(Default)]
+struct SubmittedCommands(Vec<Bytes>);
+
+impl AppliedLog for SubmittedCommands {
+    fn commands(&self, from: u64, _: u64) -> Result<AppliedCommands, AppliedLogError> {
+        let later = self.0.iter().skip(usize::try_from(from).unwrap() - 1);
+        let commands: Vec<_> = (from..).zip(later.cloned()).take(64).collect();
+        Ok(AppliedCommands { next: from + commands.len() as u64, commands })
+    }
+}
+
+#[derive(Default)]
+struct CorpusRun {
+    machine: LogMachine,
+    log: SubmittedCommands,
+    corpus: Corpus,
+    /// Commands that the state machine has asked the leader to propose.
+    requested: Vec<Bytes>,
+    /// The opcodes of the commands that were not refused.
+    accepted: BTreeSet<u8>,
+    /// The digest of responses, timers and snapshots.
+    applied: u32,
+    /// The digest of what the released decoders make of the same bytes.
+    decoded: u32,
+}
+
+impl CorpusRun {
+    fn run(&mut self, level: u32, has_clock: bool, steps: usize) {
+        for step in 0..steps {
+            if has_clock {
+                self.advance(level);
+            }
+            let command = self.requested.pop().unwrap_or_else(|| self.corpus.command());
+            let damaged = self.corpus.damage(&command);
+            self.apply(&damaged, level);
+            self.apply(&command, level);
+            let query = self.corpus.query();
+            let damaged = self.corpus.damage(&query);
+            self.query(&damaged);
+            self.query(&query);
+            if step % 50 == 0 {
+                let alarms = self.machine.alarms().into_iter();
+                self.requested.extend(alarms.map(|alarm| alarm.command).take(8));
+                let snapshot = crate::replica::image_bytes(self.machine.snapshot());
+                self.applied = crc32c::crc32c_append(self.applied, &snapshot);
+            }
+        }
+    }
+
+    fn advance(&mut self, level: u32) {
+        let (time, effects) = (self.corpus.later(), &mut Effects::at_level(level));
+        self.machine.advance(Stamp { time, step: None }, effects);
+        if self.machine.next_timer(0).is_some_and(|due| due <= time) {
+            self.machine.tick(self.log.0.len() as u64, effects);
+        }
+    }
+
+    fn apply(&mut self, command: &Bytes, level: u32) {
+        self.log.0.push(command.clone());
+        let (index, mut effects) = (self.log.0.len() as u64, Effects::at_level(level));
+        let response = self.machine.apply(index, command, &mut effects);
+        note(&mut self.applied, &(&response, effects.take_alarms(), self.machine.log_floor()));
+        self.accepted.extend(command.first().filter(|_| response[0] != 255));
+        self.corpus.learn(index, command, &response, &self.machine);
+        let decoded = Command::decode(command);
+        if let Ok(Command::Group { command, .. }) = &decoded {
+            note(&mut self.decoded, &GroupCommand::decode(command).map(|it| (it.encode(), it)));
+        }
+        note(&mut self.decoded, &decoded.map(|it| (it.encode(), it)));
+        note(&mut self.decoded, &Command::decode_with_id(command, level));
+        self.decode_response(&response);
+    }
+
+    fn query(&mut self, query: &Bytes) {
+        // A query changes nothing, so one that is newer than the release is answered at any level.
+        let unknown = Bytes::from_static(&[u8::MAX]);
+        let is_newer = !self.corpus.has_level_5 && matches!(query.first(), Some(24..=28));
+        let query = if is_newer { &unknown } else { query };
+        let response = self.machine.query(query, &self.log);
+        note(&mut self.applied, &(&response, self.machine.may_answer(query, 0)));
+        self.requested.extend(corpus::requested(query, &response));
+        let decoded = Query::decode(query);
+        if let Ok(Query::Group { query, .. }) = &decoded {
+            note(&mut self.decoded, &GroupQuery::decode(query).map(|it| (it.encode(), it)));
+        }
+        note(&mut self.decoded, &decoded.map(|it| (it.encode(), it)));
+        note(&mut self.decoded, &Query::decode_with_headers(query));
+        self.decode_response(&response);
+    }
+
+    fn decode_response(&mut self, response: &Bytes) {
+        for bytes in [response.clone(), self.corpus.damage(response)] {
+            let decoded = Answer::decode(&bytes);
+            if let Ok(Answer::Group(response)) = &decoded {
+                note(
+                    &mut self.decoded,
+                    &GroupResponse::decode(response).map(|it| (it.encode(), it)),
+                );
+            }
+            note(&mut self.decoded, &decoded.map(|it| (it.encode(), it)));
+        }
+    }
+
+    /// Gives a topic so many index points that pages are due.
+    fn fill(&mut self, level: u32) {
+        for _ in 0..1_600 {
+            let append = corpus::append_to_large_topic();
+            self.apply(&append, level);
+            self.log.0.push(append.clone());
+            self.machine.skip(self.log.0.len() as u64, &append);
+        }
+    }
+}
+
+fn note(digest: &mut u32, value: &impl Debug) {
+    *digest = crc32c::crc32c_append(*digest, format!("{value:?}").as_bytes());
+}
+
+#[test]
+fn each_level_answers_as_released() {
+    let digests = (1..=FEATURE_LEVEL).map(|level| {
+        let mut replay = CorpusRun::default();
+        replay.corpus.has_level_5 = level >= 5;
+        replay.run(level, level >= 5, STEPS);
+        (replay.applied, replay.decoded)
+    });
+    let released = [
+        (4_183_665_842, 3_240_320_421),
+        (2_218_321_310, 3_714_674_961),
+        (1_792_166_626, 3_200_776_387),
+        (310_436_579, 2_140_575_137),
+        (2_783_958_469, 587_100_031),
+        (599_636_774, 587_100_031),
+    ];
+    assert_eq!(Vec::from_iter(digests), released);
+}
+
+#[test]
+fn upgraded_log_answers_as_released() {
+    let mut replay = CorpusRun::default();
+    replay.fill(1);
+    for level in 1..=4 {
+        replay.run(level, false, STEPS / 10);
+    }
+    replay.run(4, true, STEPS * 3);
+    assert_eq!(
+        Vec::from_iter(replay.accepted.clone()),
+        Vec::from_iter((1..=14).chain(16..=21).chain([23]))
+    );
+    assert_eq!((replay.applied, replay.decoded), (310_300_008, 1_062_209_015));
+
+    replay.corpus.has_level_5 = true;
+    replay.run(5, true, STEPS);
+    assert!(replay.accepted.is_superset(&[26, 27].into()));
+    assert_eq!((replay.applied, replay.decoded), (1_517_815_279, 387_822_418));
+}

@@ -1,0 +1,159 @@
+//! Defines which state of the log a copy must have, and computes its digests.
+//!
+//! The patterns here name every field. So a new one does not compile until it is either hashed, or
+//! ignored with the reason why it belongs to one cluster.
+//!
+//! Pure. The caller reads the records, because they are in the Raft log.
+
+use std::collections::HashMap;
+
+use bytes::Bytes;
+use zmesh_replica::digest::{PartDigests, digest_of};
+
+use crate::log::batch::Batch;
+use crate::log::command::query::Read;
+use crate::log::record;
+use crate::machine::LogMachine;
+use crate::machine::scan::PAGE_BYTES_MAX;
+use crate::schedule::pending::ScheduleEntry;
+use crate::topic::TopicState;
+use crate::topic::queue::QueueState;
+
+/// Hashes the records of one topic.
+///
+/// Each cluster compacts at its own pace. So where the source has removed single records, only those
+/// count that compaction keeps: the last of each key, or the unfinished ones of a queue.
+pub struct RecordDigest<'a> {
+    name: &'a Bytes,
+    topic: &'a TopicState,
+    part: String,
+    next: u64,
+    /// By the digest of a key, that of its last record if that is no tombstone and is below
+    /// [`TopicState::thinned_below`].
+    latest: HashMap<u128, u128>,
+}
+
+impl LogMachine {
+    /// Adds a topic without its records to `digests`, and returns what hashes those.
+    pub(crate) fn digest<'a>(
+        &'a self,
+        name: &'a Bytes,
+        digests: &mut PartDigests,
+    ) -> Option<RecordDigest<'a>> {
+        let Self {
+            topics,
+            // With each topic, below.
+            relayed,
+            // Each Raft group has its own clocks and log, and the ids of records follow its clock.
+            time: _,
+            clock: _,
+            extent: _,
+            schedules: _,
+            standby: _,
+            // Derived from the topics.
+            timers: _,
+            key_scans: _,
+            low_water_marks: _,
+            bytes: _,
+            ages: _,
+            cursors: _,
+            consumer_groups: _,
+        } = self;
+        let topic = &**topics.get(name)?;
+        let TopicState {
+            options,
+            first,
+            timestamp,
+            cursors,
+            groups,
+            schedule,
+            // Holds belong to the mirrors and dumps of one cluster.
+            queue: QueueState { options: queue, holds: _ },
+            // With the end and the consumer groups, below.
+            next: _,
+            skip: _,
+            lineages: _,
+            // How the records are stored, and how long they have been here.
+            id: _,
+            bytes: _,
+            stamp: _,
+            open: _,
+            points: _,
+            cleaned: _,
+            round: _,
+            // What a copy knows of its source.
+            copied,
+            origin,
+        } = topic;
+        let part = |what: &str| format!("topic {}: {what}", String::from_utf8_lossy(name));
+        digests.part(&part("options")).value(options).value(queue);
+        digests.part(&part("records")).numbers(&[*first, topic.end(), *timestamp]);
+        for (source, through) in relayed.marks_of(name) {
+            digests.part(&part("progress of the outbox")).numbers(&[source]).value(&through);
+        }
+        // The readers of a standby may have further ones.
+        for (cursor, offset) in
+            cursors.iter().filter(|it| origin.is_none() || copied.cursors.contains(it.0))
+        {
+            digests.part(&part("cursors")).bytes(cursor).numbers(&[*offset]);
+        }
+        if !groups.is_blank() {
+            let hasher = digests.part(&part("consumer groups")).bytes(&groups.encode());
+            groups.ids().fold(hasher, |hasher, id| hasher.value(&self.lineage_of(topic, id)));
+        }
+        let scheduled = part("scheduled records");
+        for (id, ScheduleEntry { due, bytes, checksum, index: _, from_end: _ }) in schedule.after(0)
+        {
+            digests.part(&scheduled).numbers(&[*id, *due, (*bytes).into(), (*checksum).into()]);
+        }
+        Some(RecordDigest {
+            name,
+            topic,
+            part: part("records"),
+            next: *first,
+            latest: HashMap::new(),
+        })
+    }
+}
+
+impl RecordDigest<'_> {
+    /// The read of the next records, if any are left.
+    pub fn next_read(&self) -> Option<Read> {
+        let (topic, id, from) = (self.name.clone(), self.topic.id, self.next);
+        let read = Read { topic, id, from, bytes_max: PAGE_BYTES_MAX, records_max: u32::MAX };
+        (from < self.topic.next).then_some(read)
+    }
+
+    /// Takes the batches that the read has found. Returns `None` if there are none, or they are damaged.
+    pub fn take(&mut self, batches: &[Batch], digests: &mut PartDigests) -> Option<()> {
+        let from = std::mem::replace(&mut self.next, batches.last()?.end()?);
+        let is_compacted = self.topic.options.compaction.is_some();
+        let is_thinned = self.topic.thinning() != Default::default();
+        let thinned = if is_thinned { self.topic.thinned_below() } else { 0 };
+        for batch in batches {
+            for (offset, found) in (batch.base..).zip(batch.decode_with_headers().ok()?) {
+                let key =
+                    found.record.key.as_ref().filter(|_| is_compacted).map(|it| digest_of(&[it]));
+                let is_tombstone = found.record.value.is_empty();
+                let (place, content) = ([offset, batch.timestamp], record::encode(&[found]).ok()?);
+                if offset < from {
+                    continue;
+                }
+                key.into_iter().for_each(|key| _ = self.latest.remove(&key));
+                if offset >= thinned || (key.is_none() && self.topic.groups.has_delivery(offset)) {
+                    digests.part(&self.part).numbers(&place).bytes(&content);
+                } else if let Some(key) = key.filter(|_| !is_tombstone) {
+                    self.latest.insert(
+                        key,
+                        digest_of(&[place.map(u64::to_le_bytes).as_flattened(), &content]),
+                    );
+                }
+            }
+        }
+        Some(())
+    }
+
+    pub fn finish(self, digests: &mut PartDigests) {
+        digests.part(&self.part).value(&self.latest.into_values().fold(0, u128::wrapping_add));
+    }
+}

@@ -1,0 +1,241 @@
+//! Finds the changes that lead a standby's topics to a cut.
+//!
+//! Pure. The caller reads the records that a plan names, because they are in the Raft log.
+
+use std::iter::once;
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+
+use crate::changes::{Thinning, TopicChange, TopicHead, TopicPosition};
+use crate::codec::{Encoding, Plain, Repeated, Wire};
+use crate::log::batch::Batch;
+use crate::log::command::query::{PAGE_ROWS_MAX, Read};
+use crate::log::record;
+use crate::machine::LogMachine;
+use crate::schedule::Listing;
+use crate::scope::is_of_cluster;
+use crate::topic::TopicState;
+
+/// The size of the records in one change, and of a piece of a head.
+const CHANGE_BYTES: u32 = 256 << 10;
+
+/// How a standby gets one topic. The fields are in the order of their changes.
+#[derive(Debug)]
+pub struct TopicPlan {
+    pub topic: Bytes,
+    pub opening: Option<TopicChange>,
+    /// The offsets that it lacks.
+    pub offsets: Range<u64>,
+    /// It lacks the scheduled records after this id.
+    pub scheduled_after: Option<u64>,
+    pub closing: Vec<TopicChange>,
+    id: u64,
+    first: u64,
+    ahead: u64,
+}
+
+impl LogMachine {
+    /// Encodes a page of the positions that this log has as a standby.
+    pub(in crate::machine) fn positions_after(&self, after: &Bytes) -> Bytes {
+        let topics = self.topics_of_cluster().skip_while(|(name, _)| *name <= after);
+        let positions = topics.take(PAGE_ROWS_MAX.into()).map(|(name, topic)| TopicPosition {
+            origin: topic.origin.map_or(0, |origin| origin.id),
+            is_legacy: topic.origin.is_none() && topic.is_mirror(),
+            ..topic.position(name)
+        });
+        Repeated::<Plain>::encode(&Vec::from_iter(positions))
+    }
+
+    /// The plans for the topics that have changed since an earlier cut.
+    pub(crate) fn plans_since<'a>(&'a self, cut: &'a Self) -> impl Iterator<Item = TopicPlan> {
+        // The heads have these.
+        let is_alike =
+            (self.time.ahead, self.relayed.epoch()) == (cut.time.ahead, cut.relayed.epoch());
+        let deleted = cut.topics_of_cluster().filter(|(name, _)| !self.topics.contains_key(*name));
+        let changed = self.topics_of_cluster().filter_map(move |(name, topic)| {
+            let before = cut.topics.get(name).filter(|it| it.id == topic.id);
+            let is_same = is_alike && before.is_some_and(|it| Arc::ptr_eq(it, topic));
+            let position = before.map(|it| it.position(name));
+            (!is_same).then(|| self.plan_of(name, topic, position.as_ref(), before.map(|it| &**it)))
+        });
+        deleted.map(|(name, _)| self.plan(name, None)).chain(changed)
+    }
+
+    /// The names of the topics that a standby takes.
+    pub(crate) fn copied_names(&self) -> impl Iterator<Item = &Bytes> {
+        self.topics_of_cluster().map(|(name, _)| name)
+    }
+
+    /// The plan for a topic, which may not exist, of which a standby has this much.
+    pub(crate) fn plan(&self, name: &Bytes, position: Option<&TopicPosition>) -> TopicPlan {
+        if let Some(topic) = self.topics.get(name) {
+            return self.plan_of(name, topic, position, None);
+        }
+        TopicPlan {
+            topic: name.clone(),
+            opening: Some(TopicChange::Delete { marks: self.relayed.marks_of(name) }),
+            offsets: 0..0,
+            scheduled_after: None,
+            closing: Vec::new(),
+            id: 0,
+            first: 0,
+            ahead: 0,
+        }
+    }
+
+    pub(super) fn topics_of_cluster(&self) -> impl Iterator<Item = (&Bytes, &Arc<TopicState>)> {
+        self.topics.iter().filter(|(name, _)| str::from_utf8(name).is_ok_and(is_of_cluster))
+    }
+
+    fn plan_of(
+        &self,
+        name: &Bytes,
+        topic: &TopicState,
+        position: Option<&TopicPosition>,
+        before: Option<&TopicState>,
+    ) -> TopicPlan {
+        let position = position.filter(|it| topic.continues(it, before.map(|_| self.clock)));
+        let (before, origin) = (position.and(before), topic.id);
+        let (opening, from, known) = match position {
+            None => (Some(TopicChange::Begin { origin }), 0, 0),
+            Some(it) if it.is_legacy => (Some(TopicChange::Adopt { origin }), it.next, 0),
+            Some(it) => (None, it.next, it.next_scheduled),
+        };
+        let scheduled_after = Some(known.saturating_sub(1));
+        let mut head = self.head(name, topic);
+        head.groups =
+            before.is_none_or(|it| it.groups != topic.groups).then(|| topic.groups.encode());
+        let head = head.to_bytes();
+        let pieces = head.chunks(CHANGE_BYTES as usize).map(|piece| TopicChange::Head {
+            is_last: piece.as_ptr_range().end == head.as_ptr_range().end,
+            piece: head.slice_ref(piece),
+        });
+        TopicPlan {
+            topic: name.clone(),
+            opening,
+            offsets: from.max(topic.first)..topic.next,
+            scheduled_after: scheduled_after
+                .filter(|it| topic.schedule.after(*it).next().is_some()),
+            closing: topic.no_longer_scheduled(known, before).into_iter().chain(pieces).collect(),
+            id: topic.id,
+            first: topic.first,
+            ahead: self.time.ahead,
+        }
+    }
+
+    pub(super) fn head(&self, name: &Bytes, topic: &TopicState) -> TopicHead {
+        TopicHead {
+            options: topic.options,
+            queue: topic.queue.options,
+            first: topic.first,
+            end: topic.end(),
+            timestamp: topic.timestamp,
+            cleaned: topic.thinned_below(),
+            ahead: topic.origin.map_or(self.time.ahead, |origin| origin.ahead),
+            next_scheduled: topic.schedule.next_id,
+            cancelled: topic.schedule.cancelled,
+            cursors: Vec::from_iter(topic.cursors.clone()),
+            marks: self.relayed.marks_of(name),
+            lineages: topic.groups.ids().map(|id| self.lineage_of(topic, id)).collect(),
+            groups: None,
+        }
+    }
+}
+
+impl TopicState {
+    /// The position of a standby that has all of this topic.
+    fn position(&self, name: &Bytes) -> TopicPosition {
+        TopicPosition {
+            topic: name.clone(),
+            origin: self.id,
+            is_legacy: false,
+            first: self.first,
+            next: self.next,
+            next_scheduled: self.schedule.next_id,
+            thinning: self.thinning(),
+        }
+    }
+
+    pub(super) fn thinning(&self) -> Thinning {
+        let tombstones_for = self.options.compaction.map(|it| it.tombstones_for.as_secs());
+        Thinning { tombstones_for, is_queue: self.queue.options.until_consumed }
+    }
+
+    /// The offset below which compaction may have removed records, here or in the source.
+    pub(super) fn thinned_below(&self) -> u64 {
+        let own = || self.cleaned.max(self.round.map_or(0, |round| round.until));
+        self.origin.map_or_else(own, |origin| origin.cleaned)
+    }
+
+    /// Whether a copy becomes equal by taking the later records. It would keep a deleted key for
+    /// ever if it missed the tombstone, and a superseded record if the options changed first.
+    /// Without `clock`, the copy has been away, and the options may have changed meanwhile.
+    fn continues(&self, copy: &TopicPosition, clock: Option<u32>) -> bool {
+        let (thinned, compaction) = (self.thinned_below(), self.options.compaction);
+        let has_old = |clock| {
+            compaction.is_some_and(|it| self.older_than(it.tombstones_for, clock) > copy.next)
+        };
+        let may_miss_tombstones =
+            thinned > copy.next && copy.next > self.first && clock.is_none_or(has_old);
+        let keeps_too_much = thinned > self.first && copy.thinning != self.thinning();
+        copy.origin == self.id
+            && copy.first <= self.first
+            && copy.next <= self.next
+            && !(may_miss_tombstones || keeps_too_much)
+    }
+
+    /// The gaps between the pending records below the id `known`, in which `before` has one or may have.
+    fn no_longer_scheduled(&self, known: u64, before: Option<&Self>) -> Vec<TopicChange> {
+        let added = || self.schedule.after(known.saturating_sub(1)).count() as u64;
+        let is_intact = |it: &Self| it.schedule.count() + added() == self.schedule.count();
+        if known == 0 || before.is_some_and(is_intact) {
+            return Vec::new();
+        }
+        let ids = || self.schedule.after(0).map(|(id, _)| *id).take_while(|id| *id < known);
+        let gaps = once(1).chain(ids().map(|id| id + 1)).zip(ids().chain([known]));
+        let has_any = |it: &Self, ids: &Range<u64>| {
+            it.schedule.after(ids.start - 1).next().is_some_and(|(id, _)| *id < ids.end)
+        };
+        gaps.map(|(start, end)| start..end)
+            .filter(|ids| !ids.is_empty() && before.is_none_or(|it| has_any(it, ids)))
+            .map(|ids| TopicChange::NotScheduled { ids })
+            .collect()
+    }
+}
+
+impl TopicPlan {
+    /// The read of the next records, if any are left.
+    pub fn next_read(&self) -> Option<Read> {
+        let (topic, from) = (self.topic.clone(), self.offsets.start);
+        let read =
+            Read { topic, id: self.id, from, bytes_max: CHANGE_BYTES, records_max: u32::MAX };
+        (!self.offsets.is_empty()).then_some(read)
+    }
+
+    /// Takes the batches that the read has found. Returns `None` if there are none, or they are damaged.
+    pub fn take_batches(&mut self, found: Vec<Batch>) -> Option<TopicChange> {
+        let (from, mut batches) = (self.offsets.start, BytesMut::new());
+        self.offsets.start = found.last()?.end()?;
+        for mut batch in found {
+            if let Ok(known @ 1..) = u32::try_from(from.saturating_sub(batch.base)) {
+                let records = batch.decode_with_headers().ok()?;
+                let records = record::encode(records.get(known as usize..)?).ok()?;
+                batch = Batch { base: from, count: batch.count - known, records, ..batch };
+            }
+            batch.put(&mut batches);
+        }
+        Some(TopicChange::Records { first: self.first, batches: batches.freeze() })
+    }
+
+    /// Takes the next scheduled records. Returns `None` if there are none.
+    pub fn take_scheduled(&mut self, listing: Listing) -> Option<TopicChange> {
+        self.scheduled_after = Some(listing.items.last()?.base).filter(|_| listing.more);
+        let mut items = BytesMut::new();
+        for item in listing.items {
+            Batch { timestamp: item.timestamp + self.ahead, ..item }.put(&mut items);
+        }
+        Some(TopicChange::Scheduled { items: items.freeze() })
+    }
+}

@@ -1,0 +1,203 @@
+//! The state machine's handling of consumer groups: their commands, queries and timers.
+//!
+//! Pure and deterministic.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use zmesh_base::feature::Feature;
+
+use super::legacy::apply_timer_changes;
+use super::timers::LogTimer;
+use super::{CONSUMER_GROUPS_MAX, LogMachine};
+use crate::codec::{Encoding, Row};
+use crate::consumers;
+use crate::consumers::GroupContext;
+use crate::consumers::table::{AsGroupRefusal, ConsumerCommand, ConsumerQuery};
+use crate::log::command::refusal::Refusal;
+use crate::log::options::TopicOptions;
+use crate::position::{AsPosition, HOLD};
+use crate::replica::Effects;
+use crate::topic::TopicState;
+
+impl LogMachine {
+    pub(super) fn group(
+        &mut self,
+        index: u64,
+        name: &Bytes,
+        command: &Bytes,
+        effects: &mut Effects,
+    ) -> Result<Bytes, Refusal> {
+        let mut command = match ConsumerCommand::parse(command, |it| self.has(it, effects)) {
+            Ok(command) => command,
+            Err(refusal) => return Ok(encode(Err(refusal))),
+        };
+        // Ids must rise across a promotion, because the store remembers processed jobs by them.
+        let has_copies = self.has(Feature::ClusterCopies, effects);
+        let number = if has_copies { effects.number(index) } else { index };
+        if self.is_copied(name) {
+            return self.idle_consumer(number, name, command);
+        }
+        if let Some(fetch) = command.fetch()
+            && self.is_held(name)
+        {
+            fetch.max = 0;
+        }
+        let (now, begins) = (self.has_clock().then_some(self.time.time), may_create(&command));
+        let is_new = begins && !self.topics.contains_key(name);
+        if begins && self.consumer_groups >= CONSUMER_GROUPS_MAX && !self.has_group(name, &command)
+        {
+            return Err(Refusal::GroupsFull { limit: CONSUMER_GROUPS_MAX as u64 });
+        }
+        if is_new {
+            self.insert(index, name, TopicOptions::default())?;
+        }
+        let counts_revocations = self.has(Feature::JobTransactions, effects);
+        let takes_notes = self.has(Feature::JobControl, effects);
+        let notes_deletions = self.has(Feature::GroupChanges, effects);
+        let topic = Arc::make_mut(self.topics.get_mut(name).ok_or(Refusal::TopicUnknown)?);
+        if Feature::StaleSettlements.is_enabled_at(effects.level())
+            && let Some(response) = topic.groups.refuse_former(&command)
+        {
+            return Ok(response);
+        }
+        let (mut alarms, before) = (Vec::new(), topic.groups.len());
+        let context = GroupContext {
+            index: number,
+            bounds: topic.bounds(),
+            now,
+            counts_revocations,
+            counts_gaps: topic.counts_gaps(),
+        };
+        if takes_notes {
+            topic.groups.take_notes(command.group(), self.time.ahead);
+        }
+        let response = topic.groups.apply_in(context, &command, &mut alarms);
+        self.consumer_groups = self.consumer_groups - before + topic.groups.len();
+        if notes_deletions && topic.groups.len() < before {
+            topic.groups.note_deleted(command.group());
+        }
+        if makes_local(&command) && response.is_ok() {
+            topic.copied.groups.remove(command.group());
+        }
+        if is_new && response.is_err() {
+            self.topics.remove(name);
+        }
+        apply_timer_changes(name, alarms, effects);
+        self.update_timers(name);
+        self.discard_consumed(name, effects);
+        Ok(encode(response))
+    }
+
+    pub(super) fn query_groups(&self, name: &Bytes, query: &Bytes) -> Result<Bytes, Refusal> {
+        let topic = self.existing(name)?;
+        let (groups, bounds) = (&topic.groups, topic.bounds());
+        Ok(encode(ConsumerQuery::parse(query).and_then(|query| match query {
+            ConsumerQuery::CheckJob(it) => it.answer(|it| groups.check_job(&it.group, it.offset)),
+            ConsumerQuery::GetGroup(it) => it.answer(|it| groups.status(&it.group, bounds)),
+            ConsumerQuery::HasRecords(it) => it.answer(|it| {
+                Ok(groups.is_ready(&it.group, it.member, bounds)? && !self.is_held(name))
+            }),
+            ConsumerQuery::ListConsumers(it) => {
+                it.answer(|it| groups.members(&it.group, it.from, it.max))
+            }
+            ConsumerQuery::ListDead(it) => {
+                it.answer(|it| groups.dead_letters(&it.group, it.from.max(bounds.first), it.max))
+            }
+            ConsumerQuery::ListGroups(it) => {
+                it.answer(|it| Ok(groups.statuses(&it.after, it.max, bounds)))
+            }
+            ConsumerQuery::GetJobState(it) => {
+                it.answer(|it| Ok(groups.job_state(it.offset, bounds)))
+            }
+            ConsumerQuery::ListFailures(it) => {
+                it.answer(|it| groups.failures(&it.group, it.from.max(bounds.first), it.max))
+            }
+            ConsumerQuery::ListOldest(it) => it.answer(|_| Ok(groups.oldest_jobs(bounds))),
+            ConsumerQuery::ListDeleted(it) => it.answer(|_| Ok(groups.deleted())),
+            ConsumerQuery::ListPaused(it) => it.answer(|_| Ok(groups.paused())),
+            ConsumerQuery::ListPolicies(it) => it.answer(|_| Ok(groups.policies())),
+            ConsumerQuery::NextPosition(it) => it.answer(|it| {
+                let position = groups.position_after(&String::from_utf8_lossy(&it.after));
+                let found =
+                    position.map(|it| (self.lineage(name, &it.name).unwrap_or_default(), it));
+                Ok(AsPosition::encode(&found))
+            }),
+        })))
+    }
+
+    /// Whether a consumer group query must wait. A lagging replica may not have the topic, the
+    /// consumer group or the consumer yet.
+    pub(super) fn is_early(&self, topic: &Bytes, query: &Bytes) -> bool {
+        let Ok(ConsumerQuery::HasRecords(it)) = ConsumerQuery::parse(query) else { return false };
+        let topic = self.topics.get(topic).filter(|_| !self.is_held(topic));
+        topic.is_none_or(|topic| {
+            topic.groups.is_ready(&it.group, it.member, topic.bounds()) != Ok(true)
+        })
+    }
+
+    /// Whether a restore [holds](HOLD) the consumer groups of a topic, or it is that of a standby.
+    /// The clock stands for feature level 4.
+    pub(super) fn is_held(&self, name: &Bytes) -> bool {
+        let is_held = |it: &TopicState| it.cursors.contains_key(HOLD.as_bytes());
+        self.has_clock() && self.topics.get(name).is_some_and(|it| is_held(it))
+            || self.is_copied(name)
+    }
+
+    /// Restarts all ack and session timeouts on the clock, after its start or a step.
+    pub(super) fn restart_group_timeouts(&mut self, effects: &mut Effects) {
+        let timed =
+            self.topics.iter().filter(|(_, it)| it.groups.has_timers() && it.origin.is_none());
+        for name in Vec::from_iter(timed.map(|(name, _)| name.clone())) {
+            if let Some(topic) = self.topics.get_mut(&name).map(Arc::make_mut) {
+                topic.groups.alarms().for_each(|alarm| effects.clear_alarm(alarm.id));
+                topic.groups.restart_timeouts(self.time.time);
+            }
+            self.update_timers(&name);
+        }
+    }
+
+    pub(super) fn run_group_timers(&mut self, name: &Bytes) {
+        if let Some(topic) = self.topics.get_mut(name).map(Arc::make_mut) {
+            topic.groups.run_timers(self.time.time, topic.first);
+        }
+        self.update_timers(name);
+    }
+
+    /// Derives what the consumer groups of a topic wait for: a timer, and key scans.
+    pub(super) fn update_group_timers(&mut self, name: &Bytes) {
+        // Use the stored name: `name` may be a slice that would keep a whole frame alive.
+        let (name, due) = match self.topics.get_key_value(name) {
+            Some((stored, topic)) => {
+                (stored.clone(), topic.groups.next_timer().filter(|_| topic.origin.is_none()))
+            }
+            None => (name.clone(), None),
+        };
+        self.update_key_scans(&name);
+        self.timers.set(LogTimer::Groups(name), due);
+    }
+
+    pub(super) fn has_group(&self, name: &Bytes, command: &ConsumerCommand) -> bool {
+        self.topics.get(name).is_some_and(|topic| topic.groups.contains(command.group()))
+    }
+}
+
+/// Whether a consumer group stops following a mirror's source once it has accepted this command.
+fn makes_local(command: &ConsumerCommand) -> bool {
+    use ConsumerCommand::{ConfigureGroup, JoinUnlessDeleted, MoveGroup};
+    use ConsumerCommand::{DeleteGroup, DropDead, JoinGroup, RequeueDead};
+    use ConsumerCommand::{RetryRecords, SettleRecords, SkipRecords};
+    matches!(command, DeleteGroup(_) | DropDead(_) | JoinGroup(_) | RequeueDead(_))
+        || matches!(command, ConfigureGroup(_) | JoinUnlessDeleted(_) | MoveGroup(_))
+        || matches!(command, RetryRecords(_) | SettleRecords(_) | SkipRecords(_))
+}
+
+/// Whether a command creates its consumer group, and so its topic, if that is missing.
+pub(super) fn may_create(command: &ConsumerCommand) -> bool {
+    use ConsumerCommand::{CreateGroup, CreateWithPolicy, JoinGroup, JoinUnlessDeleted};
+    matches!(command, CreateGroup(_) | CreateWithPolicy(_) | JoinGroup(_) | JoinUnlessDeleted(_))
+}
+
+fn encode(response: Result<Bytes, consumers::Refusal>) -> Bytes {
+    response.unwrap_or_else(|refusal| AsGroupRefusal::encode(&refusal))
+}

@@ -1,0 +1,119 @@
+//! The leader's work on scheduled records: appending those that are due, and relocating the others.
+//!
+//! Queries read the records and build the commands. Applying a command verifies each record against
+//! its checksum, so a stale or repeated command changes nothing.
+//!
+//! Pure.
+
+use bytes::{Bytes, BytesMut};
+
+use crate::codec::Row;
+use crate::log::Refusal;
+use crate::log::table::ReleaseScheduled;
+use crate::machine::LogMachine;
+use crate::machine::part::RelocationPart;
+use crate::replica::AppliedLog;
+use crate::schedule::payloads::ScheduledPayloads;
+use crate::schedule::release;
+use crate::topic::TopicState;
+
+/// Maximum records per release, so that other commands keep their latency. The due topics share
+/// them, so a backlog in one does not delay the others.
+const RELEASE_RECORDS: usize = 1_024;
+/// Maximum bytes per release, unless a single record is larger.
+const RELEASE_BYTES: usize = 256 << 10;
+
+impl LogMachine {
+    /// Runs a topic's timer. The records are appended by the leader's next release.
+    pub(in crate::machine) fn mark_due(&mut self, name: &Bytes) {
+        self.with_schedule(name, |schedule| schedule.is_due = true).ok();
+    }
+
+    /// The topics that wait for a release. A mirror waits for its source or its promotion instead,
+    /// and a full topic for its consumers.
+    pub(in crate::machine) fn due_topics(&self) -> impl Iterator<Item = (&Bytes, &TopicState)> {
+        let topics = self.schedules.due.iter().filter_map(|it| Some((it, &**self.topics.get(it)?)));
+        topics.filter(|(_, topic)| !topic.is_mirror() && !topic.is_full())
+    }
+
+    /// Builds the next release, which is empty if nothing is due.
+    pub(in crate::machine) fn next_release(
+        &self,
+        turn: u32,
+        past: &dyn AppliedLog,
+    ) -> Result<Bytes, Refusal> {
+        let mut topics: Vec<_> = self.due_topics().take(RELEASE_RECORDS).collect();
+        let shares = topics.len().max(1);
+        topics.rotate_left(turn as usize % shares);
+        let mut payloads = ScheduledPayloads::new(past, self.time.ahead);
+        let (mut out, mut failure) = (BytesMut::new(), None);
+        out.extend_from_slice(ReleaseScheduled::OPCODE);
+        for (name, topic) in topics {
+            let mut due =
+                topic.schedule.due(self.time.time).take(RELEASE_RECORDS / shares).peekable();
+            let first_bytes = due.peek().map_or(0, |(_, first)| first.bytes as usize);
+            if out.len() > 1 && out.len() + first_bytes > RELEASE_BYTES {
+                continue;
+            }
+            match payloads.read(due, RELEASE_BYTES / shares) {
+                Ok(items) => release::put_part(&mut out, name, topic.id, &items),
+                // A topic that cannot be read must not hold up the others.
+                Err(refusal) => failure = Some(refusal),
+            }
+        }
+        match out.len() {
+            1 => failure.map_or(Ok(Bytes::new()), Err),
+            _ => Ok(out.freeze()),
+        }
+    }
+
+    /// Applies a release.
+    pub(in crate::machine) fn release(&mut self, index: u64, parts: Bytes) {
+        for part in RelocationPart::all(parts) {
+            let Some(ids) = self.due_ids(&part) else { continue };
+            let place = self.place(index);
+            let append = |topic: &mut TopicState| {
+                topic.copy(place, &release::batches(part.batches.clone(), topic.end()));
+            };
+            self.with(&part.topic, append).ok();
+            self.with_schedule(&part.topic, |it| ids.iter().all(|id| it.remove(*id))).ok();
+        }
+    }
+
+    /// The ids in a part of a release, provided that all are pending, due, unaltered and in order.
+    fn due_ids(&self, part: &RelocationPart) -> Option<Vec<u64>> {
+        let topic =
+            self.topics.get(&part.topic).filter(|it| it.id == part.id && !it.is_mirror())?;
+        let (mut ids, mut last) = (Vec::new(), None);
+        for (item, _) in release::items(part.batches.clone()) {
+            let pending = topic.schedule.get(item.base)?;
+            let key = Some((pending.due, item.base));
+            (last < key && pending.due < self.time.time && pending.is(&item.records))
+                .then_some(())?;
+            last = key;
+            ids.push(item.base);
+        }
+        Some(ids)
+    }
+
+    /// Applies a part of the relocation at `index`, which `following` bytes of its command follow.
+    pub(in crate::machine) fn relocate_scheduled(
+        &mut self,
+        index: u64,
+        part: &RelocationPart,
+        following: usize,
+    ) {
+        let is_of_topic = |topic: &TopicState| topic.id == part.id && topic.schedule.count() > 0;
+        if !self.topics.get(&part.topic).is_some_and(|topic| is_of_topic(topic)) {
+            return;
+        }
+        self.with_schedule(&part.topic, |schedule| {
+            for (item, rest) in release::items(part.batches.clone()) {
+                if let Ok(from_end) = u32::try_from(item.records.len() + rest + following) {
+                    schedule.relocate(item.base, &item.records, index, from_end);
+                }
+            }
+        })
+        .ok();
+    }
+}

@@ -1,0 +1,554 @@
+//! Unit tests and reference-model tests of the log state machine.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use zmesh_base::feature::Feature;
+
+use super::*;
+use crate::codec::Wire;
+use crate::control;
+use crate::control::MirrorControl;
+use crate::log::table::CopyRecords;
+use crate::log::{Answer, Command, Query, Record, ValidName};
+use crate::protocol::headers::Headers;
+use crate::replica::{AppliedCommands, AppliedLogError, FEATURE_LEVEL, image_bytes};
+
+/// The retained part of the Raft log.
+#[derive(Default)]
+struct Log {
+    entries: BTreeMap<u64, Bytes>,
+    first: u64,
+    next: u64,
+    /// Maximum entries per read.
+    entries_per_read: usize,
+    reads: Cell<usize>,
+}
+
+impl AppliedLog for Log {
+    fn commands(&self, from: u64, bytes_max: u64) -> Result<AppliedCommands, AppliedLogError> {
+        self.reads.set(self.reads.get() + 1);
+        if from < self.first {
+            return Err(AppliedLogError::Forgotten { first: self.first });
+        }
+        let (mut past, mut bytes) = (AppliedCommands { commands: Vec::new(), next: from }, 0);
+        for (index, command) in self.entries.range(from..) {
+            bytes += command.len() as u64;
+            let is_full = past.commands.len() >= self.entries_per_read || bytes > bytes_max;
+            if is_full && !past.commands.is_empty() {
+                return Ok(past);
+            }
+            past.commands.push((*index, command.clone()));
+            past.next = index + 1;
+        }
+        past.next = self.next.max(from);
+        Ok(past)
+    }
+}
+
+/// A state machine and its Raft log.
+struct World {
+    machine: LogMachine,
+    log: Log,
+}
+
+impl World {
+    fn new() -> Self {
+        let mut world = Self::without_clock();
+        world.machine.advance(Stamp { time: 1, step: None }, &mut effects());
+        world
+    }
+
+    /// A log that has not applied a stamp, as at feature levels 1 to 3.
+    fn without_clock() -> Self {
+        let log = Log { next: 2, entries_per_read: usize::MAX, ..Log::default() };
+        Self { machine: LogMachine::new(), log }
+    }
+
+    fn put(&mut self, command: Bytes) -> u64 {
+        let index = self.log.next;
+        self.log.entries.insert(index, command);
+        self.log.next += 1;
+        index
+    }
+
+    fn apply_with(&mut self, command: &Command, effects: &mut Effects) -> Answer {
+        self.apply_bytes(command.encode().unwrap(), effects)
+    }
+
+    fn apply_bytes(&mut self, bytes: Bytes, effects: &mut Effects) -> Answer {
+        let index = self.put(bytes.clone());
+        Answer::decode(&self.machine.apply(index, &bytes, effects)).unwrap()
+    }
+
+    fn apply(&mut self, command: &Command) -> Answer {
+        self.apply_with(command, &mut effects())
+    }
+
+    /// Logs a command as a duplicate within its session, which is skipped.
+    fn repeat(&mut self, command: &Command) {
+        let bytes = command.encode().unwrap();
+        let index = self.put(bytes.clone());
+        self.machine.skip(index, &bytes);
+    }
+
+    /// Truncates the entries that the state machine no longer needs.
+    fn compact(&mut self) {
+        self.log.first = self.machine.log_floor().unwrap_or(self.log.next);
+        self.log.entries = self.log.entries.split_off(&self.log.first);
+    }
+
+    fn ask(&self, query: &Query) -> Answer {
+        let bytes = query.encode().unwrap();
+        Answer::decode(&self.machine.query(&bytes, &self.log)).unwrap()
+    }
+
+    /// The relocation command that the state machine requests, if any.
+    fn spare(&self, slack: u64) -> Option<Command> {
+        let answer = self.ask(&Query::Spare { slack });
+        let Answer::Spare(parts) = answer else { panic!("{answer:?}") };
+        (!parts.is_empty()).then_some(Command::Carry(parts))
+    }
+
+    fn page(&self, topic: &str, from: u64, bytes_max: u32, records_max: u32) -> Page {
+        let topic = Bytes::from(topic.to_owned());
+        let answer = self.ask(&Query::Read(Read { topic, id: 0, from, bytes_max, records_max }));
+        let Answer::Records(page) = answer else { panic!("{answer:?}") };
+        page
+    }
+
+    fn view(&self, topic: &str) -> TopicView {
+        self.machine.topic(topic.as_bytes()).unwrap()
+    }
+}
+
+fn effects() -> Effects {
+    Effects::at_level(FEATURE_LEVEL)
+}
+
+/// Effects at the last level without a feature.
+fn before(feature: Feature) -> Effects {
+    Effects::at_level(feature.level() - 1)
+}
+
+fn append(topic: &str, timestamp: u64, values: &[&str]) -> Append {
+    let records: Vec<_> = values.iter().map(|value| Record::new((*value).to_owned())).collect();
+    append_records(topic, timestamp, &records)
+}
+
+fn append_records(topic: &str, timestamp: u64, records: &[Record]) -> Append {
+    Append::new(topic.to_owned(), timestamp, records).unwrap()
+}
+
+fn name(topic: &str) -> Bytes {
+    Bytes::from(topic.to_owned())
+}
+
+fn valid(topic: &str) -> ValidName {
+    name(topic).try_into().unwrap()
+}
+
+/// The offsets and values of a page's records, starting at `from`.
+fn records(page: &Page, from: u64) -> Vec<(u64, Bytes)> {
+    let of = |batch: &Batch| {
+        let records = batch.decode().unwrap().into_iter().map(|record| record.value);
+        (batch.base..).zip(records).collect::<Vec<_>>()
+    };
+    page.batches.iter().flat_map(of).filter(|(offset, _)| *offset >= from).collect()
+}
+
+fn alarm(effects: &mut Effects) -> Option<Alarm> {
+    effects.take_alarms().pop().and_then(|(_, alarm)| alarm)
+}
+
+/// Records are stored only in the Raft log and are returned unchanged.
+#[test]
+fn records_are_read_out_of_the_log_with_their_offsets() {
+    let mut world = World::new();
+    let first = world.apply(&Command::Append(append("a", 5, &["x", "y"])));
+    assert_eq!(first, Answer::Appended { id: 2, first: 0, next: 2 });
+    world.apply(&Command::Append(append("b", 6, &["other"])));
+    world.apply(&Command::Append(append("a", 7, &["z"])));
+    let page = world.page("a", 0, 1_000, 1_000);
+    assert_eq!((page.id, page.first, page.next), (2, 0, 3));
+    assert_eq!(page.batches[0].records, append("a", 0, &["x", "y"]).records, "re-encoded");
+    assert_eq!(page.batches.iter().map(|batch| batch.timestamp).collect::<Vec<_>>(), [5, 7]);
+    assert_eq!(records(&page, 1), [(1, name("y")), (2, name("z"))]);
+    assert_eq!(world.page("a", 3, 1_000, 1_000).batches, [], "there is nothing yet");
+}
+
+/// A conditional append must fail if the topic changed after the producer read it.
+#[test]
+fn expected_offset_is_met_or_nothing_is_appended() {
+    let mut world = World::new();
+    let with =
+        |expected| Command::Append(Append { expected: Some(expected), ..append("a", 1, &["x"]) });
+    let mismatch = |current| Answer::Refused(Refusal::OffsetMismatch { current });
+    assert_eq!(world.apply(&with(1)), mismatch(0));
+    assert!(world.machine.is_empty(), "a refused append has created a topic");
+    assert_eq!(world.apply(&with(0)), Answer::Appended { id: 3, first: 0, next: 1 });
+    assert_eq!(world.apply(&with(0)), mismatch(1));
+    assert_eq!(world.apply(&with(1)), Answer::Appended { id: 3, first: 1, next: 2 });
+    assert_eq!(records(&world.page("a", 0, 99, 99), 0), [(0, name("x")), (1, name("x"))]);
+}
+
+/// The first append creates the topic unless `must_exist` is set.
+#[test]
+fn append_creates_its_topic_unless_it_must_exist() {
+    let mut world = World::new();
+    let strict = Command::Append(Append { must_exist: true, ..append("a", 1, &["x"]) });
+    assert_eq!(world.apply(&strict), Answer::Refused(Refusal::TopicUnknown));
+    world.apply(&Command::Append(append("a", 1, &["x"])));
+    assert_eq!(world.view("a").options, TopicOptions::default());
+    assert!(matches!(world.apply(&strict), Answer::Appended { first: 1, .. }));
+    let options = TopicOptions { record_bytes_max: 3, ..TopicOptions::default() };
+    let create = |options| Command::Create { topic: name("a"), options };
+    assert_eq!(world.apply(&create(options)), Answer::Refused(Refusal::TopicExists));
+    let same = world.apply(&create(TopicOptions::default()));
+    assert_eq!(same, Answer::Topic(world.view("a")), "a retry must not fail");
+    world.apply(&Command::Configure { topic: name("a"), options });
+    let large = world.apply(&Command::Append(append("a", 1, &["four"])));
+    assert_eq!(large, Answer::Refused(Refusal::TooLarge { limit: 3 }));
+}
+
+/// Offsets restart in a recreated topic, so readers of the old one must not continue in it.
+#[test]
+fn recreated_topic_has_a_new_id() {
+    let mut world = World::new();
+    world.apply(&Command::Append(append("a", 1, &["x", "y"])));
+    let old = world.view("a").id;
+    world.apply(&Command::Delete { topic: name("a") });
+    assert_eq!(world.machine.log_floor(), None);
+    world.apply(&Command::Append(append("a", 1, &["z"])));
+    let read = |id| Read { topic: name("a"), id, from: 0, bytes_max: 99, records_max: 99 };
+    assert_eq!(world.ask(&Query::Read(read(old))), Answer::Refused(Refusal::TopicUnknown));
+    let Answer::Records(page) = world.ask(&Query::Read(read(world.view("a").id))) else { panic!() };
+    assert_eq!(records(&page, 0), [(0, name("z"))]);
+    // A lagging replica waits for the requested incarnation. A replica that already has a later
+    // incarnation reports the requested one as deleted.
+    let poll = |id| world.machine.poll_query(&Query::Read(read(id)).encode().unwrap(), &world.log);
+    assert!(poll(world.view("a").id + 1).is_none());
+    assert!(poll(old).is_some());
+}
+
+/// Older releases reject records with headers, so all members must reject them while a voter runs
+/// an older release. Readers on older releases receive the records without headers.
+#[test]
+fn headers_require_support_from_all_members() {
+    let headers = Headers::from_pairs([("tenant", "a")]).unwrap();
+    let plain = Record::with_key("k", "v");
+    let records = [plain.clone().into(), plain.clone().with_headers(headers)];
+    let append = Command::Append(Append::with_headers("a", 1, &records).unwrap());
+    let mut world = World::new();
+    for level in 1..Feature::RecordHeaders.level() {
+        let refused = world.apply_with(&append, &mut Effects::at_level(level));
+        assert_eq!(refused, Answer::Refused(Refusal::Records), "level {level}");
+        assert!(world.machine.is_empty());
+    }
+    assert!(matches!(world.apply(&append), Answer::Appended { .. }));
+    let read = Read { topic: name("a"), id: 0, from: 0, bytes_max: 999, records_max: 99 };
+    let query = Query::Read(read);
+    for (query, expected) in [
+        (query.encode_with_headers().unwrap(), records.to_vec()),
+        (query.encode().unwrap(), vec![plain.into(); 2]),
+    ] {
+        let answer = Answer::decode(&world.machine.query(&query, &world.log)).unwrap();
+        let Answer::Records(page) = answer else { panic!("{answer:?}") };
+        assert_eq!(page.batches[0].decode_with_headers(), Ok(expected));
+    }
+}
+
+/// Rejected and duplicate appends remain in the log and must not be read as records.
+#[test]
+fn rejected_and_duplicate_appends_are_skipped() {
+    let mut world = World::new();
+    let first = Command::Append(append("a", 1, &["x"]));
+    world.apply(&first);
+    world.repeat(&first);
+    let damaged = Append { records: Bytes::from_static(b"\x01"), ..append("a", 1, &["x"]) };
+    let refused = world.apply(&Command::Append(damaged));
+    assert_eq!(refused, Answer::Refused(Refusal::Records));
+    world.apply(&Command::Append(append("a", 1, &["y"])));
+    world.repeat(&first);
+    assert_eq!(records(&world.page("a", 0, 999, 99), 0), [(0, name("x")), (1, name("y"))]);
+    let index = world.put(Bytes::from_static(b"\x01\x01"));
+    let entry = world.log.entries[&index].clone();
+    let answer = world.machine.apply(index, &entry, &mut effects());
+    assert_eq!(Answer::decode(&answer), Ok(Answer::Refused(Refusal::Name)));
+}
+
+/// A page respects the reader's limits, except that an oversized batch is returned on its own.
+#[test]
+fn page_has_at_least_one_batch_and_respects_limits() {
+    let mut world = World::new();
+    for value in ["aaaa", "bbbb", "cccc"] {
+        world.apply(&Command::Append(append("a", 1, &[value])));
+    }
+    let found =
+        |bytes_max, records_max| records(&world.page("a", 0, bytes_max, records_max), 0).len();
+    assert_eq!(found(0, 0), 1);
+    assert_eq!(found(2 * 34, 9), 2);
+    assert_eq!(found(2 * 34 - 1, 9), 1);
+    assert_eq!(found(1_000, 2), 2);
+    assert_eq!(found(u32::MAX, u32::MAX), 3);
+}
+
+/// Retention by count keeps exactly the configured number of newest records.
+#[test]
+fn retention_by_count_is_exact_and_by_bytes_keeps_enough() {
+    let mut world = World::new();
+    let options = TopicOptions { records: Some(3), ..TopicOptions::default() };
+    world.apply(&Command::Create { topic: name("a"), options });
+    let options = TopicOptions { bytes: Some(10_000), ..TopicOptions::default() };
+    world.apply(&Command::Create { topic: name("b"), options });
+    let value = "v".repeat(100);
+    for _ in 0..500 {
+        world.apply(&Command::Append(append("a", 1, &["x"])));
+        world.apply(&Command::Append(append("b", 1, &[&value])));
+    }
+    world.compact();
+    let view = world.view("a");
+    assert_eq!((view.first, view.next), (497, 500));
+    let read =
+        |from| Query::Read(Read { topic: name("a"), id: 0, from, bytes_max: 9, records_max: 9 });
+    let old = world.ask(&read(496));
+    assert_eq!(old, Answer::Refused(Refusal::OffsetTooOld { first: 497 }));
+    assert_eq!(records(&world.page("a", 497, 999, 9), 497).len(), 3);
+    let view = world.view("b");
+    assert!((10_000..10_000 + 5_000).contains(&view.bytes), "{view:?}");
+    assert!(world.log.entries.len() < 300, "the log retains unneeded entries");
+    assert!(!records(&world.page("b", view.first, 9_999, 999), view.first).is_empty());
+}
+
+/// A record is retained for its full age regardless of clock step alignment, and removed soon
+/// after. A duplicate clock command has no effect.
+#[test]
+fn record_expires_soon_after_its_age() {
+    for age in [1_u64, 5, 80, 1_000] {
+        let mut world = World::without_clock();
+        let mut effects = before(Feature::LogTime);
+        let age = Duration::from_secs(age);
+        let options = TopicOptions { age: Some(age), ..TopicOptions::default() };
+        world.apply_with(&Command::Create { topic: name("a"), options }, &mut effects);
+        let mut next = alarm(&mut effects).unwrap();
+        assert_eq!(world.machine.alarms(), [next.clone()]);
+        world.apply(&Command::Append(append("a", 1, &["x"])));
+        // The timer was set before the append, so assume the worst case: it fires right after the
+        // append.
+        let mut passed = Duration::ZERO;
+        let mut is_first = true;
+        while world.view("a").first == 0 {
+            passed += if is_first { Duration::ZERO } else { next.after };
+            is_first = false;
+            assert!(passed < age * 2 + Duration::from_secs(3), "never expired");
+            let command = Command::decode(&next.command).unwrap();
+            let before = world.machine.clock;
+            world.apply_with(&command, &mut effects);
+            next = alarm(&mut effects).unwrap();
+            let after = world.machine.clock;
+            assert!(after > before);
+            world.apply(&command);
+            assert_eq!(world.machine.clock, after, "two leaders have counted the same time");
+        }
+        assert!(passed >= age, "gone after {passed:?} of {age:?}");
+        assert_eq!(world.machine.log_floor(), None);
+        world.apply_with(&Command::Delete { topic: name("a") }, &mut effects);
+        assert_eq!(alarm(&mut effects), None, "no topic needs the clock");
+        assert_eq!(world.machine.alarms(), []);
+    }
+}
+
+/// The search must not assume that producer clocks are monotonic.
+#[test]
+fn offset_by_time_finds_first_record_at_or_after_it() {
+    let mut world = World::new();
+    for (timestamp, value) in [(10, "a"), (30, "b"), (20, "c"), (40, "d")] {
+        world.apply(&Command::Append(append("a", timestamp, &[value])));
+        // Starts a new point, so that some timestamps fall between points.
+        world.repeat(&Command::Append(append("a", timestamp, &[value])));
+    }
+    let find = |timestamp| world.ask(&Query::Find { topic: name("a"), timestamp });
+    for (timestamp, offset) in
+        [(0, 0), (10, 0), (11, 1), (20, 1), (30, 1), (31, 3), (40, 3), (41, 4)]
+    {
+        assert_eq!(find(timestamp), Answer::Offset(offset), "{timestamp}");
+    }
+    world.apply(&Command::Trim { topic: name("a"), before: 2 });
+    let find = |timestamp| world.ask(&Query::Find { topic: name("a"), timestamp });
+    assert_eq!(find(0), Answer::Offset(2));
+}
+
+/// Cursors keep their stored values, even when the records are trimmed.
+#[test]
+fn cursors_are_set_compared_listed_and_cleared() {
+    let mut world = World::new();
+    let set = |cursor: &str, expected, offset| Command::SetCursor {
+        topic: name("a"),
+        cursor: name(cursor),
+        expected,
+        offset,
+    };
+    assert_eq!(world.apply(&set("c", Expected::Any, 1)), Answer::Refused(Refusal::TopicUnknown));
+    world.apply(&Command::Append(append("a", 1, &["x"])));
+    let missing = world.apply(&set("c", Expected::Offset(0), 1));
+    assert_eq!(missing, Answer::Refused(Refusal::CursorMissing));
+    assert_eq!(world.apply(&set("c", Expected::Absent, 1)), Answer::Done);
+    let current = Answer::Refused(Refusal::CursorMismatch { current: 1 });
+    assert_eq!(world.apply(&set("c", Expected::Absent, 2)), current);
+    assert_eq!(world.apply(&set("c", Expected::Offset(0), 2)), current);
+    assert_eq!(world.apply(&set("c", Expected::Offset(1), 2)), Answer::Done);
+    assert_eq!(world.apply(&set("b", Expected::Any, 9)), Answer::Done);
+    let list = |after: &str, limit| {
+        world.ask(&Query::Cursors { topic: name("a"), after: name(after), limit })
+    };
+    let (b, c) = ((name("b"), 9), (name("c"), 2));
+    assert_eq!(list("", 9), Answer::Cursors { cursors: vec![b.clone(), c.clone()], more: false });
+    assert_eq!(list("", 1), Answer::Cursors { cursors: vec![b], more: true });
+    assert_eq!(list("b", 1), Answer::Cursors { cursors: vec![c], more: false });
+    let get = |world: &World| world.ask(&Query::Cursor { topic: name("a"), cursor: name("c") });
+    world.apply(&Command::Trim { topic: name("a"), before: 1 });
+    assert_eq!(get(&world), Answer::Cursor(Some(2)));
+    world.apply(&Command::ClearCursor { topic: name("a"), cursor: name("c") });
+    assert_eq!(get(&world), Answer::Cursor(None));
+    assert_eq!(world.machine.cursors, 1);
+    world.apply(&Command::Delete { topic: name("a") });
+    assert_eq!(world.machine.cursors, 0);
+}
+
+/// A client that creates many cursors must not exhaust the replicas' memory.
+#[test]
+fn cursors_are_limited() {
+    let mut world = World::new();
+    world.apply(&Command::Append(append("a", 1, &["x"])));
+    let set = |number: usize| Command::SetCursor {
+        topic: name("a"),
+        cursor: name(&number.to_string()),
+        expected: Expected::Any,
+        offset: 0,
+    };
+    for number in 0..TOPIC_CURSORS_MAX {
+        assert_eq!(world.apply(&set(number)), Answer::Done);
+    }
+    let limit = TOPIC_CURSORS_MAX as u64;
+    let full = Answer::Refused(Refusal::CursorsFull { limit });
+    assert_eq!(world.apply(&set(TOPIC_CURSORS_MAX)), full);
+    assert_eq!(
+        world.apply(&set(0)),
+        Answer::Done,
+        "an existing cursor does not count against the limit"
+    );
+}
+
+/// Topics are listed in pages and filtered by prefix.
+#[test]
+fn topics_are_listed_in_pages() {
+    let mut world = World::new();
+    for topic in ["a", "b.1", "b.2", "b.3", "c"] {
+        world.apply(&Command::Append(append(topic, 1, &["x"])));
+    }
+    let list = |prefix: &str, after: &str, limit| {
+        let query = Query::Topics { prefix: name(prefix), after: name(after), limit };
+        let Answer::Topics { topics, more } = world.ask(&query) else { panic!() };
+        let names = topics.into_iter().map(|(topic, _)| String::from_utf8(topic.to_vec()).unwrap());
+        (names.collect::<Vec<_>>(), more)
+    };
+    assert_eq!(list("", "", 9).0.len(), 5);
+    assert_eq!(list("b", "", 2), (vec!["b.1".to_owned(), "b.2".to_owned()], true));
+    assert_eq!(list("b", "b.2", 2), (vec!["b.3".to_owned()], false));
+    assert_eq!(list("b", "c", 2), (vec![], false));
+    assert_eq!(list("", "b.3", 0), (vec!["c".to_owned()], false), "a page is never empty");
+}
+
+/// A replica restored from a snapshot may lack records, and must report that.
+#[test]
+fn replica_without_the_entries_reports_behind() {
+    let mut world = World::new();
+    world.apply(&Command::Append(append("a", 1, &["x"])));
+    (world.log.entries, world.log.first) = (BTreeMap::new(), 7);
+    let read = Read { topic: name("a"), id: 0, from: 0, bytes_max: 9, records_max: 9 };
+    let behind = Answer::Refused(Refusal::Behind { first: 7 });
+    assert_eq!(world.ask(&Query::Read(read.clone())), behind);
+    // A log that differs from what was applied must not yield wrong offsets.
+    world.log.first = 0;
+    assert_eq!(world.ask(&Query::Read(read)), Answer::Refused(Refusal::Damaged));
+}
+
+/// Reading one topic among many interleaved ones takes a bounded number of log reads.
+#[test]
+fn reads_of_one_topic_among_many_stay_short() {
+    let mut world = World::new();
+    world.log.entries_per_read = 4_096;
+    let value = "v".repeat(120);
+    for _ in 0..20 {
+        for topic in 0..500 {
+            world.apply(&Command::Append(append(&format!("t{topic}"), 1, &[&value])));
+        }
+    }
+    world.log.reads.set(0);
+    assert_eq!(records(&world.page("t7", 0, 1_000_000, 1_000), 0).len(), 20);
+    assert!(world.log.reads.get() <= 20, "{} reads", world.log.reads.get());
+}
+
+/// A truncated or modified snapshot must not be misread.
+#[test]
+fn damaged_snapshot_is_refused_and_the_state_stays() {
+    let mut world = World::new();
+    world.apply(&Command::Append(append("a", 1, &["x"])));
+    world.apply(&Command::SetCursor {
+        topic: name("a"),
+        cursor: name("c"),
+        expected: Expected::Any,
+        offset: 3,
+    });
+    world.repeat(&Command::Append(append("a", 1, &["x"])));
+    world.apply(&Command::Append(append("a", 1, &["x", "y"])));
+    let snapshot = image_bytes(world.machine.snapshot());
+    let before = world.machine.clone();
+    for cut in 0..snapshot.len() {
+        assert!(world.machine.restore(&mut &snapshot[..cut]).is_err(), "cut at {cut}");
+    }
+    let mut long = snapshot.clone();
+    long.push(0);
+    assert!(world.machine.restore(&mut &long[..]).is_err());
+    assert_eq!(world.machine, before);
+    for at in 0..snapshot.len() {
+        let mut changed = snapshot.clone();
+        changed[at] ^= 0x81;
+        // The snapshot is either rejected or re-encodes to the same bytes. It never panics.
+        let mut machine = LogMachine::new();
+        if machine.restore(&mut &changed[..]).is_ok() {
+            assert_eq!(image_bytes(machine.snapshot()), changed, "changed at {at}");
+        }
+    }
+}
+
+mod compacted;
+mod consumers;
+mod controlled;
+mod copied;
+mod model;
+mod ordered;
+mod paged;
+mod recreated;
+mod relocated;
+mod scheduled;
+
+/// Each change of the shortest age limit changes the step in which age is counted.
+#[test]
+fn records_expire_on_time_while_topics_with_a_shorter_age_come_and_go() {
+    let mut world = World::new();
+    let aged =
+        |seconds| TopicOptions { age: Some(Duration::from_secs(seconds)), ..Default::default() };
+    world.apply(&Command::Create { topic: name("keep"), options: aged(80) });
+    world.apply(&Command::Append(append("keep", 1, &["x"])));
+    let start = world.machine.time.time;
+    for turn in 1..=240 {
+        world.machine.advance(Stamp { time: start + turn * 400, step: None }, &mut effects());
+        world.apply(&match turn % 2 {
+            0 => Command::Delete { topic: name("brief") },
+            _ => Command::Create { topic: name("brief"), options: aged(8) },
+        });
+        assert!(turn >= 200 || world.view("keep").first == 0, "expired after {turn} turns");
+    }
+    assert_eq!(world.view("keep").first, 1);
+}

@@ -1,0 +1,132 @@
+//! The position of a consumer group, as mirrors and dumps copy it.
+//!
+//! Its size does not depend on the number of records, even if a blocked key has many: they are
+//! given as a range, in which the copy finds them by a scan.
+//!
+//! Pure; decoding never panics.
+
+pub mod client;
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use zmesh_node::log::consumers::{DeadLetter, GroupOptions, GroupPolicy, PENDING_MAX};
+
+use crate::codec::{Name, Plain, Trailing, Wire};
+use crate::log::name::is_name;
+
+/// The encoding of the response to a query for a position: the lineage and the position, if any.
+pub(crate) type AsPosition = Trailing<(Plain, Plain)>;
+
+/// The cursor with which a restore keeps a topic's consumer groups from receiving records, from
+/// before the first record until they have their positions.
+pub const HOLD: &str = "_restoring";
+
+/// What a consumer group has still to do.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Wire)]
+#[wire(order(name, options, policy, next, finished, open, dead, keys), ensure = Self::is_valid)]
+pub struct GroupPosition {
+    #[wire(with = Name)]
+    pub name: String,
+    pub options: GroupOptions,
+    pub policy: GroupPolicy,
+    /// The records below this offset are done, unless the following lists have them.
+    pub next: u64,
+    /// The records that wait for no other, sorted.
+    pub open: Vec<u64>,
+    pub dead: Vec<DeadLetter>,
+    /// With ordering by key, sorted by key hash.
+    pub keys: Vec<KeyBacklog>,
+    /// The number of records from `next` on that are done. Only earlier releases leave any.
+    pub finished: u64,
+}
+
+/// The unfinished records of one key.
+#[derive(Clone, Debug, Eq, PartialEq, Wire)]
+pub struct KeyBacklog {
+    pub hash: u64,
+    /// The dead letter that blocks the others.
+    pub dead: Option<u64>,
+    /// The others are all records of the key in this range.
+    pub offsets: Range<u64>,
+    /// At least their number.
+    pub count: u64,
+}
+
+impl GroupPosition {
+    /// The position in a topic that has only the records in this range.
+    pub fn within(&self, Range { start, end }: Range<u64>) -> Self {
+        self.renumbered(|offset| offset.min(end).max(start))
+    }
+
+    /// The position in a copy of the topic. `number` gives the copy's offset of its first record at
+    /// or after an offset, and is asked only about [`offsets`](Self::offsets).
+    pub fn renumbered(&self, number: impl Fn(u64) -> u64) -> Self {
+        let record = |offset: u64| {
+            Some(number(offset)).filter(|it| offset < self.next && *it < number(offset + 1))
+        };
+        let letter = |it: &DeadLetter| Some(DeadLetter { offset: record(it.offset)?, ..*it });
+        let backlog = |it: &KeyBacklog| {
+            let offsets = number(it.offsets.start)..number(it.offsets.end);
+            let count = it.count.min(offsets.end.saturating_sub(offsets.start));
+            let dead = it.dead.and_then(record);
+            let is_left = dead.is_some() || !offsets.is_empty();
+            is_left.then_some(KeyBacklog { hash: it.hash, dead, offsets, count })
+        };
+        Self {
+            name: self.name.clone(),
+            next: number(self.next),
+            open: self.open.iter().copied().filter_map(record).collect(),
+            dead: self.dead.iter().filter_map(letter).collect(),
+            keys: self.keys.iter().filter_map(backlog).collect(),
+            ..*self
+        }
+    }
+
+    /// Whether the consumer group has still to finish the record with this offset and key.
+    pub(crate) fn needs(&self, offset: u64, key: Option<&[u8]>) -> bool {
+        let backlog = |key| self.keys.binary_search_by_key(&hash(key), |it| it.hash).ok();
+        offset >= self.next
+            || self.open.binary_search(&offset).is_ok()
+            || self.dead.binary_search_by_key(&offset, |it| it.offset).is_ok()
+            || key.and_then(backlog).is_some_and(|at| self.keys[at].offsets.contains(&offset))
+    }
+
+    /// The offsets that renumbering depends on.
+    pub fn offsets(&self) -> impl Iterator<Item = u64> {
+        let records = self.open.iter().copied().chain(self.dead.iter().map(|it| it.offset));
+        let ends = self.keys.iter().flat_map(|it| [it.offsets.start, it.offsets.end]);
+        records.flat_map(|it| [it, it.saturating_add(1)]).chain(ends).chain([self.next])
+    }
+
+    /// Whether a consumer group can be in this position.
+    pub fn is_valid(&self) -> bool {
+        let Self { name, options, policy, next, open, dead, keys, .. } = self;
+        let mut letters = BTreeSet::from_iter(dead.iter().map(|letter| letter.offset));
+        let are_distinct = letters.len() == dead.len()
+            && open.is_sorted_by(|one, other| one < other)
+            && !open.iter().any(|offset| letters.contains(offset));
+        let is_backlog = |KeyBacklog { hash, dead, offsets, .. }: &KeyBacklog| {
+            let is_head = |it| letters.remove(&it) && (offsets.is_empty() || it < offsets.start);
+            *hash != 0 && offsets.end <= *next && dead.is_none_or(is_head)
+        };
+        let are_backlogs =
+            keys.is_sorted_by(|one, other| one.hash < other.hash) && keys.iter().all(is_backlog);
+        let delivered = if policy.ordered_by_key { 0 } else { open.len() };
+        is_name(name.as_bytes())
+            && options.check().and_then(|()| policy.check()).is_ok()
+            && *next < u64::MAX / 4
+            && are_distinct
+            && are_backlogs
+            && (policy.ordered_by_key || keys.is_empty())
+            // The limits may have been lowered below what the consumer group holds.
+            && delivered + dead.len() <= 2 * PENDING_MAX as usize
+    }
+}
+
+/// The 64-bit FNV-1a hash, which is part of the replicated state and so must never change. It is at
+/// least 1, because 0 stands for a record without a key.
+pub(crate) fn hash(key: &[u8]) -> u64 {
+    let mix = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01B3);
+    key.iter().fold(0xCBF2_9CE4_8422_2325, mix).max(1)
+}

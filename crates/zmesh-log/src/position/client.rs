@@ -1,0 +1,98 @@
+//! Shell: Reads the positions of a topic's consumer groups, and keeps what they have finished.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use zmesh_node::log::consumers::BATCH_MAX;
+use zmesh_node::log::consumers::failure::JobFailure;
+use zmesh_node::log::consumers::table::{
+    ListDeleted, ListFailures, ListPaused, NextPosition, NoteDeleted, RestoreFailures,
+};
+
+use super::{AsPosition, GroupPosition};
+use crate::codec::{Encoding, Row};
+use crate::log::relayed::Lineage;
+use crate::log::table::{ChangeGroups, HoldRecords, QueryGroups};
+use crate::log::{Error, Refusal, Topic, request};
+
+/// Returns `None` if the leader runs a release that does not report positions.
+pub async fn positions(topic: &Topic) -> Result<Option<Vec<(Lineage, GroupPosition)>>, Error> {
+    let mut all = Vec::<(Lineage, GroupPosition)>::new();
+    loop {
+        let after = all.last().map(|(_, position)| position.name.clone()).unwrap_or_default();
+        let query = NextPosition { after: after.into() }.request().expect("the row has no check");
+        let query = QueryGroups { topic: topic.name_bytes().try_into()?, query }.request()?;
+        let answer = topic.client().await?.query(query).await?;
+        let decode = |bytes: &Bytes| match NextPosition::response(&QueryGroups::response(bytes)?) {
+            Some(position) => AsPosition::decode(position).ok().map(Some),
+            None => Some(None),
+        };
+        match request::decode(answer, decode)? {
+            Some(Some(position)) => all.push(position),
+            Some(None) => return Ok(Some(all)),
+            None => return Ok(None),
+        }
+    }
+}
+
+/// The names of the paused consumer groups. A leader of an earlier release has none.
+pub async fn paused(topic: &Topic) -> Result<Vec<String>, Error> {
+    let query = ListPaused {}.request().expect("the row has no check");
+    let query = QueryGroups { topic: topic.name_bytes().try_into()?, query };
+    let response = request::query(&*topic.client().await?, query).await?;
+    Ok(ListPaused::response(&response).unwrap_or_default())
+}
+
+/// The names of the deleted consumer groups. A leader of an earlier release has none.
+pub async fn deleted(topic: &Topic) -> Result<Vec<String>, Error> {
+    let query = ListDeleted {}.request().expect("the row has no check");
+    let query = QueryGroups { topic: topic.name_bytes().try_into()?, query };
+    let response = request::query(&*topic.client().await?, query).await?;
+    Ok(ListDeleted::response(&response).unwrap_or_default())
+}
+
+/// Keeps a poll from creating this consumer group.
+pub async fn note_deleted(topic: &Topic, group: String) -> Result<(), Error> {
+    let command = NoteDeleted { group }.request().map_err(|_| Refusal::Name)?;
+    let command = ChangeGroups { topic: topic.name_bytes().try_into()?, command };
+    request::command(&*topic.client().await?, command).await.map(drop)
+}
+
+/// Keeps the records of a queue from `offset` on for the copy `name`, even if they are consumed.
+pub async fn hold(topic: &Topic, name: &str, offset: u64, duration: Duration) -> Result<(), Error> {
+    let (name, duration_ms) =
+        (Bytes::from(name.to_owned()).try_into()?, duration.as_secs() * 1_000);
+    let hold = HoldRecords { topic: topic.name_bytes().try_into()?, name, offset, duration_ms };
+    request::command(&*topic.client().await?, hold).await
+}
+
+/// The failures of a consumer group's dead letters. An earlier release has none.
+pub async fn failures(topic: &Topic, group: &str) -> Result<BTreeMap<u64, JobFailure>, Error> {
+    let mut all = BTreeMap::new();
+    loop {
+        let from = all.last_key_value().map_or(0, |(last, _)| last + 1);
+        let query = ListFailures { group: group.to_owned(), from, max: u32::MAX };
+        let query = query.request().map_err(|_| Refusal::Name)?;
+        let query = QueryGroups { topic: topic.name_bytes().try_into()?, query };
+        let response = request::query(&*topic.client().await?, query).await?;
+        let Some(page) = ListFailures::response(&response).filter(|it| !it.is_empty()) else {
+            return Ok(all);
+        };
+        all.extend(page);
+    }
+}
+
+pub async fn restore_failures(
+    topic: &Topic,
+    group: &str,
+    all: BTreeMap<u64, JobFailure>,
+) -> Result<(), Error> {
+    for failures in Vec::from_iter(all).chunks(BATCH_MAX) {
+        let command = RestoreFailures { group: group.to_owned(), failures: failures.to_vec() };
+        let command = command.request().map_err(|_| Refusal::Name)?;
+        let command = ChangeGroups { topic: topic.name_bytes().try_into()?, command };
+        request::command(&*topic.client().await?, command).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,241 @@
+//! Shell: Starts a log replica and runs its maintenance while it is the leader.
+//!
+//! The state machine decides when records must be relocated and when a topic is due for compaction.
+//! This module polls it periodically and proposes the commands. Failures are retried on the next
+//! pass.
+
+pub(crate) mod cleaner;
+mod key_scans;
+mod pager;
+mod queues;
+mod reclaimer;
+mod releaser;
+
+use std::collections::hash_map::RandomState;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use zmesh_node::__private::{Leader, LeaderTask, TaskError, spawn_leader_task};
+
+use crate::index::key_offsets::{KEYS_MAX, Latest};
+use crate::log::command::Command;
+use crate::log::command::answer::Answer;
+use crate::log::command::query::Query;
+use crate::log::placement::service;
+use crate::machine::LogMachine;
+use crate::node::{Node, RegisterError};
+use crate::replica::{Replica, ReplicaError, ReplicaSettings};
+use crate::wal::{Disk, RealDisk};
+use cleaner::{Cleaner, CleanerStep, RoundError};
+
+/// Maximum consecutive relocation commands, so that other maintenance can run.
+const ROUNDS_MAX: usize = 1_000;
+/// A compaction round tracks one key for this many bytes of the node's memory budget, and so needs
+/// about a sixteenth of its size.
+const BUDGET_BYTES_PER_KEY: usize = 1_024;
+/// Pause between maintenance commands, which leaves the quorum free for client writes.
+const PAUSE: Duration = Duration::from_millis(5);
+
+/// Settings for the leader's log maintenance.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub struct Upkeep {
+    /// The interval between checks [default: 5 s]. Checks are cheap; a longer interval frees disk
+    /// space later.
+    pub every: Duration,
+    /// How far the Raft log may exceed twice the retained bytes [default: 64 MiB; at least 1 MiB].
+    /// Higher values use more disk space but rewrite less.
+    pub slack_bytes: u64,
+}
+
+impl Default for Upkeep {
+    fn default() -> Self {
+        Self { every: Duration::from_secs(5), slack_bytes: 64 * 1024 * 1024 }
+    }
+}
+
+/// Starts a replica of the zero-based Raft group `group` on `node`. See [`Replica::start`].
+///
+/// # Panics
+///
+/// As [`Replica::start`], and if `group` is out of range.
+pub fn start(node: &Node, group: u16, settings: ReplicaSettings) -> Replica {
+    start_on(Arc::new(RealDisk), node, group, settings)
+}
+
+/// Like [`start`], but on the given disk.
+///
+/// # Panics
+///
+/// As [`start`].
+pub fn start_on(
+    disk: Arc<dyn Disk>,
+    node: &Node,
+    group: u16,
+    settings: ReplicaSettings,
+) -> Replica {
+    try_start_on(disk, node, group, settings)
+        .expect("a node runs at most one replica of a Raft group")
+}
+
+/// Like [`start_on`], but returns an error if the node already runs this Raft group.
+///
+/// # Errors
+///
+/// [`RegisterError::Taken`]: the node already has a replica of this Raft group. Nothing was started.
+///
+/// # Panics
+///
+/// Outside a tokio runtime, or if `group` is out of range.
+pub fn try_start_on(
+    disk: Arc<dyn Disk>,
+    node: &Node,
+    group: u16,
+    settings: ReplicaSettings,
+) -> Result<Replica, RegisterError> {
+    let replica = Replica::try_start_on(disk, node, service(group), settings, LogMachine::new())?;
+    let keys_max = (node.budget().limit() / BUDGET_BYTES_PER_KEY).clamp(1, KEYS_MAX);
+    maintain(&replica, Upkeep::default(), keys_max);
+    Ok(replica)
+}
+
+/// Spawns a task that runs log maintenance whenever the replica is the leader, until the replica is
+/// dropped. The task appends scheduled records, reads keys for ordered consumer groups, compacts
+/// topics, and relocates old retained records that keep the Raft log from being truncated; see
+/// [`Command::Carry`]. [`start`] already calls this function.
+pub fn keep(replica: &Replica, upkeep: Upkeep) {
+    maintain(replica, upkeep, KEYS_MAX);
+}
+
+fn maintain(replica: &Replica, upkeep: Upkeep, keys_max: usize) {
+    spawn_leader_task(replica, key_scans::KeyScanner::default);
+    spawn_leader_task(replica, reclaimer::Reclaimer::default);
+    spawn_leader_task(replica, releaser::Releaser::default);
+    spawn_leader_task(replica, move || Maintenance {
+        upkeep,
+        keys_max,
+        queues: queues::QueueRounds::default(),
+    });
+}
+
+/// Paging, compaction and relocation. Each command is complete in itself, and the [`cleaner`] of the
+/// next leader finishes an interrupted round, so a step can be cancelled anywhere.
+struct Maintenance {
+    upkeep: Upkeep,
+    keys_max: usize,
+    queues: queues::QueueRounds,
+}
+
+impl LeaderTask for Maintenance {
+    const NAME: &'static str = "log maintenance";
+
+    async fn step(&mut self, leader: &Leader) -> Result<(), TaskError> {
+        tokio::time::sleep(self.upkeep.every).await;
+        // Each of these frees space, so one that fails does not skip the others.
+        let paged = pager::run(leader).await;
+        // Compact first, because dropped records need no relocation.
+        let compacted = compact(leader, self.keys_max).await;
+        let thinned = self.thin_queues(leader).await;
+        let relocated = relocate(leader, self.upkeep.slack_bytes).await;
+        paged.map_err(|error| format!("index paging failed: {error}"))?;
+        compacted.map_err(|error| format!("compaction failed: {error}"))?;
+        thinned.map_err(|error| format!("discarding consumed records failed: {error}"))?;
+        Ok(relocated.map_err(|error| format!("record relocation failed: {error}"))?)
+    }
+}
+
+impl Maintenance {
+    /// Runs one round for every queue that is due.
+    async fn thin_queues(&mut self, leader: &Leader) -> Result<(), TaskError> {
+        for queue in self.queues.due(leader).await? {
+            let groups = queues::positions(leader, &queue.topic).await?;
+            // Without a consumer group, a queue keeps everything.
+            if !groups.is_empty()
+                && clean(leader, &mut Cleaner::of_queue(queue.clone(), groups)).await?.is_ok()
+            {
+                self.queues.done(queue);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Runs one compaction round for every topic that is due.
+async fn compact(leader: &Leader, keys_max: usize) -> Result<(), TaskError> {
+    let (mut after, mut result) = (Bytes::new(), Ok(()));
+    loop {
+        let Some(Answer::Dirty(Some(dirty))) =
+            query_replica(leader, &Query::Dirty { after }).await?
+        else {
+            return result;
+        };
+        after = dirty.topic.clone();
+        let topic = String::from_utf8_lossy(&after).into_owned();
+        let hashes = [RandomState::new(), RandomState::new()];
+        let mut cleaner = Cleaner::new(dirty, Latest::new(hashes, keys_max));
+        match clean(leader, &mut cleaner).await? {
+            Ok(()) => {
+                let (before, left) = cleaner.bytes;
+                tracing::debug!(topic, before, left, "topic compacted");
+            }
+            // This usually means that the topic was trimmed or deleted. If it is still due, the
+            // next pass retries.
+            Err(error) => {
+                tracing::info!(topic, %error, "topic compaction aborted");
+                result = Err(format!("topic {topic}: {error}").into());
+            }
+        }
+    }
+}
+
+/// Runs the steps of a cleaner, with a pause after each.
+async fn clean(
+    leader: &Leader,
+    cleaner: &mut Cleaner<RandomState>,
+) -> Result<Result<(), RoundError>, ReplicaError> {
+    loop {
+        let (index, answer) = match cleaner.step() {
+            CleanerStep::Over => return Ok(Ok(())),
+            CleanerStep::Query(query) => (0, query_replica(leader, &query).await?),
+            CleanerStep::Propose(command) => {
+                let command = command.encode().expect("names from the state machine are valid");
+                let applied = leader.propose(command).await?;
+                (applied.index, Answer::decode(&applied.response).ok())
+            }
+        };
+        let taken = answer
+            .ok_or(RoundError::UnexpectedAnswer)
+            .and_then(|answer| cleaner.take(index, answer));
+        if taken.is_err() {
+            return Ok(taken);
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+/// Queries the leader's applied state.
+async fn query_replica(leader: &Leader, query: &Query) -> Result<Option<Answer>, ReplicaError> {
+    if matches!(query, Query::Spare { .. } | Query::Sweep { .. }) {
+        // A sweep stops at points that are paged out.
+        pager::run(leader).await?;
+    }
+    let query = query.encode().expect("names from the state machine are valid");
+    Ok(Answer::decode(&leader.query(query).await?).ok())
+}
+
+/// Relocates the records that the state machine asks for.
+async fn relocate(leader: &Leader, slack_bytes: u64) -> Result<(), TaskError> {
+    let slack = slack_bytes.max(1024 * 1024);
+    for _ in 0..ROUNDS_MAX {
+        let parts = match query_replica(leader, &Query::Spare { slack }).await? {
+            Some(Answer::Spare(parts)) if !parts.is_empty() => parts,
+            Some(Answer::Refused(refusal)) => {
+                return Err(format!("the Raft log cannot be truncated: {refusal}").into());
+            }
+            Some(_) | None => break,
+        };
+        leader.propose(Command::Carry(parts).encode()?).await?;
+        tokio::time::sleep(PAUSE).await;
+    }
+    Ok(())
+}

@@ -1,0 +1,88 @@
+//! Finds the queues that are due for a round, which discards the finished records behind a dead
+//! letter or a blocked key.
+//!
+//! A round rewrites the records that stay. So it waits until as many have become dispensable. A full
+//! queue accepts nothing until then, so it settles for a quarter as many each time that it is found stuck.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use zmesh_node::__private::{Leader, TaskError};
+
+use crate::codec::{Encoding, Row, Wire};
+use crate::consumers::table::NextPosition;
+use crate::log::relayed::Lineage;
+use crate::log::table::{NextPinnedQueue, QueryGroups};
+use crate::position::{AsPosition, GroupPosition};
+use crate::topic::queue::PinnedQueue;
+
+/// What this leader has seen of each pinned queue, by topic id.
+#[derive(Debug, Default)]
+pub(super) struct QueueRounds(BTreeMap<u64, SeenQueue>);
+
+#[derive(Clone, Copy, Debug, Default)]
+struct SeenQueue {
+    /// Its progress at the last round.
+    cleaned: Option<u64>,
+    first: u64,
+    /// How often in a row it was full, with the same first record.
+    stuck: u32,
+}
+
+impl QueueRounds {
+    pub(super) async fn due(&mut self, leader: &Leader) -> Result<Vec<PinnedQueue>, TaskError> {
+        let (mut pinned, before) = (Vec::<PinnedQueue>::new(), std::mem::take(&mut self.0));
+        loop {
+            let after = pinned.last().map(|last| last.topic.clone()).unwrap_or_default();
+            let query = NextPinnedQueue { after: after.try_into()? }.request()?;
+            let found = NextPinnedQueue::response(&leader.query(query).await?);
+            let Some(queue) = found.and_then(|it| PinnedQueue::from_bytes(it).ok()) else { break };
+            self.0.extend(before.get_key_value(&queue.id));
+            pinned.push(queue);
+        }
+        pinned.retain(|queue| self.0.entry(queue.id).or_default().is_due(queue));
+        Ok(pinned)
+    }
+
+    pub(super) fn done(&mut self, queue: PinnedQueue) {
+        let seen = SeenQueue { cleaned: Some(queue.progress), first: queue.first, stuck: 0 };
+        self.0.insert(queue.id, seen);
+    }
+}
+
+impl SeenQueue {
+    fn is_due(&mut self, queue: &PinnedQueue) -> bool {
+        let is_stuck =
+            std::mem::replace(&mut self.first, queue.first) == queue.first && queue.is_full;
+        self.stuck = if is_stuck { self.stuck.saturating_add(1) } else { 0 };
+        let eased = |records: u64| records.checked_shr(self.stuck.saturating_mul(2)).unwrap_or(0);
+        let offsets = queue.until - queue.first;
+        // Unfinished records after `until` can make the estimate too low.
+        let is_worthwhile = offsets.saturating_sub(queue.unfinished) > eased(queue.unfinished)
+            || (is_stuck && eased(queue.unfinished) == 0);
+        let has_progressed =
+            |last: u64| queue.progress.abs_diff(last) >= eased(queue.survivors).max(1);
+        is_worthwhile && self.cleaned.is_none_or(has_progressed)
+    }
+}
+
+/// Reads the positions of a topic's consumer groups. A topic that was deleted has none.
+pub(super) async fn positions(
+    leader: &Leader,
+    topic: &Bytes,
+) -> Result<Vec<GroupPosition>, TaskError> {
+    let mut all = Vec::<GroupPosition>::new();
+    loop {
+        let after = all.last().map(|last| last.name.clone()).unwrap_or_default();
+        let query = NextPosition { after: after.into() }.request().expect("the row has no check");
+        let query = QueryGroups { topic: topic.clone().try_into()?, query }.request()?;
+        let response = QueryGroups::response(&leader.query(query).await?);
+        let Some(position) = response.as_ref().and_then(NextPosition::response) else {
+            return Ok(Vec::new());
+        };
+        let found: Option<(Lineage, _)> =
+            AsPosition::decode(position).map_err(|_| "a position is malformed")?;
+        let Some((_, position)) = found else { return Ok(all) };
+        all.push(position);
+    }
+}

@@ -1,0 +1,16 @@
+//! The clients of the store and the log, their commands, and what is built on them.
+//!
+//! [`replica`] has what they share: finding the leader, sessions and retries. The state machines are
+//! in `zmesh-store` and `zmesh-log`.
+
+pub mod backup;
+pub(crate) mod copy_request;
+pub(crate) mod cut_clients;
+#[cfg(feature = "document")]
+pub mod document;
+pub mod jobs;
+pub mod kv;
+pub mod log;
+pub(crate) mod mirror;
+pub mod replica;
+pub mod service;

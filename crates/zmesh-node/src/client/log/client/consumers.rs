@@ -1,0 +1,16 @@
+//! The client side of consumer groups.
+
+pub(in crate::client::log) mod ages;
+mod changes;
+pub(in crate::client::log) mod claim;
+mod consumer;
+pub(in crate::client::log) mod dead_letters;
+pub(in crate::client::log) mod delivery;
+pub(in crate::client::log) mod error;
+mod fetching;
+pub(in crate::client::log) mod group;
+pub(in crate::client::log) mod member;
+mod policy;
+pub(in crate::client::log) mod receipt;
+mod recent;
+pub(in crate::client::log) mod worker;

@@ -1,0 +1,236 @@
+//! Shell: A worker: a consumer that runs a handler for each record, several at a time.
+//!
+//! This file has the options and the handle. The [`pool`] does the work.
+
+pub(in crate::client::log) mod job;
+mod lease;
+mod pool;
+mod prefetch;
+mod queue;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use zmesh_base::watch;
+
+use super::error::GroupError;
+use super::group::Group;
+use crate::error::{Effect, ErrorCode};
+use crate::log::consumers::BATCH_MAX;
+use crate::node::lifecycle::{Draining, Participant, Stage};
+use job::{Job, JobError};
+use pool::{PoolMode, WorkerPool};
+use queue::JobLimits;
+
+/// A consumer that runs a handler for each record, created by [`Group::worker`].
+///
+/// A record is acknowledged if its handler returns `Ok`. After an error or a panic it is retried
+/// with the consumer group's backoff. The handler can also settle its [`Job`] itself. The ack
+/// timeout is extended while the handler runs, up to a [time limit](WorkerBuilder::time_limit). The
+/// worker continues through failovers, and rejoins if its session has expired.
+///
+/// Dropping the worker [drains](Self::drain) it in the background, and so does a
+/// [drain](crate::node::Node::drain) of its node. A [stop](crate::node::Node::stop) of the node
+/// cancels the handlers.
+///
+/// # Examples
+///
+/// ```no_run
+/// # async fn example(group: zmesh::log::groups::Group) -> Result<(), zmesh::log::groups::GroupError> {
+/// let worker = group.worker("w1").concurrency(16).start(|job| async move {
+///     let address: String = job.decode()?;
+///     println!("writing to {address}");
+///     Ok(())
+/// });
+/// worker.await?.wait().await
+/// # }
+/// ```
+#[derive(Debug)]
+#[must_use = "dropping the worker drains it"]
+pub struct Worker(Arc<WorkerControl>);
+
+/// Options for a [`Worker`], created by [`Group::worker`].
+#[derive(Clone, Debug)]
+#[must_use = "the worker does not run until `start` is called"]
+pub struct WorkerBuilder {
+    pub(crate) group: Group,
+    name: String,
+    limits: JobLimits,
+}
+
+/// What the handle and a drain of the node share.
+#[derive(Debug)]
+struct WorkerControl {
+    mode: watch::Sender<PoolMode>,
+    /// The result, once the consumer has left. The channel closes if the runtime ends first.
+    ended: watch::Receiver<Option<Result<(), GroupError>>>,
+}
+
+impl Group {
+    /// Prepares a [`Worker`] that joins under `name`, as a [`consumer`](Self::consumer) does. Each
+    /// instance needs its own name, such as [`Node::id`](crate::node::Node::id).
+    pub fn worker(&self, name: impl Into<String>) -> WorkerBuilder {
+        let limits = JobLimits { concurrency: 1, prefetch: BATCH_MAX, jobs: u64::MAX, time: None };
+        WorkerBuilder { group: self.clone(), name: name.into(), limits }
+    }
+}
+
+impl WorkerBuilder {
+    /// Sets how many handlers run concurrently [default: 1; at least 1]. The consumer group's
+    /// [`member_pending_max`](crate::log::consumers::GroupOptions::member_pending_max) also limits
+    /// them.
+    pub fn concurrency(mut self, handlers: usize) -> Self {
+        self.limits.concurrency = handlers.max(1);
+        self
+    }
+
+    /// Limits the records that wait for a free handler [default: 1,024].
+    ///
+    /// Within this limit, the worker prefetches only what it expects to start within 25 ms, judging
+    /// by its recent handlers. A record that has waited for 250 ms is released to other consumers,
+    /// without counting an attempt.
+    pub fn prefetch_max(mut self, records: usize) -> Self {
+        self.limits.prefetch = records.min(BATCH_MAX);
+        self
+    }
+
+    /// Cancels a handler that has run for this long, which fails its attempt [default: no limit].
+    pub fn time_limit(mut self, limit: Duration) -> Self {
+        self.limits.time = Some(limit);
+        self
+    }
+
+    /// Makes the worker drain once it has started this many jobs [default: no limit].
+    pub fn jobs_max(mut self, jobs: u64) -> Self {
+        self.limits.jobs = jobs;
+        self
+    }
+
+    /// Joins the consumer group and starts the worker. Handlers run on the node's runtime.
+    ///
+    /// # Errors
+    ///
+    /// As [`MemberBuilder::join`](super::member::MemberBuilder::join). No handler has run.
+    ///
+    /// # Cancel safety
+    ///
+    /// As [`MemberBuilder::join`](super::member::MemberBuilder::join).
+    pub async fn start<H, F>(self, handler: H) -> Result<Worker, GroupError>
+    where
+        H: Fn(Job) -> F + Send + Sync + 'static,
+        F: Future<Output = Result<(), JobError>> + Send + 'static,
+    {
+        let node = self.group.topic().log().node.clone();
+        let (group, name) = (self.group.pinned().await?, self.name);
+        let mut member = group.consumer(name.clone()).join().await?;
+        let options = group.status().await?.options;
+        let (concurrency, limit) = (self.limits.concurrency, options.member_pending_max);
+        if concurrency > limit as usize {
+            tracing::warn!(concurrency, limit, "the consumer group limits the concurrency");
+        }
+        let ((mode, modes), (ends, ended)) = (watch::channel(PoolMode::Run), watch::channel(None));
+        let control = Arc::new(WorkerControl { mode, ended });
+        node.take_part(&control);
+        let pool = WorkerPool::new(
+            group,
+            options,
+            self.limits,
+            Arc::new(move |job| Box::pin(handler(job))),
+        );
+        let (own_node, participant) = (node.clone(), Arc::clone(&control));
+        node.spawn(async move {
+            // A drain of the node also waits for a worker whose handle was dropped.
+            let _participant = participant;
+            let ended = own_node.internal(pool.run(&mut member, modes)).await;
+            let ended = ended.unwrap_or(Err(GroupError::stopped(Effect::Unknown)));
+            if let (Err(error), Ok(())) = (member.leave().await, &ended) {
+                tracing::warn!(%error, "failed to leave the consumer group; the session times out");
+            }
+            // A program that never calls `wait` would not notice that its jobs have stopped.
+            if let Some(error) =
+                ended.as_ref().err().filter(|it| it.code() != ErrorCode::ShuttingDown)
+            {
+                tracing::warn!(%error, consumer = name, "the worker has ended");
+            }
+            ends.send_replace(Some(ended));
+        });
+        Ok(Worker(control))
+    }
+}
+
+impl Worker {
+    /// Waits until the worker has ended and left its consumer group.
+    ///
+    /// # Errors
+    ///
+    /// The error of [`Member::next`](super::member::Member::next) that ended it, such as a deleted
+    /// consumer group or a node that stopped without a drain. Retryable errors are only logged.
+    ///
+    /// # Cancel safety
+    ///
+    /// Safe to drop and to call again.
+    pub async fn wait(&self) -> Result<(), GroupError> {
+        self.0.wait().await
+    }
+
+    /// Stops fetching, releases the records that no handler has started without counting an
+    /// attempt, waits for the running handlers and their acknowledgements, and leaves.
+    ///
+    /// There is no time limit. For one, use a timeout, and then [`abort`](Self::abort).
+    ///
+    /// # Errors
+    ///
+    /// As [`wait`](Self::wait).
+    ///
+    /// # Cancel safety
+    ///
+    /// Once the future has been polled, dropping it does not cancel the drain.
+    pub async fn drain(&self) -> Result<(), GroupError> {
+        self.0.enter(PoolMode::Drain);
+        self.wait().await
+    }
+
+    /// Like [`drain`](Self::drain), but cancels the running handlers, which counts as their failure.
+    ///
+    /// # Errors
+    ///
+    /// As [`wait`](Self::wait).
+    ///
+    /// # Cancel safety
+    ///
+    /// As [`drain`](Self::drain).
+    pub async fn abort(&self) -> Result<(), GroupError> {
+        self.0.enter(PoolMode::Abort);
+        self.wait().await
+    }
+}
+
+impl Drop for Worker {
+    fn drop(&mut self) {
+        self.0.enter(PoolMode::Drain);
+    }
+}
+
+impl WorkerControl {
+    fn enter(&self, next: PoolMode) {
+        self.mode.send_modify(|mode| *mode = next.max(*mode));
+    }
+
+    async fn wait(&self) -> Result<(), GroupError> {
+        let mut ended = self.ended.clone();
+        let ended = ended.wait_for(Option::is_some).await.ok().and_then(|ended| ended.clone());
+        ended.ok_or(GroupError::stopped(Effect::Unknown))?
+    }
+}
+
+impl Participant for WorkerControl {
+    fn drain(self: Arc<Self>, stage: Stage) -> Draining {
+        Box::pin(async move {
+            // Counting deliveries is not enough: a handler may continue after it has settled.
+            if stage == Stage::Work {
+                self.enter(PoolMode::Drain);
+                let _reported_by_the_handle = self.wait().await;
+            }
+        })
+    }
+}

@@ -1,0 +1,267 @@
+//! Shell: Topic lookup: resolves a name to a cluster and a topic incarnation.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::sync::OnceCell;
+use zmesh_base::feature::Feature;
+
+use super::legacy;
+use super::topic::{ReadLimits, Records, Stored, Topic};
+use crate::codec::Row;
+use crate::id::NodeId;
+use crate::log::batch::Batch;
+use crate::log::bookmark::TopicOrigin;
+use crate::log::command::answer::{Page, TopicView};
+use crate::log::command::query::Read;
+use crate::log::command::refusal::Refusal;
+use crate::log::command::{InvalidCommand, with_topic_id};
+use crate::log::error::Error;
+use crate::log::record::WithHeaders;
+use crate::log::request;
+use crate::log::table::{FindOffset, GetTopic, LogCommand, ReadRecords};
+use crate::protocol::headers::Headers;
+use crate::replica::{Applied, Client};
+use crate::time::{Clock, Time};
+
+impl Topic {
+    /// Returns the client for the topic's Raft group. Time spent resolving the Raft group is
+    /// deducted from the timeout.
+    #[doc(hidden)]
+    pub async fn client(&self) -> Result<Cow<'_, Client>, Error> {
+        if let Some(client) = self.client.get() {
+            return Ok(Cow::Borrowed(client));
+        }
+        let clock = Clock::start();
+        let client = self.client.get_or_try_init(|| self.log.client_of(self.name())).await?;
+        let waited = clock.now().since_start();
+        Ok(Cow::Owned(client.clone().timeout(self.log.timeout.saturating_sub(waited))))
+    }
+
+    /// Returns a client pinned to the cluster of the incarnation `of`, or to the current cluster if
+    /// `of` is `None`. The client's timeout is the time remaining for an operation that started at
+    /// `began`.
+    pub(super) async fn client_of(
+        &self,
+        of: Option<TopicOrigin>,
+        began: Time,
+    ) -> Result<Client, Error> {
+        let client = self.client().await?;
+        let client = match of {
+            Some(origin) => client.of_cluster(origin.cluster),
+            None => client.pinned().await?,
+        };
+        let waited = self.clock().now().saturating_since(began);
+        Ok(client.with_timeout(self.log.timeout.saturating_sub(waited)))
+    }
+
+    /// Returns a handle pinned to the current cluster.
+    pub(in crate::client::log) async fn pinned(&self) -> Result<Self, Error> {
+        self.pinned_to(None).await
+    }
+
+    /// Returns a handle pinned to the cluster of the incarnation `of`, or to the current cluster if
+    /// `of` is `None`.
+    pub(super) async fn pinned_to(&self, of: Option<TopicOrigin>) -> Result<Self, Error> {
+        let client = self.client_of(of, self.clock().now()).await?.timeout(self.log.timeout);
+        let mut pinned = self.clone();
+        pinned.client = Arc::new(OnceCell::from(client));
+        Ok(pinned)
+    }
+
+    /// Like [`view`](Self::view), but does not bind the handle to the topic. Shares the timeout of
+    /// an operation that started at `began`.
+    pub(super) async fn lookup(&self, began: Time) -> Result<(TopicOrigin, TopicView), Error> {
+        self.lookup_with(&self.client_of(None, began).await?).await
+    }
+
+    async fn lookup_with(&self, client: &Client) -> Result<(TopicOrigin, TopicView), Error> {
+        let view = request::query(client, GetTopic { topic: self.valid_name()? }).await?;
+        Ok((origin(client, view.id), view))
+    }
+
+    /// Fails if the topic was deleted or recreated.
+    pub(super) async fn check(&self, origin: TopicOrigin, began: Time) -> Result<(), Error> {
+        let (is, _) = self.lookup_with(&self.client_of(Some(origin), began).await?).await?;
+        if is.id == origin.id {
+            Ok(())
+        } else {
+            Err(Refusal::TopicRemade { was: origin.id, is: is.id }.into())
+        }
+    }
+
+    /// Reads records from the incarnation `of`, or from the current incarnation if `of` is `None`.
+    /// Also returns the incarnation that was read.
+    pub(in crate::client::log) async fn read_of(
+        &self,
+        of: Option<TopicOrigin>,
+        from: u64,
+        limits: ReadLimits,
+    ) -> Result<(TopicOrigin, Records, Vec<Headers>), Error> {
+        let (origin, page) = self.page_of(of, from, limits).await?;
+        let Page { first, next: end, gaps, .. } = page;
+        let (records, headers) = stored(&page, from)?.into_iter().unzip();
+        Ok((origin, Records { first, end, gaps, records }, headers))
+    }
+
+    /// Reads a page that reflects the command at log index `index`, which `replica` has answered.
+    /// That replica needs no majority for it. If it cannot serve the page, this is an ordinary read.
+    pub(super) async fn page_after(
+        &self,
+        replica: &NodeId,
+        index: u64,
+        from: u64,
+        limits: ReadLimits,
+    ) -> Result<(TopicOrigin, Page), Error> {
+        let client = self.client_of(None, self.clock().now()).await?;
+        let send = |read| async {
+            let answer = client.query_unless_suspect(replica, read).await?;
+            (answer.1.index >= index).then(|| page(answer)).transpose()
+        };
+        match read_with(&client, &self.read_query(None, from, limits), send).await {
+            Ok(Some(page)) => Ok((origin(&client, page.id), page)),
+            Ok(None) | Err(_) => self.page_of(None, from, limits).await,
+        }
+    }
+
+    async fn page_of(
+        &self,
+        of: Option<TopicOrigin>,
+        from: u64,
+        limits: ReadLimits,
+    ) -> Result<(TopicOrigin, Page), Error> {
+        let began = self.clock().now();
+        let client = self.client_of(of, began).await?;
+        let query = self.read_query(of, from, limits);
+        let send = |read| current_page(&client, read, from);
+        let page = match (read_with(&client, &query, send).await, of) {
+            (Err(Error::Refused(Refusal::TopicUnknown)), Some(origin)) => {
+                self.check(origin, began).await?;
+                return Err(Refusal::TopicUnknown.into());
+            }
+            (page, _) => page?,
+        };
+        Ok((origin(&client, page.id), page))
+    }
+
+    pub(super) async fn find(
+        &self,
+        of: Option<TopicOrigin>,
+        timestamp: u64,
+        began: Time,
+    ) -> Result<u64, Error> {
+        let find = FindOffset { topic: self.valid_name()?, timestamp };
+        request::query(&self.client_of(of, began).await?, find).await
+    }
+
+    /// Submits a command to the incarnation `of`, or to the current incarnation if `of` is `None`.
+    pub(super) async fn command<R>(
+        &self,
+        of: Option<TopicOrigin>,
+        row: R,
+    ) -> Result<R::Response, Error>
+    where
+        R: Row<Table = LogCommand, Error = InvalidCommand>,
+    {
+        request::decode(self.propose(of, row.request()?).await?, R::response)
+    }
+
+    /// Like [`command`](Self::command), without encoding and decoding.
+    pub(super) async fn propose(
+        &self,
+        of: Option<TopicOrigin>,
+        command: Bytes,
+    ) -> Result<(NodeId, Applied), Error> {
+        let Some(origin) = of else { return Ok(self.client().await?.command(command).await?) };
+        let began = self.clock().now();
+        let client = self.client_of(of, began).await?;
+        if Feature::TopicIds.is_enabled_at(client.agreed_level()) {
+            return Ok(client.command(with_topic_id(command, origin.id)).await?);
+        }
+        self.propose_without_id(origin, command, began).await
+    }
+
+    pub(super) fn read_query(
+        &self,
+        of: Option<TopicOrigin>,
+        from: u64,
+        limits: ReadLimits,
+    ) -> Read {
+        let ReadLimits { bytes: bytes_max, records: records_max } = limits;
+        let id = of.map_or(0, |origin| origin.id);
+        Read { topic: self.name_bytes(), id, from, bytes_max, records_max }
+    }
+}
+
+/// Encodes a read for `send`, so that it returns the headers of every record that has any.
+pub(super) async fn read_with<T, F>(
+    client: &Client,
+    read: &Read,
+    send: impl Fn(Bytes) -> F,
+) -> Result<T, Error>
+where
+    F: Future<Output = Result<T, Error>>,
+{
+    // An invalid name yields an empty query, which every replica rejects.
+    let encode =
+        |headers| ReadRecords { read: read.clone(), headers }.request().unwrap_or_default();
+    if Feature::RecordHeaders.is_enabled_at(client.agreed_level()) {
+        return send(encode(Some(()))).await;
+    }
+    legacy::read(client, encode(None), encode(Some(())), send).await
+}
+
+/// Reads the page at offset `from`, from another replica if the chosen one lacks it.
+async fn current_page(client: &Client, read: Bytes, from: u64) -> Result<Page, Error> {
+    match page(client.query(read.clone()).await?) {
+        Err(behind @ Error::Refused(Refusal::Behind { .. })) => {
+            let is_current = |page: Page| (page.next > from).then_some(page);
+            read_elsewhere(client, &read, is_current).await.ok_or(behind)
+        }
+        page => page,
+    }
+}
+
+/// The incarnation with this id in the cluster that `client` is pinned to.
+pub(super) fn origin(client: &Client, id: u64) -> TopicOrigin {
+    TopicOrigin { cluster: client.cluster().unwrap_or_default(), id }
+}
+
+/// Tries the read on each replica in turn, until `accept` returns a value for a page. This is the
+/// fallback when the chosen replica lacks the records, for example because it started from a
+/// snapshot. Committed records are identical on all replicas.
+pub(super) async fn read_elsewhere<T>(
+    client: &Client,
+    read: &Bytes,
+    accept: impl Fn(Page) -> Option<T>,
+) -> Option<T> {
+    for replica in client.replicas() {
+        let Ok(answer) = client.query_unless_suspect(&replica, read.clone()).await else {
+            continue;
+        };
+        if let Some(accepted) = page(answer).ok().and_then(&accept) {
+            return Some(accepted);
+        }
+    }
+    None
+}
+
+/// Decodes a replica's response as a page.
+pub(super) fn page(answer: (NodeId, Applied)) -> Result<Page, Error> {
+    request::decode(answer, ReadRecords::response)
+}
+
+/// Decodes the records of a page and their headers, starting at offset `from`.
+pub(super) fn stored(page: &Page, from: u64) -> Result<Vec<(Stored, Headers)>, Error> {
+    let mut all = Vec::new();
+    for batch in &page.batches {
+        let Batch { base, timestamp, .. } = *batch;
+        let records = (base..).zip(batch.decode_with_headers()?);
+        let wanted = records.filter(|(offset, _)| *offset >= from);
+        all.extend(wanted.map(|(offset, WithHeaders { record, headers })| {
+            (Stored { offset, timestamp, record }, headers)
+        }));
+    }
+    Ok(all)
+}

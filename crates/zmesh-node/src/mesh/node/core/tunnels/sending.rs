@@ -1,0 +1,170 @@
+//! Turns the frames of a tunnel into packets on its first link.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use super::table::{route_of, tunnel_of};
+use super::window::SentSegment;
+use super::wire::Packet;
+use crate::id::NodeId;
+use crate::link::send_queue::Outbound;
+use crate::node::core::message::{TUNNEL_SUBJECT, without_behalf};
+use crate::node::core::{Core, Message, SYSTEM_BYTES_EXTRA, SYSTEM_BYTES_MIN};
+use crate::protocol::envelope::Subject;
+use crate::protocol::headers::Headers;
+use crate::time::Time;
+use crate::transport::{Route, SendError};
+
+impl<T> Core<T> {
+    /// Acts as the transport for a frame from the send queue of a tunnel.
+    pub(in crate::mesh::node::core) fn carry(&mut self, now: Time, id: u64, outbound: Outbound) {
+        if self.tunnels.all.get(&id).is_some_and(|tunnel| tunnel.takes_segment(0)) {
+            self.take_frame(now, id, outbound);
+            self.transmit(now, id, 0);
+        } else {
+            self.tunnels.check_soon(now);
+            self.links.sent(outbound, &Err(SendError::Full), &mut self.counters);
+        }
+    }
+
+    /// Sends everything that a tunnel holds, regardless of its window.
+    pub(super) fn flush_tunnel(&mut self, now: Time, id: u64) {
+        self.links.release_all(now, route_of(id));
+        while let Some(outbound) = self.links.frame_of(route_of(id)) {
+            self.take_frame(now, id, outbound);
+        }
+        self.transmit(now, id, usize::MAX);
+    }
+
+    fn take_frame(&mut self, now: Time, id: u64, outbound: Outbound) {
+        let segment = SentSegment { frame: outbound.frame.clone(), messages: outbound.messages() };
+        self.add_segment(now, id, segment);
+        self.links.sent(outbound, &Ok(()), &mut self.counters);
+    }
+
+    fn add_segment(&mut self, now: Time, id: u64, segment: SentSegment) {
+        let Some(tunnel) = self.tunnels.all.get_mut(&id) else { return };
+        if tunnel.window.is_empty() {
+            tunnel.moved = now;
+        }
+        tunnel.window.push(segment);
+        self.tunnels.check_soon(now);
+    }
+
+    /// Sends the segments that fit into the window and `extra` further bytes.
+    pub(super) fn transmit(&mut self, now: Time, id: u64, extra: usize) {
+        while let Some((link, packet)) = self.next_packet(now, id, extra) {
+            self.send_packet(now, Some(link), packet);
+        }
+    }
+
+    fn next_packet(&mut self, now: Time, id: u64, extra: usize) -> Option<(Route, Packet)> {
+        let tunnel = self.tunnels.all.get_mut(&id).filter(|it| it.window.has_space(extra))?;
+        let (link, (mut progress, frame)) = (tunnel.link?, tunnel.window.next()?);
+        progress.asks |= tunnel.is_hurried;
+        Some((link, tunnel.packet(now, progress, frame)))
+    }
+
+    /// Asks the other end for an answer. A dialer whose path is stalled asks on all paths.
+    pub(super) fn probe(&mut self, now: Time, id: u64) {
+        self.tunnels.check_soon(now);
+        let Some(tunnel) = self.tunnels.all.get_mut(&id) else { return };
+        let tries_all = tunnel.is_dialed && tunnel.is_stalled(now);
+        let others = tunnel.paths.iter().filter(|path| tries_all && **path != tunnel.path);
+        let (others, link) = (Vec::from_iter(others.cloned()), tunnel.link);
+        (tunnel.asked, tunnel.moved) = (tunnel.asked.or(Some(now)), now);
+        let probe = tunnel.packet(now, tunnel.window.progress(true), Bytes::new());
+        for path in others {
+            let link = self.link_of(&path, true);
+            self.send_signal(now, link, Packet { path, epoch: 0, ..probe.clone() });
+        }
+        self.send_signal(now, link, probe);
+    }
+
+    /// Sends a packet that no window bounds, unless the neighbour does not read.
+    pub(in crate::mesh::node::core) fn send_signal(
+        &mut self,
+        now: Time,
+        link: Option<Route>,
+        packet: Packet,
+    ) {
+        self.send_packet(now, link.filter(|link| self.links.takes_signal(*link)), packet);
+    }
+
+    pub(super) fn send_packet(&mut self, now: Time, link: Option<Route>, packet: Packet) {
+        if let Some(link) = link {
+            let payload = Packet::encode(&[packet], &[]);
+            self.links.push_packets(now, link, Message::of_system(TUNNEL_SUBJECT, &payload));
+        }
+    }
+
+    /// Sends a system tick to several nodes. Each payload is a per-node head followed by the shared
+    /// `tail`, which crosses each link once. Returns the nodes whose queue is full.
+    pub(crate) fn spread(
+        &mut self,
+        now: Time,
+        subject: &Subject,
+        heads: Vec<(NodeId, Bytes)>,
+        tail: &Bytes,
+        headers: &Headers,
+    ) -> BTreeSet<NodeId> {
+        let stripped = without_behalf(headers);
+        let headers = stripped.as_ref().unwrap_or(headers);
+        // Every relay accepts this size, whatever its payload limit.
+        let may_share = heads.len() > 1 && tail.len() <= SYSTEM_BYTES_MIN;
+        let (mut full, mut legacy) = (BTreeSet::new(), Vec::new());
+        let mut shared: BTreeMap<Route, Vec<Packet>> = BTreeMap::new();
+        for (node, head) in heads {
+            let Some((_, route)) = self.link_or_tunnel(now, node.as_str()) else {
+                legacy.push((node, head));
+                continue;
+            };
+            let payload = [&head[..], tail].concat();
+            let tick = Message { headers, ..Message::of_system(subject.as_str(), &payload) };
+            if self.check(tick).is_err() || !self.links.has_capacity(route, tick) {
+                full.insert(node);
+            } else if may_share && let Some((link, mut packet)) = self.skip_queue(now, route, tick)
+            {
+                packet.data.truncate(packet.data.len() - tail.len());
+                shared.entry(link).or_default().push(packet);
+            } else {
+                self.links.push_tick(now, route, tick);
+            }
+        }
+        for (link, packets) in shared {
+            let largest = packets.iter().map(Packet::bytes).fold(1, usize::max);
+            for packets in packets.chunks((SYSTEM_BYTES_EXTRA / 2 / largest).max(1)) {
+                let payload = Packet::encode(packets, tail);
+                self.links.push_packets(now, link, Message::of_system(TUNNEL_SUBJECT, &payload));
+            }
+        }
+        full.extend(self.spread_legacy(now, subject, legacy, tail, headers));
+        self.counters.ticks_refused_full += full.len() as u64;
+        full
+    }
+
+    /// Makes a tick the next segment of a tunnel to another site. If it waited for the window, it
+    /// would cross the uplink alone, so it takes the memory of the empty send queue instead.
+    fn skip_queue(
+        &mut self,
+        now: Time,
+        route: Route,
+        tick: Message<'_>,
+    ) -> Option<(Route, Packet)> {
+        let (id, extra) = (tunnel_of(route)?, self.tunnel_share());
+        let tunnel = self.tunnels.all.get(&id)?;
+        if tunnel.is_local || !tunnel.takes_segment(extra) || self.links.has_queued(route) {
+            return None;
+        }
+        let frame = self.links.encode_tick(now, route, tick)?;
+        self.add_segment(now, id, SentSegment { frame, messages: 1 });
+        self.next_packet(now, id, extra)
+    }
+
+    /// The bytes that one tunnel may keep, so that all together stay within the limit of the queues.
+    pub(super) fn tunnel_share(&self) -> usize {
+        let limits = self.settings.queue;
+        limits.bytes_max.min(limits.total_bytes_max / self.tunnels.all.len().max(1))
+    }
+}

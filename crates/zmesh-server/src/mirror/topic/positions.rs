@@ -1,0 +1,217 @@
+//! Shell: Copies the cursors and consumer groups of a mirrored topic.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use zmesh_base::feature::Feature;
+
+use crate::log::control::MirrorAction;
+use crate::log::groups::{DeadLetter, GroupError, GroupStatus};
+use crate::log::position::GroupPosition;
+use crate::log::position::client::{deleted, note_deleted, paused, positions};
+use crate::log::relayed::Lineage;
+use crate::log::table::ConfigureQueue;
+use crate::log::{Error, QueueOptions, Topic, request};
+use crate::mirror::{MirrorError, What, target};
+
+/// Every this many rounds, positions are sent even if they are unchanged: a local cursor or
+/// consumer group that was in their way may have been deleted.
+const ROUNDS_PER_REFRESH: u32 = 20;
+
+/// The positions of the source's readers at one time.
+#[derive(Clone, Default)]
+pub(super) struct Positions {
+    cursors: Vec<(String, u64)>,
+    groups: BTreeMap<String, GroupPosition>,
+    pub(super) lineages: BTreeMap<String, Lineage>,
+    paused: Vec<String>,
+    deleted: Vec<String>,
+    pub(super) queue: QueueOptions,
+    /// What a source of an earlier release reported last.
+    statuses: BTreeMap<String, (GroupStatus, Vec<DeadLetter>)>,
+}
+
+/// Sends positions to the target when they change.
+#[derive(Default)]
+pub(super) struct PositionSender {
+    /// The last command for the cursors, under the empty name, and for each consumer group.
+    sent: BTreeMap<String, SentPositions>,
+    rounds: u32,
+    /// The paused consumer groups and the queue options of the copy, once they are known.
+    settings: Option<(Vec<String>, QueueOptions)>,
+    /// The deleted consumer groups that were noted in the copy.
+    deleted: Vec<String>,
+}
+
+struct SentPositions {
+    action: MirrorAction,
+    left_out: u64,
+}
+
+impl Positions {
+    /// Reads the positions again.
+    pub(super) async fn update(&mut self, source: &Topic) -> Result<(), Error> {
+        self.cursors = target::cursors(source).await?;
+        (self.groups, self.lineages) = Default::default();
+        let Some(groups) = positions(source).await? else { return self.estimate(source).await };
+        for (lineage, position) in groups {
+            self.lineages.insert(position.name.clone(), lineage);
+            self.groups.insert(position.name.clone(), position);
+        }
+        self.paused = if self.groups.is_empty() { Vec::new() } else { paused(source).await? };
+        self.deleted = deleted(source).await?;
+        self.queue = source.queue_status().await?.options;
+        Ok(())
+    }
+
+    /// Creates the consumer groups that the copy lacks with nothing finished, because their positions
+    /// have to wait for the keys. The jobs that those have then belong to a known consumer group.
+    pub(super) async fn introduce(
+        &self,
+        known: &mut BTreeMap<String, Lineage>,
+        topic: &Topic,
+        id: u64,
+    ) -> Result<(), Error> {
+        for (name, lineage) in &self.lineages {
+            if !known.contains_key(name) {
+                let start = self.groups[name].within(0..0);
+                target::count(topic, id, MirrorAction::Group(start)).await?;
+                known.insert(name.clone(), lineage.clone());
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the consumer groups of an earlier release, which reports only the lowest unfinished
+    /// offset. Dead letters are read only if they have changed.
+    async fn estimate(&mut self, source: &Topic) -> Result<(), Error> {
+        let mut before = std::mem::take(&mut self.statuses);
+        for status in target::groups(source).await? {
+            let of_dead = |it: &GroupStatus| (it.dead, it.counts.buried, it.counts.dropped);
+            let known = before.remove(&status.name).filter(|it| of_dead(&it.0) == of_dead(&status));
+            let dead = match known {
+                Some((_, dead)) => dead,
+                None if status.dead == 0 => Vec::new(),
+                None => dead_letters(source, &status.name).await?,
+            };
+            let (name, options) = (status.name.clone(), status.options);
+            let alive = status.in_flight + status.available + status.delayed;
+            let limit = options.dead_max as usize + options.pending_max as usize;
+            let position = GroupPosition {
+                name: name.clone(),
+                options,
+                next: status.floor,
+                dead: dead.iter().copied().take(limit).collect(),
+                finished: (status.next - status.floor).saturating_sub(alive),
+                ..GroupPosition::default()
+            };
+            self.groups.insert(name.clone(), position);
+            self.statuses.insert(name, (status, dead));
+        }
+        Ok(())
+    }
+
+    /// The commands that reproduce the positions in a copy that ends at `end`.
+    fn actions(&self, end: u64) -> impl Iterator<Item = (String, MirrorAction)> {
+        let cursor = |(name, offset): &(String, u64)| (Bytes::from(name.clone()), end.min(*offset));
+        let cursors = self.cursors.iter().map(cursor).collect();
+        let cursors =
+            MirrorAction::Cursors { cursors, groups: self.groups.keys().cloned().collect() };
+        let groups = self.groups.iter();
+        let groups =
+            groups.map(move |(name, at)| (name.clone(), MirrorAction::Group(at.within(0..end))));
+        std::iter::once((String::new(), cursors)).chain(groups)
+    }
+}
+
+impl PositionSender {
+    /// Sets the positions in the copy, which has this id and ends at `end`.
+    pub(super) async fn send(
+        &mut self,
+        positions: &Positions,
+        topic: &Topic,
+        id: u64,
+        end: u64,
+    ) -> Result<(), MirrorError> {
+        self.rounds = (self.rounds + 1) % ROUNDS_PER_REFRESH;
+        self.sent.retain(|name, _| name.is_empty() || positions.groups.contains_key(name));
+        let mut has_moved = false;
+        for (name, action) in positions.actions(end) {
+            let before = self.sent.get(&name);
+            let is_refreshed =
+                |sent: &SentPositions| self.rounds == 0 && has_positions(&sent.action);
+            if before.is_some_and(|sent| sent.action == action && !is_refreshed(sent)) {
+                continue;
+            }
+            let left_out = target::count(topic, id, action.clone()).await?;
+            if left_out > before.map_or(0, |sent| sent.left_out) {
+                let what = What::Topic(topic.name().to_owned());
+                let which = if name.is_empty() {
+                    format!("{left_out} of the cursors")
+                } else {
+                    format!("consumer group {name}")
+                };
+                tracing::warn!(%what, "not copying {which}: in use in the target, or over a limit");
+            }
+            self.sent.insert(name, SentPositions { action, left_out });
+            has_moved = true;
+        }
+        self.send_settings(positions, topic, has_moved).await
+    }
+
+    /// Copies the pauses, the deletions and the queue options. The latter also make a copy discard what is consumed.
+    async fn send_settings(
+        &mut self,
+        positions: &Positions,
+        topic: &Topic,
+        has_moved: bool,
+    ) -> Result<(), MirrorError> {
+        if !Feature::Queues.is_enabled_at(topic.client().await?.agreed_level()) {
+            return Ok(());
+        }
+        let (was_paused, queue) = match self.settings.take() {
+            Some(settings) => settings,
+            None => (paused(topic).await?, topic.queue_status().await?.options),
+        };
+        for name in positions.groups.keys() {
+            let changed = match (was_paused.contains(name), positions.paused.contains(name)) {
+                (false, true) => topic.group(name).pause().await,
+                (true, false) => topic.group(name).resume().await,
+                (false, false) | (true, true) => Ok(()),
+            };
+            if let Err(GroupError::Log(error)) = changed {
+                return Err(error.into());
+            }
+        }
+        for name in &positions.deleted {
+            if !self.deleted.contains(name) {
+                note_deleted(topic, name.clone()).await?;
+            }
+        }
+        self.deleted.clone_from(&positions.deleted);
+        if queue != positions.queue || has_moved && queue.until_consumed {
+            let (name, options) =
+                (topic.name_bytes().try_into().map_err(Error::from)?, positions.queue);
+            let configure = ConfigureQueue { topic: name, must_exist: true, options };
+            request::command(&*topic.client().await?, configure).await?;
+        }
+        self.settings = Some((positions.paused.clone(), positions.queue));
+        Ok(())
+    }
+}
+
+fn has_positions(action: &MirrorAction) -> bool {
+    !matches!(action, MirrorAction::Cursors { cursors, .. } if cursors.is_empty())
+}
+
+async fn dead_letters(source: &Topic, name: &str) -> Result<Vec<DeadLetter>, Error> {
+    let (group, mut all) = (source.group(name), Vec::<DeadLetter>::new());
+    loop {
+        match group.dead_letters(all.last().map_or(0, |last| last.offset + 1)).await {
+            Ok(page) if !page.is_empty() => all.extend(page),
+            Err(GroupError::Log(error)) => return Err(error),
+            // A consumer group that was just deleted is noticed in the next round.
+            Ok(_) | Err(_) => return Ok(all),
+        }
+    }
+}

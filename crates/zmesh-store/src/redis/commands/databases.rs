@@ -1,0 +1,149 @@
+//! Commands for whole databases, and between them.
+//!
+//! Pure.
+
+use zmesh_base::feature::Feature;
+
+use super::super::args::Args;
+use super::super::batch::BatchEnd;
+use super::super::db::Db;
+use super::super::reply::{Answer, OK, Reply, require};
+use super::command::{Command, read, shrink, write};
+use super::keys::{SAME_KEY, database, relocate, unprotected, visible};
+use super::legacy;
+use crate::index::DatabaseTally;
+use crate::keys::purge;
+use crate::rows::layout::{DATABASE_COUNT, split_key};
+
+pub(super) const COMMANDS: &[Command] = &[
+    read("select", 2, select).extended(),
+    write("move", 3, move_key).extended(),
+    write("swapdb", 3, swap).extended(),
+    read("dbsize", 1, |db, _| Ok(db.size().into())),
+    shrink("flushall", -1, |db, args| flush(db, args, None)),
+    shrink("flushdb", -1, |db, args| flush(db, args, Some(db.draft.database))),
+    read("_keyspace", 1, describe).extended(),
+];
+
+/// Selects a database for the rest of the batch.
+/// The memory of a key that `SWAPDB` has taken out, without its name and value.
+const TAKEN_BYTES: usize = 192;
+
+fn select(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    db.draft.database = database(args)?;
+    Ok(OK)
+}
+
+fn move_key(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    let (key, target) = (args.word()?, database(args)?);
+    require(target != db.draft.database, SAME_KEY)?;
+    let source = db.find(key).filter(|_| db.within(target, |db| db.find(key).is_none()));
+    Ok(source.map(|source| relocate(db, source, target, key)).is_some().into())
+}
+
+/// `SWAPDB` moves every key, so the work budget limits the size of the databases.
+fn swap(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
+    let mut numbers = args.clone();
+    numbers.integer().map_err(|_| "ERR invalid first DB index")?;
+    numbers.integer().map_err(|_| "ERR invalid second DB index")?;
+    let (first, second) = (database(args)?, database(args)?);
+    if first == second {
+        return Ok(OK);
+    }
+    let taken = [first, second].map(|database| {
+        db.within(database, |db| {
+            let keys = Vec::from_iter(
+                visible(db).take_while(|key| db.draft.hold(TAKEN_BYTES + key.len())),
+            );
+            Vec::from_iter(keys.iter().filter_map(|key| {
+                let object = db.find(key)?;
+                let string = db.draft.get(key).filter(|_| !object.is_collection());
+                let string = string.map(|value| (db.copy(value), db.draft.lease(key)));
+                db.remove_header(&object);
+                db.draft.remove(key);
+                Some((object, string))
+            }))
+        })
+    });
+    for (database, keys) in [second, first].into_iter().zip(taken) {
+        db.within(database, |db| {
+            for (object, string) in keys {
+                // This also deletes an expired key of the same name.
+                db.header(&object.key);
+                if let Some((value, lease)) = string {
+                    db.draft.put_leased(&object.key, &value, lease);
+                }
+                db.save(&object);
+            }
+        });
+    }
+    Ok(OK)
+}
+
+/// Flushes one database, or all.
+fn flush(db: &mut Db<'_>, args: &mut Args<'_>, only: Option<u8>) -> Answer {
+    args.option(&["SYNC", "ASYNC"]);
+    args.end()?;
+    // Its caller may write all keys, even those that it may not read.
+    let restriction = db.draft.restriction.take();
+    let has_more = if db.draft.supports(Feature::ExtendedRedis) {
+        flush_whole(db, only)
+    } else {
+        legacy::flush_step(db)
+    };
+    db.draft.restriction = restriction;
+    if has_more {
+        (db.end, db.flushed) = (BatchEnd::Again, only);
+    }
+    Ok(OK)
+}
+
+/// Deletes all keys, or none if that takes a purge. Returns whether keys remain.
+fn flush_whole(db: &mut Db<'_>, only: Option<u8>) -> bool {
+    let (threshold, mut keys) = (purge::threshold(db.draft.store), Vec::new());
+    for database in only.map_or(0..DATABASE_COUNT, |only| only..only + 1) {
+        let most = (threshold - keys.len()).saturating_add(1);
+        db.within(database, |db| keys.extend(unprotected(db).take(most).map(|it| (database, it))));
+        if keys.len() > threshold {
+            return true;
+        }
+    }
+    for (database, key) in keys {
+        db.within(database, |db| db.delete(&key));
+    }
+    false
+}
+
+/// The lines of `INFO keyspace`.
+fn describe(db: &mut Db<'_>, _: &mut Args<'_>) -> Answer {
+    let (index, mut lines) = (db.draft.index, String::new());
+    let mut tallies = index.databases;
+    for (expiry, key) in index.timers.due_keys(db.now) {
+        if let Some((database, _)) = split_key(key) {
+            tallies[usize::from(database)].expiring -= 1;
+            tallies[usize::from(database)].expiries -= u128::from(expiry);
+        }
+    }
+    for (database, tally) in (0..).zip(tallies) {
+        let is_unused = database != 0 && tally.keys == 0;
+        let keys = if is_unused { 0 } else { db.within(database, |db| db.size()) };
+        if keys > 0 {
+            let tally = if db.readable().is_some() {
+                db.within(database, |db| tally_readable(db))
+            } else {
+                tally
+            };
+            let mean = tally.expiries.checked_div(tally.expiring as u128).unwrap_or(0);
+            let (expires, ttl) = (tally.expiring, mean.saturating_sub(db.now.into()));
+            lines += &format!("db{database}:keys={keys},expires={expires},avg_ttl={ttl}\n");
+        }
+    }
+    Ok(Reply::from(lines))
+}
+
+/// The expiry times of the keys that the caller may read.
+fn tally_readable(db: &Db<'_>) -> DatabaseTally {
+    let expiries = Vec::from_iter(visible(db).filter_map(|key| db.stored_header(&key)?.expiry));
+    let sum = expiries.iter().copied().map(u128::from).sum();
+    DatabaseTally { expiring: expiries.len(), expiries: sum, ..DatabaseTally::default() }
+}
