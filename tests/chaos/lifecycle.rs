@@ -194,7 +194,7 @@ async fn rolling_restart_fails_no_operation() {
 /// communicate. A rollback is possible while one member still runs the older build. After that, the
 /// members use features that it does not support.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs a released binary: .ci/released"]
+#[ignore = "needs a released binary: .ci/steps/released"]
 async fn rolling_upgrade_leaves_no_outcome_unknown() {
     let older = older_build();
     // With keys, the links change between CURVE and TLS along the way.

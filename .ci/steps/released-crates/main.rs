@@ -1,3 +1,3 @@
-//! An empty program that makes Cargo build the dependencies of this package for `.ci/released`.
+//! An empty program that makes Cargo build this package's dependencies for `.ci/steps/released`.
 
 fn main() {}

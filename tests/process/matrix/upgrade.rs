@@ -1,4 +1,4 @@
-//! Rolling upgrades from the releases in `.ci/releases`, with every kind of data that each has.
+//! Rolling upgrades from the releases in `.ci/steps/releases`, with every kind of data that each has.
 //!
 //! This build stands in for a release by supporting only its feature level. If `ZMESH_CHAOS_OLDER`
 //! names the binary of the last release, the column of the matrix starts from that instead.
@@ -41,7 +41,7 @@ pub(super) fn last_released_level() -> u32 {
 }
 
 fn released_levels() -> BTreeSet<u32> {
-    let releases = include_str!("../../../.ci/releases").lines().filter(|it| !it.starts_with('#'));
+    let releases = include_str!("../../../.ci/steps/releases").lines().filter(|it| !it.starts_with('#'));
     releases.filter_map(|it| it.split_whitespace().nth(2)).map(|it| it.parse().unwrap()).collect()
 }
 

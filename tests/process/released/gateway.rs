@@ -11,7 +11,7 @@ use zmesh_testkit::processes::{DEADLINE, Processes};
 use zmesh_testkit::waiting::until;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs a released binary: .ci/released"]
+#[ignore = "needs a released binary: .ci/steps/released"]
 async fn ttl_holds_one_lease_until_the_members_are_replaced_one_by_one() {
     let mut cluster = Processes::describe(1, &[]);
     cluster.set_build(0, Some(super::upgrade::released().join("zmesh")));

@@ -27,7 +27,7 @@ pub(super) fn released() -> PathBuf {
 /// The released client tracks its replies and checks at the end that nothing was lost, duplicated
 /// or reordered. Whatever it held before the upgrade, it still holds afterwards.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs a released binary: .ci/released"]
+#[ignore = "needs a released binary: .ci/steps/released"]
 async fn released_members_are_replaced_one_by_one_under_load() {
     let released = released();
     let mut cluster = filled(&released).await;

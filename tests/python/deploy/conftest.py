@@ -1,4 +1,4 @@
-"""Fixtures. Run these tests through .ci/deploy, which gives them their namespaces."""
+"""Fixtures. Run these tests through .ci/steps/deploy, which gives them their namespaces."""
 
 import json
 import os
@@ -13,7 +13,7 @@ from machines import DEPLOY, ZMESH, Network, run
 def _isolated() -> None:
     """Refuses to change the network or the mounts of the real system."""
     if os.getpid() != 1 or json.loads(run("ip", "-json", "route")):
-        pytest.exit("run these tests through .ci/deploy")
+        pytest.exit("run these tests through .ci/steps/deploy")
     run("ip", "link", "set", "lo", "up")
     run("mount", "-t", "tmpfs", "tmpfs", "/run")
     os.umask(0o022)

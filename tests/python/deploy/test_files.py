@@ -17,7 +17,7 @@ UNIT = (DEPLOY / "zmesh.service").read_text()
 
 
 def test_release_builds_a_reproducible_archive_for_another_target(tmp_path: Path) -> None:
-    """.ci/packages tests the two targets that have all packages."""
+    """.ci/steps/packages tests the two targets that have all packages."""
     target = "x86_64-unknown-linux-musl"
     fakes = {
         # The binary records how it was built.

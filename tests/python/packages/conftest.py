@@ -1,4 +1,4 @@
-"""Fixtures. Run these tests through .ci/packages, which builds the packages and the roots."""
+"""Fixtures. Run these tests through .ci/steps/packages, which builds the packages and the roots."""
 
 import shutil
 from collections.abc import Iterator

@@ -1,6 +1,6 @@
 """Clients that are configured as in docs/guide/redis.md leave a leader that is killed or cut off.
 
-.ci/failover runs this in a network namespace. test_outages.py compares the same clients with Valkey.
+.ci/steps/failover runs this in a network namespace. test_outages.py compares the same clients with Valkey.
 """
 
 from __future__ import annotations
