@@ -1,4 +1,4 @@
-//! Scheduled backups to a directory, on real processes. `.ci/steps/s3` tests S3 against a real server.
+//! Scheduled backups to a directory, on real processes. `.ci/steps/s3` tests a real S3 server.
 
 use std::fs;
 use std::net::TcpListener;

@@ -41,7 +41,8 @@ pub(super) fn last_released_level() -> u32 {
 }
 
 fn released_levels() -> BTreeSet<u32> {
-    let releases = include_str!("../../../.ci/steps/releases").lines().filter(|it| !it.starts_with('#'));
+    let releases =
+        include_str!("../../../.ci/steps/releases").lines().filter(|it| !it.starts_with('#'));
     releases.filter_map(|it| it.split_whitespace().nth(2)).map(|it| it.parse().unwrap()).collect()
 }
 
