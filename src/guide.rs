@@ -1,4 +1,4 @@
-//! Compiles and runs the Rust code of the README and the guide as doctests.
+//! Compiles and runs the Rust code of the README and the manual as doctests.
 //!
 //! Programs that need a cluster are marked `no_run`; `tests/process/manual` runs those.
 
@@ -21,4 +21,8 @@ pages! {
     store: "../docs/guide/store.md",
     testing: "../docs/guide/testing.md",
     topics: "../docs/guide/topics.md",
+    reference_messaging: "../docs/reference/messaging.md",
+    reference_publish_subscribe: "../docs/reference/publish-subscribe.md",
+    reference_rust: "../docs/reference/rust.md",
+    reference_store: "../docs/reference/store.md",
 }

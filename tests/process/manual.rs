@@ -1,4 +1,4 @@
-//! Runs every command that the user guide and the operator manual print.
+//! Runs every command that the guides, their reference pages and the operator manual print.
 //!
 //! Each page gets one bash session in an empty directory and a private network, with the binary on
 //! `PATH` and none of the developer's settings. Its blocks are handled in order:
@@ -93,6 +93,12 @@ pages! {
     #[ignore = "full tier: restarts many members"]
     operating_upgrade: "operating/upgrade.md",
     readme: "../README.md",
+    reference_messaging: "reference/messaging.md",
+    reference_outbox: "reference/outbox.md",
+    reference_publish_subscribe: "reference/publish-subscribe.md",
+    reference_queues: "reference/queues.md",
+    reference_rust: "reference/rust.md",
+    reference_store: "reference/store.md",
 }
 
 /// One thing that a page asks its reader to do.
