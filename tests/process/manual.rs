@@ -76,10 +76,12 @@ pages! {
     guide_topics: "guide/topics.md",
     guide_zeromq: "guide/zeromq.md",
     operating_access: "operating/access.md",
+    operating_allow_lists: "operating/allow-lists.md",
     operating_backup: "operating/backup.md",
     #[ignore = "full tier: restarts many members"]
     operating_cluster: "operating/cluster.md",
     operating_configure: "operating/configure.md",
+    operating_development: "operating/development.md",
     operating_install: "operating/install.md",
     operating_mirrors: "operating/mirrors.md",
     #[ignore = "full tier: needs curl"]
