@@ -1,5 +1,8 @@
 //! The page of limits, which is generated from their table.
 
+#[cfg(feature = "server")]
+mod common;
+
 use std::fmt::Write;
 
 use zmesh_base::limit::{LimitRow, LimitValue, TABLE};
@@ -7,9 +10,12 @@ use zmesh_testkit::generated::assert_current;
 
 const INTRODUCTION: &str = "# Limits
 
+[Common limits](common-limits.md) has the twenty that users meet, as numbers for three sizes of member. This page has the
+rules for all stored data.
+
 Each limit follows from a resource or from a format, or has a setting. At most limits, new work is refused or waits.
 Others drop something, such as history, responses kept for retries or snapshots, and their rows say so.
-[Size](../operating/size.md) explains how memory and disk are divided. For messages, consumer groups and the ports,
+[Resources](resources.md) explains how memory and disk are divided. For messages, consumer groups and the ports,
 see [Protocol limits](protocol-limits.md).
 ";
 
