@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 from . import _native
 from ._annotations import Reader
+from ._connection import Owner
 from ._stream import Stream
 from .errors import error_of
-
-if TYPE_CHECKING:
-    from ._node import Node
 
 T = TypeVar("T")
 
@@ -29,7 +27,7 @@ class Replies(Stream[T]):
     The call is sent by the first step. Closing or dropping the iterator cancels the handler.
     """
 
-    def __init__(self, node: Node, source: _native.Source[tuple[Any]], read: Reader) -> None:
+    def __init__(self, node: Owner, source: _native.Source[tuple[Any]], read: Reader) -> None:
         super().__init__(None)
         self._connection, self._runtime = node._connection, node._runtime
         self._source, self._read = source, read

@@ -8,15 +8,12 @@ from __future__ import annotations
 import os
 import sys
 import time
-from typing import TYPE_CHECKING, Callable
+from typing import Callable, Protocol
 
 from . import _native
 from ._handlers import Handlers
+from ._runtime import Runtime
 from ._settings import AllowList, Settings
-
-if TYPE_CHECKING:
-    from ._group import Consumer
-    from ._worker import Worker
 
 _STARTING = 1.0
 """Seconds after the start during which messages wait for the first links."""
@@ -37,7 +34,7 @@ class Connection:
         self.log = _native.Log(self.node, self.node.timeout, settings.copies)
         self.outbox, self.documents = _native.Outbox(self.kv, self.log), _native.Documents(self.kv)
         self.handlers = new_handlers(self.node, self.allow)
-        self.consumers: dict[tuple[str, str, str], Consumer | Worker] = {}
+        self.consumers: dict[tuple[str, str, str], Joined] = {}
         """The consumers that have joined, by topic, consumer group and name."""
         self.held: set[_native.Lease | _native.Lock] = set()
         """Leases and locks last until they are ended or the node is closed, even without a reference."""
@@ -92,6 +89,26 @@ class Connection:
             self.allow.close()
         self.release_all()
         self.is_closed, self.awaits_drain = True, False
+
+
+class Owner(Protocol):
+    """What the parts of a node need of it. They keep the node, because a fork replaces its connection."""
+
+    timeout: float
+    _latest: Connection
+    _runtime: Runtime
+
+    @property
+    def _connection(self) -> Connection: ...
+    async def _started(self) -> None: ...
+
+
+class Joined(Protocol):
+    """A consumer or a worker, as a node that drains or closes sees it."""
+
+    @property
+    def _native(self) -> _native.Consumer | _native.Worker | None: ...
+    def _waits_for_caller(self) -> bool: ...
 
 
 def _pool_parent() -> object:

@@ -9,13 +9,13 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Callable
 
 from . import _native
+from ._connection import Owner
 from ._payload import plain
 from ._stream import Stream
 from ._time import Duration, seconds
 from .errors import error_of
 
 if TYPE_CHECKING:
-    from ._node import Node
     from ._runtime import Runtime
 
 
@@ -49,7 +49,7 @@ class Documents:
     1
     """
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Owner) -> None:
         self._node, self._runtime = node, node._runtime
 
     @property

@@ -9,13 +9,13 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from . import _deprecated, _native
+from ._log_base import LogBase
 from ._records import Record
 from ._stream import Stream
 from ._time import Duration
 from .errors import Error
 
 if TYPE_CHECKING:
-    from ._log import Log
     from ._runtime import Runtime
 
 
@@ -256,7 +256,7 @@ class Delivery:
 class Consumer(Stream[Delivery]):
     """A consumer in a consumer group; see :meth:`Log.join`."""
 
-    def __init__(self, log: Log, topic: str, group: str, prefetch: int, timeout: Duration | None) -> None:
+    def __init__(self, log: LogBase, topic: str, group: str, prefetch: int, timeout: Duration | None) -> None:
         super().__init__(timeout)
         self._log, self._runtime = log, log._runtime
         self._topic, self._group, self._prefetch = topic, group, prefetch

@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Callable
+from typing import Any, Callable
 
 from . import _native
 from ._annotations import checked_reader, is_bytes
+from ._log_base import LogBase
 from ._time import Duration
 from .errors import error_of
-
-if TYPE_CHECKING:
-    from ._log import Log
 
 
 def encode_job(payload: object) -> bytes:
@@ -54,7 +52,7 @@ class PeriodicJob:
 class Job:
     """A job whose result can be awaited; see :meth:`Log.enqueue`."""
 
-    def __init__(self, log: Log, topic: str, id: str) -> None:
+    def __init__(self, log: LogBase, topic: str, id: str) -> None:
         self._log, self._topic = log, topic
         self.id = id
         """The text with which any program gets this job from :meth:`Log.job`."""

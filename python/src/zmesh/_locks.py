@@ -8,15 +8,12 @@ import os
 from collections.abc import Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from . import _native
+from ._connection import Owner
 from ._entries import Revision
 from ._time import Duration
 from .errors import Error, LockLost, error_of
-
-if TYPE_CHECKING:
-    from ._store import Kv
 
 
 def _unless_failed(error: BaseException | None) -> contextlib.AbstractContextManager[None]:
@@ -30,8 +27,8 @@ class Lease:
     id: Revision
     """The lease id."""
 
-    def __init__(self, store: Kv, ttl: Duration, timeout: Duration | None) -> None:
-        self._store, self._ttl, self._timeout = store, ttl, timeout
+    def __init__(self, node: Owner, ttl: Duration, timeout: Duration | None) -> None:
+        self._node, self._ttl, self._timeout = node, ttl, timeout
         self._native: _native.Lease | None = None
 
     @property
@@ -40,8 +37,8 @@ class Lease:
         return self._native is not None and self._native.is_alive()
 
     async def __aenter__(self) -> Lease:
-        connection = self._store._node._connection
-        granted = await self._store._runtime.wait(connection.kv.lease(self._ttl, self._timeout))
+        connection = self._node._connection
+        granted = await self._node._runtime.wait(connection.kv.lease(self._ttl, self._timeout))
         connection.held.add(granted)
         self._native = granted
         self.id = Revision(*granted.id)
@@ -59,8 +56,8 @@ class Lease:
         if self._native is None:
             raise RuntimeError("use the lease as a context manager: `with kv.lease() as lease`")
         revoked = self._native.revoke(timeout)
-        self._store._node._connection.held.discard(self._native)
-        await self._store._runtime.wait(revoked)
+        self._node._connection.held.discard(self._native)
+        await self._node._runtime.wait(revoked)
 
     end = revoke
 
@@ -86,11 +83,11 @@ class Lock:
     """
 
     def __init__(
-        self, store: Kv, lock_name: str, value: bytes | None, ttl: Duration, timeout: Duration | None
+        self, node: Owner, lock_name: str, value: bytes | None, ttl: Duration, timeout: Duration | None
     ) -> None:
         self.name = lock_name
-        self._store, self._value, self._ttl = store, value, ttl
-        self._timeout = store._node.timeout if timeout is None else timeout
+        self._node, self._value, self._ttl = node, value, ttl
+        self._timeout = node.timeout if timeout is None else timeout
         self._holds: dict[tuple[int, object], _Acquisition] = {}
         """The acquisitions that are not released, by process and caller. All but the last are lost."""
         self._latest: _Acquisition | None = None
@@ -130,11 +127,11 @@ class Lock:
 
         >>> await lock.acquire()
         """
-        caller, connection = self._caller(), self._store._node._connection
+        caller, connection = self._caller(), self._node._connection
         if caller in self._holds:
             raise RuntimeError(f"the lock {self.name} is already held")
         value = connection.node.id if self._value is None else self._value
-        held = await self._store._runtime.wait(connection.kv.lock(self.name, value, self._ttl, self._timeout))
+        held = await self._node._runtime.wait(connection.kv.lock(self.name, value, self._ttl, self._timeout))
         if held is None:
             text = f"another client holds the lock {self.name}, or the store has not answered in time"
             step = "increase the timeout, or try again later"
@@ -157,7 +154,7 @@ class Lock:
         held = self._own()
         if held is None or not held.native.time_left():
             return True
-        return await self._store._runtime.wait(held.native.ended(timeout))
+        return await self._node._runtime.wait(held.native.ended(timeout))
 
     async def release(self) -> None:
         """Releases the lock. Raises :class:`LockLost` if it was already lost.
@@ -170,14 +167,14 @@ class Lock:
         released = held.native.release()
         held.is_released = True
         self._holds.pop(held.caller, None)
-        self._store._node._connection.held.discard(held.native)
+        self._node._connection.held.discard(held.native)
         try:
-            await self._store._runtime.wait(released)
+            await self._node._runtime.wait(released)
         except LockLost as error:
             raise error_of("LOCK_LOST", f"the lock {self.name} was lost before it was released") from error
 
     def _caller(self) -> tuple[int, object]:
-        return os.getpid(), self._store._runtime.caller()
+        return os.getpid(), self._node._runtime.caller()
 
     def _own(self) -> _Acquisition | None:
         """The caller's acquisition, or else the latest: any thread may observe or release the lock."""

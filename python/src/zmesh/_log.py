@@ -2,33 +2,27 @@
 
 from __future__ import annotations
 
-import itertools
-import time
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Any, Callable, Literal, Optional
+from typing import Any, Callable, Literal, Optional
 
 from . import _native
 from ._entries import Text
 from ._group import GROUP_DEFAULTS, Backoff, Consumer, DeadLetter, GroupOptions, GroupStatus
 from ._idempotency import IdempotencyKey, once
 from ._jobs import Job, PeriodicJob, encode_job
-from ._native import TopicJobs, encoded
+from ._log_base import LogBase
+from ._native import encoded
 from ._records import Item, QueueHolder, QueueStatus, Record, ScheduledRecord, Topic, TopicOptions
 from ._stream import Stream
 from ._time import Duration, Moment, seconds, timestamp
 from ._tracing import traced
 from ._worker import Worker
 
-if TYPE_CHECKING:
-    from ._node import Node
-
-_LEAVE_TIMEOUT = 1.0
-"""Seconds that closing a node spends on leaving consumer groups."""
 _TOPIC_DEFAULTS = TopicOptions()
 _Row = tuple[Optional[Text], Text, Optional[Mapping[str, str]]]
 
 
-class Log:
+class Log(LogBase):
     """The ordered, durable log. An acknowledged record is on disk on a majority of members.
 
     An unanswered append is retried and deduplicated. All methods accept a ``timeout`` in seconds.
@@ -41,16 +35,6 @@ class Log:
     >>> [record.text for record in await node.log.read("jobs")]
     ['one']
     """
-
-    def __init__(self, node: Node) -> None:
-        self._node, self._runtime = node, node._runtime
-
-    @property
-    def _native(self) -> _native.Log:
-        return self._node._connection.log
-
-    def _jobs(self, topic: str, timeout: Duration | None = None) -> TopicJobs:
-        return TopicJobs(self._node._connection.kv, self._native, topic, timeout)
 
     # Records
 
@@ -557,25 +541,6 @@ class Log:
         >>> await log.drop_dead_letters("jobs", "mailers", [7])
         """
         await self._runtime.wait(self._native.settle_dead_letters(topic, group, [*offsets], False, timeout))
-
-    def _claim_name(self, topic: str, group: str, consumer: Consumer | Worker) -> tuple[str, str, str]:
-        """Takes the first name that no other consumer of this node has: a namesake would be replaced."""
-        node, joined = self._node.id, self._node._connection.consumers
-        names = itertools.chain([node], (f"{node}.{number}" for number in itertools.count(2)))
-        places = ((topic, group, name) for name in names)
-        return next(place for place in places if joined.setdefault(place, consumer) is consumer)
-
-    def _free_name(self, place: tuple[str, str, str]) -> None:
-        self._node._latest.consumers.pop(place, None)
-
-    async def _leave_all(self) -> None:
-        """Makes every consumer leave, so that its records are redelivered immediately."""
-        joined = [it._native for it in list(self._node._connection.consumers.values()) if it._native]
-        deadline = time.monotonic() + _LEAVE_TIMEOUT
-        for consumer in joined:
-            consumer.leave(0).cancel()
-        for consumer in joined:
-            await self._runtime.wait(consumer.leave(deadline - time.monotonic()))
 
 
 class Tail(Stream[Record]):

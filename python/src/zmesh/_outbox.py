@@ -4,14 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
 
 from . import _native
+from ._connection import Owner
 from ._entries import Outcome, Text
 from ._time import Duration
-
-if TYPE_CHECKING:
-    from ._node import Node
 
 
 @dataclass(frozen=True)
@@ -60,7 +57,7 @@ class Outbox:
     {'jobs': range(3, 4)}
     """
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Owner) -> None:
         self._node, self._runtime = node, node._runtime
 
     @property

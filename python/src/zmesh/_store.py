@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from . import _native, txn
+from ._connection import Owner
 from ._entries import Change, Entry, Outcome, Revision, Text, entry_of
 from ._idempotency import IdempotencyKey, once
 from ._locks import Lease, Lock
@@ -19,7 +20,6 @@ from .errors import error_of
 
 if TYPE_CHECKING:
     from ._native import Store as NativeStore
-    from ._node import Node
     from ._runtime import Runtime
 
 _Key = TypeVar("_Key", bound=Text)
@@ -40,7 +40,7 @@ class Kv:
     b'green'
     """
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Owner) -> None:
         self._node, self._runtime = node, node._runtime
 
     @property
@@ -311,7 +311,7 @@ class Kv:
         writer = self._writer(when, idempotency_key, content)
         timeout = self._node.timeout if timeout is None else timeout
         do, otherwise = tuple(map(_with_trace, do)), tuple(map(_with_trace, otherwise))
-        operation = writer.transact(self._node.log._native, when, do, otherwise, bound, timeout)
+        operation = writer.transact(self._node._connection.log, when, do, otherwise, bound, timeout)
         revision, failed, rows, committed = await self._runtime.wait(operation)
         results = [_result(row) for row in rows]
         was_processed = committed is not None and committed.was_processed
@@ -380,7 +380,7 @@ class Kv:
         >>> async with kv.lease(ttl=10) as lease:
         ...     await kv.set("workers/7", "here", lease=lease)
         """
-        return Lease(self, ttl, timeout)
+        return Lease(self._node, ttl, timeout)
 
     def lock(self, lock_name: str, *, ttl: Duration = 10.0, timeout: Duration | None = None) -> Lock:
         """Returns a distributed lock as a context manager.
@@ -394,7 +394,7 @@ class Kv:
         >>> async with kv.lock("nightly", timeout=60) as lock:
         ...     await kv.set("last-run", "today", lock=lock)
         """
-        return Lock(self, lock_name, None, ttl, timeout)
+        return Lock(self._node, lock_name, None, ttl, timeout)
 
     def elect(
         self, election: str, value: Text, *, ttl: Duration = 10.0, timeout: Duration | None = None
@@ -408,7 +408,7 @@ class Kv:
         >>> async with kv.elect("scheduler", "10.0.0.7:8080") as term:
         ...     await kv.set("schedule", "hourly", lock=term)
         """
-        return Lock(self, election, encoded(value), ttl, math.inf if timeout is None else timeout)
+        return Lock(self._node, election, encoded(value), ttl, math.inf if timeout is None else timeout)
 
     async def elected(self, election: str, *, timeout: Duration | None = None) -> Entry | None:
         """Returns the entry of an election's winner or a lock's holder, or None if there is none.

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Literal, get_args
+from typing import Any, Literal, get_args
 
 from . import _native
+from ._connection import Owner
 from ._stream import Stream
 from ._time import Duration
-
-if TYPE_CHECKING:
-    from ._node import Node
 
 OnSlow = Literal["drop_oldest", "keep_latest", "fail", "block"]
 
@@ -52,7 +50,7 @@ class Subscription(Stream[Publication]):
     ...         print(order.subject, order.payload)
     """
 
-    def __init__(self, node: Node, options: Options, timeout: Duration | None) -> None:
+    def __init__(self, node: Owner, options: Options, timeout: Duration | None) -> None:
         _native.check_pattern(options.pattern)
         if options.on_slow not in get_args(OnSlow):
             raise ValueError(f"on_slow must be one of {get_args(OnSlow)}, not {options.on_slow!r}")

@@ -12,13 +12,13 @@ from ._annotations import payload_annotation
 from ._group import Delivery
 from ._interrupts import Interruptible
 from ._jobs import encode_job, job_reader
+from ._log_base import LogBase
 from ._time import Duration, seconds
 from ._tracing import continued
 from .errors import Error, error_of
 
 if TYPE_CHECKING:
     from . import _native
-    from ._log import Log
 
 _LOG = logging.getLogger("zmesh")
 _HUNG_PER_HANDLER = 16
@@ -30,7 +30,7 @@ class Worker:
 
     def __init__(
         self,
-        log: Log,
+        log: LogBase,
         topic: str,
         group: str,
         handler: Callable[..., object],

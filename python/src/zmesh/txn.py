@@ -14,15 +14,12 @@ import math
 import operator
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Literal, Protocol, get_args
+from typing import Any, Literal, Protocol, get_args
 
 from . import _deprecated, _native
 from ._entries import Revision, Text
 from ._native import encoded
 from ._time import Duration, Moment, seconds, timestamp
-
-if TYPE_CHECKING:
-    from . import _sync, aio
 
 
 class HeldLease(Protocol):
@@ -43,6 +40,15 @@ class HeldLock(Protocol):
     @property
     def token(self) -> Revision:
         """The fencing token: the revision at which the key was created."""
+
+
+class _Delivery(Protocol):
+    """A delivery from `zmesh` or `zmesh.aio`."""
+
+    @property
+    def processed(self) -> bool: ...
+    @property
+    def lost(self) -> bool: ...
 
 
 Number = Literal["created", "lease", "revision", "version"]
@@ -236,7 +242,7 @@ def schedule(
     return Operation("schedule", b"", subject=(topic, record, when, at is None))
 
 
-def ack(job: _sync.Delivery | aio.Delivery, *, result: object = ...) -> Operation:
+def ack(job: _Delivery, *, result: object = ...) -> Operation:
     """Acknowledges a delivery, and stores the ``result`` of a job from `Log.enqueue`. Its own result is None.
 
     If any consumer has processed the record before, the whole transaction is skipped; see
