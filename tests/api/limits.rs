@@ -1,7 +1,7 @@
 //! The page of limits, which is generated from their table.
 
 #[cfg(feature = "server")]
-mod common;
+mod numbers;
 
 use std::fmt::Write;
 

@@ -65,12 +65,13 @@ const BY_MEMORY: [Row; 7] = [
     (
         "Large requests in flight at a member's ports",
         |it| mebibytes(it.budget.largest(Priority::Request) as u64),
-        "They wait, then fail. A Redis command counts twice, an HTTP body at least three times.",
+        "They wait, then fail. A Redis command counts two to four times its size, and an HTTP body \
+         at least three times.",
     ),
     (
         "Large replies in flight",
         |it| mebibytes(it.budget.largest(Priority::Reply) as u64),
-        "They wait, then fail. Read a large collection in pages.",
+        "They wait, then fail. A Redis reply may also count as a request. Read in pages.",
     ),
     (
         "Messages queued for all peers",
