@@ -44,13 +44,39 @@ fn links_in_the_documents_lead_somewhere() {
     assert!(broken.is_empty(), "broken links: {broken:#?}");
 }
 
+/// Asserts that the index in `folder` links to each of the other `pages`.
+fn assert_lists(folder: &str, index: &str, pages: impl IntoIterator<Item = (String, String)>) {
+    let text = fs::read_to_string(root().join(folder).join(index)).unwrap();
+    for (page, _) in pages {
+        let name = page.strip_prefix(folder).unwrap();
+        let is_listed = name == index || links(&text).any(|link| link == name);
+        assert!(is_listed, "add {page} to {folder}{index}");
+    }
+}
+
 #[test]
 fn index_lists_every_page() {
-    let index = fs::read_to_string(root().join("docs/README.md")).unwrap();
     for folder in ["docs/guide", "docs/operating", "docs/reference"] {
-        for (page, _) in files(folder, ".md") {
-            let is_listed = links(&index).any(|link| page.strip_prefix("docs/") == Some(link));
-            assert!(is_listed, "add {page} to docs/README.md");
-        }
+        assert_lists("docs/", "README.md", files(folder, ".md"));
     }
+    assert_lists("docs/internals/", "README.md", files("docs/internals", ".md"));
+}
+
+#[test]
+fn site_has_every_page_for_users() {
+    let mut pages = files("docs", ".md");
+    pages.retain(|(page, _)| !page.starts_with("docs/internals/"));
+    assert_lists("docs/", "SUMMARY.md", pages);
+}
+
+#[test]
+fn path_to_production_stays_short() {
+    const WORDS_MAX: usize = 25_000;
+    let index = fs::read_to_string(root().join("docs/README.md")).unwrap();
+    let path = index.split("\n## ").find(|it| it.starts_with("From concepts to production"));
+    let path = Vec::from_iter(links(path.unwrap()).map(|link| format!("docs/{link}")));
+    let mut pages = files("docs", ".md");
+    pages.retain(|(page, _)| page.starts_with("docs/tutorial/") || path.contains(page));
+    let words: usize = pages.iter().map(|(_, text)| text.split_whitespace().count()).sum();
+    assert!(words <= WORDS_MAX, "the path has {words} words: move exceptions to the reference");
 }
