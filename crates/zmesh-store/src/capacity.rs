@@ -150,7 +150,7 @@ impl Keyspace<'_> {
     /// Returns their size.
     fn reclaim_bytes(&mut self, needed: i128) -> i128 {
         let access = std::mem::replace(&mut self.draft.access, DraftAccess::Upkeep);
-        let (mut expired, mut freed) = (self.draft.index.expired(self.moment), 0);
+        let (mut expired, mut freed) = (self.draft.index.expired(self.reading), 0);
         while freed < needed {
             let mark = self.draft.mark();
             if !self.reclaim(RECLAIMED_ROWS) {

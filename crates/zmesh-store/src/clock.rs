@@ -9,15 +9,15 @@ use crate::kv::command::LogTime;
 
 /// A reading of the clock, which notes whether a result depends on time that is not in the log.
 #[derive(Debug, Default)]
-pub(crate) struct Moment {
+pub(crate) struct ClockReading {
     pub(crate) time: LogTime,
     /// The last stamp in the log.
     logged: u64,
     is_ahead_of_log: Cell<bool>,
 }
 
-impl Moment {
-    /// The moment of a query at `now`, or of a command if that is `None`.
+impl ClockReading {
+    /// The reading for a query at `now`, or for a command if that is `None`.
     pub(crate) fn new(logged: LogTime, now: Option<u64>) -> Self {
         let time = LogTime { now: logged.now.max(now.unwrap_or(0)), ..logged };
         Self { time, logged: logged.now, is_ahead_of_log: Cell::new(false) }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::capacity::SpacePriority;
-use crate::clock::Moment;
+use crate::clock::ClockReading;
 use crate::codec::{Feature, Row, Wire};
 use crate::draft::{DraftAccess, RowChanges};
 use crate::kv::Settled;
@@ -191,8 +191,8 @@ impl KvMachine {
         let timing = LeaseTiming { now: self.time.now, timers: &mut self.index.timers, effects };
         let attached = self.leases.end(lease, timing).map_err(failed)?;
         if self.features().has(Feature::LogicalKeys) {
-            let moment = Moment::new(self.time, None);
-            let mut keys = self.keyspace(&moment, DraftAccess::Upkeep);
+            let reading = ClockReading::new(self.time, None);
+            let mut keys = self.keyspace(&reading, DraftAccess::Upkeep);
             keys.delete_leased(&attached, GENERIC, "del");
             let drafted = keys.draft.finish();
             self.commit_draft(revision, drafted);

@@ -8,7 +8,7 @@ use zmesh_node::restriction::Restriction;
 use zmesh_protocol::replica::merged;
 
 use crate::KvMachine;
-use crate::clock::Moment;
+use crate::clock::ClockReading;
 use crate::codec::{Row, Wire};
 use crate::kv::command::edit::{KvEdit, Step};
 use crate::kv::command::{KeyRange, Operation};
@@ -96,7 +96,7 @@ impl KvMachine {
 
     fn clears_many(&self, step: &Step) -> bool {
         let Step::ClearAll { range } = step else { return false };
-        self.view(&Moment::new(self.time, None)).keys(range).nth(SLOW_ROWS).is_some()
+        self.view(&ClockReading::new(self.time, None)).keys(range).nth(SLOW_ROWS).is_some()
     }
 }
 

@@ -7,7 +7,7 @@ pub(crate) mod backlogs;
 pub(crate) mod feeds;
 pub(crate) mod scan_order;
 
-use crate::clock::Moment;
+use crate::clock::ClockReading;
 use crate::cow::SortedSet;
 use crate::history::HistoryEvent;
 use crate::kv::command::{Eviction, KeyRange, RESERVED, is_internal};
@@ -152,9 +152,9 @@ impl StoreIndex {
     }
 
     /// The keys that have expired, and that no tick has deleted yet.
-    pub(crate) fn expired(&self, moment: &Moment) -> impl Iterator<Item = &[u8]> {
-        let due = self.timers.due_keys(moment.time.now);
-        let keys = due.filter(|(expiry, _)| moment.is_past(Some(*expiry))).map(|(_, key)| key);
+    pub(crate) fn expired(&self, reading: &ClockReading) -> impl Iterator<Item = &[u8]> {
+        let due = self.timers.due_keys(reading.time.now);
+        let keys = due.filter(|(expiry, _)| reading.is_past(Some(*expiry))).map(|(_, key)| key);
         keys.filter(|key| !is_internal(key))
     }
 }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use zmesh_base::feature::Feature;
 
 use crate::KvMachine;
-use crate::clock::Moment;
+use crate::clock::ClockReading;
 use crate::codec::Row;
 use crate::draft::{Draft, DraftAccess, LOOKUP, RowChanges, size};
 use crate::keys::keyspace::{Keyspace, Object};
@@ -69,8 +69,8 @@ impl KvMachine {
     /// Feature level 3 let a name have both a string and a collection. The collection keeps the
     /// name, and the string moves under [`SHADOWED`].
     pub(crate) fn separate_shadowed(&mut self, revision: u64) {
-        let moment = Moment::new(self.time, None);
-        let mut keys = self.keyspace(&moment, DraftAccess::Upkeep);
+        let reading = ClockReading::new(self.time, None);
+        let mut keys = self.keyspace(&reading, DraftAccess::Upkeep);
         for collection in
             self.store.range(&KeyRange::prefix(HEADERS)).filter_map(FoundKey::collection)
         {

@@ -80,7 +80,7 @@ pub use redis::scripted::rehearsal::{Rehearsal, rehearse};
 
 use capacity::quotas::QuotaMeter;
 use capacity::{Gauge, SpacePriority};
-use clock::Moment;
+use clock::ClockReading;
 use copy::standby::StoreStandby;
 use draft::{Draft, DraftAccess, Drafted, RowChanges};
 use features::StoreFeatures;
@@ -254,14 +254,14 @@ impl KvMachine {
             return Err(Response::Refused(InvalidCommand::Key));
         }
         self.check_attachments(edit)?;
-        let moment = Moment::new(self.time, None);
+        let reading = ClockReading::new(self.time, None);
         let features =
             if edit.names_reserved_row() { StoreFeatures::default() } else { self.features() };
         let is_logical = features.has(Feature::LogicalKeys);
-        let before = if is_logical { self.view(&moment) } else { KeyView::rows(&self.store) };
+        let before = if is_logical { self.view(&reading) } else { KeyView::rows(&self.store) };
         let draft = Draft::new(&self.store, &self.index, features, DraftAccess::Native);
         let transactor =
-            Transactor::new(Keyspace::new(draft, &moment), before, &self.leases, revision);
+            Transactor::new(Keyspace::new(draft, &reading), before, &self.leases, revision);
         let (drafted, mut settled) =
             transactor.run(edit, outputs, least, self.has_marks(effects)).inspect_err(|it| {
                 if let Response::Failed { failure: Failure::Quota { .. }, .. } = it {
@@ -278,8 +278,8 @@ impl KvMachine {
         Ok(settled)
     }
 
-    fn keyspace<'a>(&'a self, moment: &'a Moment, access: DraftAccess) -> Keyspace<'a> {
-        Keyspace::new(Draft::new(&self.store, &self.index, self.features(), access), moment)
+    fn keyspace<'a>(&'a self, reading: &'a ClockReading, access: DraftAccess) -> Keyspace<'a> {
+        Keyspace::new(Draft::new(&self.store, &self.index, self.features(), access), reading)
     }
 
     /// How the changes of a draft are committed.
@@ -394,9 +394,9 @@ impl Machine for KvMachine {
     fn query(&self, query: &Bytes, past: &dyn AppliedLog) -> Bytes {
         let time = self.shown_time();
         let now = past.now().map(|now| (now + time.ahead).saturating_sub(self.time.ahead));
-        let moment = Moment::new(time, now);
-        let response = self.answer(query, &moment).unwrap_or_else(|refusal| refusal.encode());
-        if moment.is_ahead_of_log() {
+        let reading = ClockReading::new(time, now);
+        let response = self.answer(query, &reading).unwrap_or_else(|refusal| refusal.encode());
+        if reading.is_ahead_of_log() {
             past.depends_on_now();
         }
         response
@@ -404,15 +404,15 @@ impl Machine for KvMachine {
 
     fn poll_query(&self, bytes: &Bytes, past: &dyn AppliedLog) -> Option<Bytes> {
         let (restriction, query) = Unwrapped::restricted(bytes);
-        let Ok(Unwrapped { query, lens, at_least, .. }) = query else {
+        let Ok(Unwrapped { query, read_mode, at_least, .. }) = query else {
             return Some(self.query(bytes, past));
         };
         if let StoreQuery::GetEvents(events) = &query {
             if self.features().has(Feature::LogTime) {
                 let now = past.now().unwrap_or(0).max(self.time.now);
-                self.watched.polled(&events.query, lens, now);
+                self.watched.polled(&events.query, read_mode, now);
             }
-            return match self.events(&events.query, lens, restriction.as_ref()) {
+            return match self.events(&events.query, read_mode, restriction.as_ref()) {
                 Ok(found) if !self.store.is_answered(&events.query, &found) => None,
                 found => Some(found.map_or_else(failed, Response::Events).encode()),
             };
@@ -423,12 +423,12 @@ impl Machine for KvMachine {
     fn may_answer(&self, query: &Bytes, since: u64) -> bool {
         // Without its restriction, a query matches more changes.
         match Unwrapped::decode(&query.slice_ref(Restriction::skip(query))) {
-            Ok(Unwrapped { query: StoreQuery::GetEvents(events), lens, .. }) => {
+            Ok(Unwrapped { query: StoreQuery::GetEvents(events), read_mode, .. }) => {
                 // The revisions of a standby do not follow from its indexes.
                 self.standby.is_some()
                     || self.store.may_answer(
                         &events.query,
-                        lens,
+                        read_mode,
                         self.revision_offset.revision(since),
                     )
             }

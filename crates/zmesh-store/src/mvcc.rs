@@ -26,7 +26,7 @@ use crate::kv::command::{Failure, KeyRange, Limits, Position, State, is_internal
 use crate::rows::key::{Key, bounds};
 use crate::rows::layout::{HEADERS, Row, with_name};
 use crate::rows::merge::{directed, merged};
-use crate::rows::read_mode::Lens;
+use crate::rows::read_mode::ReadMode;
 use crate::rows::score_index::ScoreIndex;
 use crate::rows::version::{Version, VersionNumbers};
 
@@ -199,18 +199,18 @@ impl KeyStore {
     }
 
     /// The archive, if it has every change of these ranges that has left the history.
-    pub(crate) fn archive_of(&self, ranges: &[KeyRange], lens: Lens) -> Option<&Archive> {
-        self.archive.as_ref().filter(|it| ranges.iter().all(|range| it.covers(range, lens)))
+    pub(crate) fn archive_of(&self, ranges: &[KeyRange], read_mode: ReadMode) -> Option<&Archive> {
+        self.archive.as_ref().filter(|it| ranges.iter().all(|range| it.covers(range, read_mode)))
     }
 
     /// A clone in which some ranges are readable at a revision that has left the history.
     pub(crate) fn rewound(
         &self,
         ranges: &[KeyRange],
-        lens: Lens,
+        read_mode: ReadMode,
         revision: u64,
     ) -> Result<Self, Failure> {
-        let archive = self.archive_of(ranges, lens);
+        let archive = self.archive_of(ranges, read_mode);
         let first = archive.map_or(self.first, |archive| archive.first);
         let archive = archive.filter(|_| revision >= first).ok_or(Failure::Compacted { first })?;
         let start = ranges.iter().map(|it| &it.start).min();

@@ -15,7 +15,7 @@ mod schedules;
 use bytes::Bytes;
 
 use crate::capacity::SpacePriority;
-use crate::clock::Moment;
+use crate::clock::ClockReading;
 use crate::codec::Wire;
 use crate::draft::{Draft, DraftAccess};
 use crate::kv::command::outbox::{
@@ -160,9 +160,10 @@ impl KvMachine {
     }
 
     pub(crate) fn copy_keys(&mut self, revision: u64, topic: &[u8]) -> Maintained {
-        let (stamp, moment) = (EntryStamp::new(revision, self.time), Moment::new(self.time, None));
+        let (stamp, reading) =
+            (EntryStamp::new(revision, self.time), ClockReading::new(self.time, None));
         self.maintain(revision, |machine, draft| {
-            draft.copy_keys(machine.view(&moment), stamp, topic);
+            draft.copy_keys(machine.view(&reading), stamp, topic);
             Ok(0)
         })
     }
@@ -288,8 +289,9 @@ impl KvMachine {
             return Ok(Transacted::Committed { source: self.source(), settled });
         }
         // A recovery of the log may have lost the first acknowledgement.
-        let (stamp, moment) = (EntryStamp::new(revision, self.time), Moment::new(self.time, None));
-        let mut keys = self.keyspace(&moment, DraftAccess::Native);
+        let (stamp, reading) =
+            (EntryStamp::new(revision, self.time), ClockReading::new(self.time, None));
+        let mut keys = self.keyspace(&reading, DraftAccess::Native);
         for (position, job) in &repeated {
             keys.draft.enqueue(stamp, u64::from(*position), LaneItem::Ack((*job).clone()));
         }

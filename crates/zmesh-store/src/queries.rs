@@ -13,7 +13,7 @@ use bytes::Bytes;
 use zmesh_node::restriction::Restriction;
 use zmesh_protocol::replica::merged::{self, MergedWriter};
 
-use crate::clock::Moment;
+use crate::clock::ClockReading;
 use crate::codec::{Encoding, Feature, Row};
 use crate::keys::view::KeyView;
 use crate::kv::command::outbox::{BacklogList, Feed};
@@ -28,7 +28,7 @@ use crate::outbox::due_times::DueTimes;
 use crate::outbox::processed;
 use crate::restricted::{listed, notified, owner, shows_feed};
 use crate::rows::outbox::PROCESSED;
-use crate::rows::read_mode::Lens;
+use crate::rows::read_mode::ReadMode;
 use crate::{KvMachine, capacity, failed};
 use pages::ENTRY_BYTES;
 
@@ -39,7 +39,7 @@ const USUAL_GROWTH: usize = 6;
 #[derive(Debug)]
 pub(crate) struct Unwrapped {
     pub(crate) query: StoreQuery,
-    pub(crate) lens: Lens,
+    pub(crate) read_mode: ReadMode,
     /// See [`Logical`](crate::kv::table::Logical).
     as_of: u64,
     /// The revision that the store must have reached.
@@ -56,14 +56,14 @@ impl Unwrapped {
     pub(crate) fn decode(bytes: &Bytes) -> Result<Self, InvalidCommand> {
         let inner = |bytes: &Bytes| StoreQuery::read(bytes, |feature| feature == Feature::Initial);
         let mut query = StoreQuery::read(bytes, |_| true)?;
-        let (mut lens, mut as_of, mut at_least) = (Lens::Rows, 0, 0);
+        let (mut read_mode, mut as_of, mut at_least) = (ReadMode::Rows, 0, 0);
         if let StoreQuery::Logical(logical) = query {
-            (query, lens, as_of) = (inner(&logical.query)?, Lens::Keys, logical.as_of);
+            (query, read_mode, as_of) = (inner(&logical.query)?, ReadMode::Keys, logical.as_of);
         } else if let StoreQuery::GetEntries(entries) = &query {
-            (lens, as_of, at_least) = (Lens::Keys, entries.as_of, entries.at_least);
+            (read_mode, as_of, at_least) = (ReadMode::Keys, entries.as_of, entries.at_least);
         } else if let StoreQuery::GetRowEvents(rows) = query {
-            (query, lens) =
-                (StoreQuery::GetEvents(GetEvents { query: rows.query }), Lens::RowsOfKeys);
+            (query, read_mode) =
+                (StoreQuery::GetEvents(GetEvents { query: rows.query }), ReadMode::RowsOfKeys);
         }
         if let StoreQuery::AtLeast(outer) = query {
             if AtLeast::matches(&outer.query) {
@@ -74,7 +74,7 @@ impl Unwrapped {
                 return Err(InvalidCommand::Unknown);
             }
         }
-        Ok(Self { query, lens, as_of, at_least })
+        Ok(Self { query, read_mode, as_of, at_least })
     }
 
     /// The past revision at which it reads several keys, if any.
@@ -92,36 +92,38 @@ impl Unwrapped {
 
 impl KvMachine {
     /// Returns the encoded response, or the refusal.
-    pub(crate) fn answer(&self, bytes: &Bytes, moment: &Moment) -> Result<Bytes, Response> {
+    pub(crate) fn answer(&self, bytes: &Bytes, reading: &ClockReading) -> Result<Bytes, Response> {
         use StoreQuery as Q;
         let (restriction, query) = Unwrapped::restricted(bytes);
-        let Unwrapped { query, lens, as_of, at_least } = query.map_err(Response::Refused)?;
+        let Unwrapped { query, read_mode, as_of, at_least } = query.map_err(Response::Refused)?;
         let (restriction, revision) = (restriction.as_ref(), self.revision());
         if revision < at_least {
             return Err(failed(Failure::Behind { revision }));
         }
         let rewound = OnceCell::new();
-        let reader = KeyReader { machine: self, lens, moment, as_of, restriction, rewound };
+        let reader = KeyReader { machine: self, read_mode, reading, as_of, restriction, rewound };
         let answer = match query {
             Q::GetValue(it) => reader.value(&it.key),
             Q::GetEntry(it) => reader.entry(&it.key, it.revision),
             Q::GetEntries(it) => reader.entries(&it),
             Q::ListKeys(it) => reader.list(&it.selection),
             Q::GetHistory(it) => {
-                it.answer(|it| Ok(self.store.history(&it.key, it.after, it.limit, lens)))
+                it.answer(|it| Ok(self.store.history(&it.key, it.after, it.limit, read_mode)))
             }
-            Q::GetEvents(it) => it.answer(|it| self.events(&it.query, lens, restriction)),
+            Q::GetEvents(it) => it.answer(|it| self.events(&it.query, read_mode, restriction)),
             Q::ListLeases(it) => it.answer(|it| Ok(reader.leases(it.after, it.limit))),
-            Q::GetState(it) if lens == Lens::Keys => it.answer(|_| Ok(self.state(moment))),
+            Q::GetState(it) if read_mode == ReadMode::Keys => {
+                it.answer(|_| Ok(self.state(reading)))
+            }
             Q::GetState(it) => it.answer(|_| Ok(self.store.state())),
-            Q::GetUsage(it) => it.answer(|_| Ok(self.usage(moment))),
+            Q::GetUsage(it) => it.answer(|_| Ok(self.usage(reading))),
             Q::GetStoredPolicy(it) => it.answer(|_| Ok(self.policy.stored())),
             Q::GetPolicy(it) => it.answer(|_| Ok(self.policy.definition.clone())),
 
             Q::MergedQueries(_) if restriction.is_none() => {
-                return Ok(self.answer_merged(bytes, moment));
+                return Ok(self.answer_merged(bytes, reading));
             }
-            Q::QueryBatch(it) => return self.answer_batch(it.batch, restriction, moment),
+            Q::QueryBatch(it) => return self.answer_batch(it.batch, restriction, reading),
             Q::ReadSpooled(it) => {
                 it.answer(|it| Ok(self.spool.read(it.id, owner(restriction), it.offset)))
             }
@@ -137,12 +139,11 @@ impl KvMachine {
             Q::ListBacklogs(it) => it.answer(|it| Ok(reader.backlogs(it.after))),
             Q::CountDelayed(it) => it.answer(|_| Ok(reader.delayed())),
             Q::ListSchedules(it) => {
-                it.answer(|it| Ok(self.list_schedules(&it, moment.wall(), restriction)))
+                it.answer(|it| Ok(self.list_schedules(&it, reading.wall(), restriction)))
             }
             Q::LastDeclaration(it) => it.answer(|_| Ok(self.last_declaration())),
-            Q::CheckTiming(it) => {
-                it.answer(|it| Ok(DueTimes::mistake(&it.timing, moment.wall()).unwrap_or_default()))
-            }
+            Q::CheckTiming(it) => it
+                .answer(|it| Ok(DueTimes::mistake(&it.timing, reading.wall()).unwrap_or_default())),
             Q::ReadLane(it) => it.answer(|it| Ok(self.read_lane(&it.lane, it.after))),
             Q::ListFeeds(it) => it.answer(|_| Ok(reader.feeds())),
             Q::ListProcessed(it) => it.answer(|it| reader.processed(it.revision)),
@@ -164,12 +165,12 @@ impl KvMachine {
     }
 
     /// Answers merged queries, up to the first whose answer does not fit.
-    fn answer_merged(&self, bytes: &Bytes, moment: &Moment) -> Bytes {
+    fn answer_merged(&self, bytes: &Bytes, reading: &ClockReading) -> Bytes {
         let mut answers =
             MergedWriter::with_capacity((USUAL_GROWTH * bytes.len()).min(merged::BYTES_MAX));
         for query in merged::parts(bytes).into_iter().flatten() {
             let answer = StoreQuery::is_mergeable(Restriction::skip(query)).then(|| {
-                self.answer(&bytes.slice_ref(query), moment).unwrap_or_else(|it| it.encode())
+                self.answer(&bytes.slice_ref(query), reading).unwrap_or_else(|it| it.encode())
             });
             let answer = answer.unwrap_or_default();
             if !answers.fits(answer.len()) {
@@ -194,28 +195,28 @@ impl KvMachine {
     }
 
     /// The current keys.
-    pub(crate) fn view<'a>(&'a self, moment: &'a Moment) -> KeyView<'a> {
+    pub(crate) fn view<'a>(&'a self, reading: &'a ClockReading) -> KeyView<'a> {
         KeyView {
-            moment: Some(moment),
+            reading: Some(reading),
             has_headers: self.index.headers > 0,
             ..KeyView::rows(&self.store)
         }
     }
 
     /// The state, with the number of logical keys.
-    fn state(&self, moment: &Moment) -> State {
-        let hidden = self.index.inner_rows + self.index.expired(moment).count();
+    fn state(&self, reading: &ClockReading) -> State {
+        let hidden = self.index.inner_rows + self.index.expired(reading).count();
         State { keys: self.store.live.len().saturating_sub(hidden) as u64, ..self.store.state() }
     }
 
-    fn usage(&self, moment: &Moment) -> Usage {
+    fn usage(&self, reading: &ClockReading) -> Usage {
         let mut usage = Usage::default();
-        (usage.state, usage.time) = (self.state(moment), moment.time);
-        usage.expiring = (self.index.timers.keys() - self.index.expired(moment).count()) as u64;
+        (usage.state, usage.time) = (self.state(reading), reading.time);
+        usage.expiring = (self.index.timers.keys() - self.index.expired(reading).count()) as u64;
         usage.expired = self.gauge.expired;
         usage.leases = self.leases.open.len() as u64;
         (usage.evicted, usage.is_full) = (self.gauge.evicted, self.gauge.is_full);
-        usage.reserve_bytes = if moment.features().has(Feature::LogicalKeys) {
+        usage.reserve_bytes = if reading.features().has(Feature::LogicalKeys) {
             capacity::reserve(self.store.limits)
         } else {
             0
@@ -230,8 +231,8 @@ impl KvMachine {
 /// The context of a query.
 struct KeyReader<'a> {
     machine: &'a KvMachine,
-    lens: Lens,
-    moment: &'a Moment,
+    read_mode: ReadMode,
+    reading: &'a ClockReading,
     as_of: u64,
     restriction: Option<&'a Restriction>,
     /// The store for a revision that only the archive has.
@@ -337,8 +338,8 @@ impl KeyReader<'_> {
         entries: Vec<Annotation>,
         has_more: bool,
     ) -> Bytes {
-        if self.lens == Lens::Keys && (has_more || !entries.is_empty()) {
-            Annotations { time: self.moment.time, entries }.attach::<R>(response)
+        if self.read_mode == ReadMode::Keys && (has_more || !entries.is_empty()) {
+            Annotations { time: self.reading.time, entries }.attach::<R>(response)
         } else {
             R::Reply::encode(response)
         }
@@ -349,44 +350,44 @@ impl KeyReader<'_> {
         self.restriction.map(|it| notified(&it.readable, &value)).unwrap_or(value)
     }
 
-    /// The moment for a past revision. Unless the query gives one, keys are as they were stored.
-    fn then(&self) -> Moment {
-        Moment::new(LogTime { now: self.as_of, ahead: 0 }, None)
+    /// The reading for a past revision. Unless the query gives one, keys are as they were stored.
+    fn then(&self) -> ClockReading {
+        ClockReading::new(LogTime { now: self.as_of, ahead: 0 }, None)
     }
 
     /// A view in which at least the keys in `ranges` are as they were at a revision.
     fn view<'a>(
         &'a self,
         revision: u64,
-        then: &'a Moment,
+        then: &'a ClockReading,
         ranges: impl FnOnce() -> Vec<KeyRange>,
     ) -> Result<KeyView<'a>, Failure> {
         let KvMachine { store: current, pins, .. } = self.machine;
         let view = if revision == 0 || (revision == current.revision && self.as_of == 0) {
-            self.machine.view(self.moment)
+            self.machine.view(self.reading)
         } else {
             let mut store = pins.reader(current, revision);
             if revision < store.first {
-                let rewound = store.rewound(&ranges(), self.lens, revision)?;
+                let rewound = store.rewound(&ranges(), self.read_mode, revision)?;
                 store = self.rewound.get_or_init(|| Box::new(rewound));
             }
             KeyView {
                 store,
                 revision: store.readable(revision)?,
-                moment: Some(then),
+                reading: Some(then),
                 has_headers: true,
             }
         };
-        Ok(KeyView { moment: view.moment.filter(|_| self.lens == Lens::Keys), ..view })
+        Ok(KeyView { reading: view.reading.filter(|_| self.read_mode == ReadMode::Keys), ..view })
     }
 
     /// Whether the current row of a string has expired, which hides it from readers of rows too.
     fn hides(&self, key: &[u8], revision: u64) -> bool {
         let KvMachine { index, .. } = self.machine;
-        self.lens == Lens::Rows
+        self.read_mode == ReadMode::Rows
             && revision == 0
-            && index.timers.next(0).is_some_and(|due| due <= self.moment.time.now)
+            && index.timers.next(0).is_some_and(|due| due <= self.reading.time.now)
             && !crate::kv::command::is_internal(key)
-            && self.machine.view(self.moment).get(key).is_none()
+            && self.machine.view(self.reading).get(key).is_none()
     }
 }

@@ -21,7 +21,7 @@ use crate::rows::layout::{
     ELEMENTS, NOTIFICATIONS, Row, TRIMS, element_row, header_rows, trim_row,
 };
 use crate::rows::outbox::entry_of;
-use crate::rows::read_mode::Lens;
+use crate::rows::read_mode::ReadMode;
 
 /// In a failure, the number of an operation that no command has. It marks a denial.
 pub(crate) const DENIED: u8 = u8::MAX;
@@ -93,22 +93,24 @@ impl KvMachine {
     pub(crate) fn events(
         &self,
         query: &EventQuery,
-        lens: Lens,
+        read_mode: ReadMode,
         restriction: Option<&Restriction>,
     ) -> Result<Events, Failure> {
         if self.store.is_compacted(query.from)
-            && (restriction.is_none() || lens == Lens::Keys)
-            && let Some(mut found) = self.watched.events(&self.store, query, lens)
+            && (restriction.is_none() || read_mode == ReadMode::Keys)
+            && let Some(mut found) = self.watched.events(&self.store, query, read_mode)
         {
             found.events.retain(|it| restriction.is_none_or(|own| own.readable.contains(&it.key)));
             return Ok(found);
         }
         let Some(Restriction { readable, .. }) = restriction else {
-            return self.store.events(query, lens, |_| true);
+            return self.store.events(query, read_mode, |_| true);
         };
-        let mut found = self.store.events(query, lens, |row| match lens {
-            Lens::Keys => Row::of(row).key().is_some_and(|key| readable.contains(key)),
-            Lens::Rows | Lens::RowsOfKeys => shows_row(KeyView::rows(&self.store), readable, row),
+        let mut found = self.store.events(query, read_mode, |row| match read_mode {
+            ReadMode::Keys => Row::of(row).key().is_some_and(|key| readable.contains(key)),
+            ReadMode::Rows | ReadMode::RowsOfKeys => {
+                shows_row(KeyView::rows(&self.store), readable, row)
+            }
         })?;
         let events = found.events.iter_mut().filter(|it| it.key.starts_with(NOTIFICATIONS));
         for entry in events.flat_map(|event| [&mut event.entry, &mut event.previous]).flatten() {
@@ -130,7 +132,7 @@ impl KvMachine {
 /// rows of the collections that it may read.
 pub(crate) fn listed(view: KeyView<'_>, readable: &Ranges, range: &KeyRange) -> Vec<KeyRange> {
     let row = match &range.start {
-        _ if view.moment.is_some() || readable.covers(b"", b"") => return within(readable, range),
+        _ if view.reading.is_some() || readable.covers(b"", b"") => return within(readable, range),
         start if start.starts_with(ELEMENTS) => element_row,
         start if start.starts_with(TRIMS) => trim_row,
         _ => return within(readable, range),

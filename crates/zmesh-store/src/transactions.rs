@@ -78,7 +78,7 @@ impl<'a> Transactor<'a> {
             results.push(self.step(number, step).map_err(|failure| failed(number, failure))?);
         }
         let (store, stamp) =
-            (self.before.store, EntryStamp::new(self.revision, self.keys.moment.time));
+            (self.before.store, EntryStamp::new(self.revision, self.keys.reading.time));
         let of_outputs = outputs.map(|it| it.write(&mut self.keys.draft, stamp, unmet.is_none()));
         let priority = steps.iter().map(priority).chain(of_outputs).min().unwrap_or_default();
         let fits = if self.is_logical() {
@@ -152,7 +152,7 @@ impl<'a> Transactor<'a> {
         let expiry = match expiry {
             Expiry::Never => None,
             Expiry::After(ttl) => Some(self.keys.now.saturating_add(Expiry::millis(ttl))),
-            Expiry::At(time) => Some(self.keys.moment.time.to_log(time)),
+            Expiry::At(time) => Some(self.keys.reading.time.to_log(time)),
         };
         let object = self.keys.find(key)?;
         if expiry.is_some() || object.expiry.is_some() {

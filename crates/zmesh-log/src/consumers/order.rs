@@ -1,16 +1,16 @@
 //! Ordering by key: which records of a consumer group may be delivered next.
 //!
-//! Each key with unfinished records has a [`KeyLane`]. Only its head can be delivered, and the next
-//! record becomes the head when that one is done. A lane queues a bounded number of offsets. Of the
+//! Each key with unfinished records has a [`Subqueue`]. Only its head can be delivered, and the next
+//! record becomes the head when that one is done. A subqueue queues a bounded number of offsets. Of the
 //! records beyond them it keeps only the range, and finds them again by a [scan](ScannedKeys) of
 //! the topic. So the consumer group can read past any number of records of a blocked key.
 //!
 //! The state never reads the log. Keys arrive in commands: with the append if the consumer group has
 //! read all earlier records, and otherwise from the leader, which proposes what it has scanned.
 //!
-//! Pure and deterministic. Invariants: a lane's head, queue and overflow are in offset order; a lane
+//! Pure and deterministic. Invariants: a subqueue's head, queue and overflow are in offset order; a subqueue
 //! without a head has an overflow and an empty queue; `heads`, `hungry` and `behind` agree with the
-//! lanes.
+//! subqueues.
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
@@ -26,19 +26,19 @@ use crate::position::KeyBacklog;
 const READY_LOW: usize = 2_048;
 /// The number of ready records at which it stops. The records of one scan always fit.
 const READY_MAX: usize = READY_LOW + SCAN_RECORDS_MAX;
-/// The number of offsets that the lanes share, and the limits on the share of one.
+/// The number of offsets that the subqueues share, and the limits on the share of one.
 const QUEUED_SHARED: usize = 65_536;
 const QUEUE_MIN: usize = 8;
 const QUEUE_MAX: usize = 1_024;
-/// The queue length at or below which a lane's overflow is scanned, so that it does not run empty.
+/// The queue length at or below which a subqueue's overflow is scanned, so that it does not run empty.
 const QUEUE_LOW: usize = 2;
 
 /// The records that an ordered consumer group has read and not finished.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub(super) struct KeyOrder {
     /// By key hash. Keys with equal hashes are ordered as one key. The order of iteration
-    /// differs between replicas, so output uses [`sorted_lanes`](Self::sorted_lanes).
-    lanes: HashMap<u64, KeyLane>,
+    /// differs between replicas, so output uses [`sorted_subqueues`](Self::sorted_subqueues).
+    subqueues: HashMap<u64, Subqueue>,
     /// The records that can be delivered and never were: heads, and records without a key.
     ready: BTreeSet<u64>,
     /// The dead letters that a mirror has copied or that compaction may have removed, until a scan
@@ -46,7 +46,7 @@ pub(super) struct KeyOrder {
     unknown: BTreeSet<u64>,
     /// The key hash of each head, by offset.
     heads: BTreeMap<u64, u64>,
-    /// The lanes that need a scan, each as the start of its overflow and its key hash.
+    /// The subqueues that need a scan, each as the start of its overflow and its key hash.
     hungry: BTreeSet<(u64, u64)>,
     /// The number of records in all queues and overflows.
     behind: u64,
@@ -54,7 +54,7 @@ pub(super) struct KeyOrder {
 
 /// The unfinished records of one key.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
-struct KeyLane {
+struct Subqueue {
     /// The oldest: ready, in flight, awaiting redelivery or a dead letter.
     head: Option<u64>,
     queue: VecDeque<u64>,
@@ -73,7 +73,7 @@ struct Overflow {
 impl KeyOrder {
     /// The number of keys and records that take memory, apart from the queues of the keys.
     pub(super) fn tracked(&self) -> usize {
-        self.lanes.len() + self.ready.len()
+        self.subqueues.len() + self.ready.len()
     }
 
     /// Starts at a copied position. Nothing new is read until a scan has found the dead letters.
@@ -87,7 +87,7 @@ impl KeyOrder {
         for KeyBacklog { hash, dead, offsets, count } in keys {
             let overflow = |last| Overflow { from: offsets.start, last, count: *count };
             let overflow = offsets.clone().next_back().map(overflow);
-            order.change(*hash, |lane| (lane.head, lane.overflow) = (*dead, overflow));
+            order.change(*hash, |subqueue| (subqueue.head, subqueue.overflow) = (*dead, overflow));
         }
         order
     }
@@ -101,21 +101,21 @@ impl KeyOrder {
     ) -> (Vec<u64>, Vec<KeyBacklog>) {
         let open =
             alive.chain(self.ready.iter().copied()).filter(|it| !self.heads.contains_key(it));
-        let backlog = |(hash, lane): (&u64, &KeyLane)| {
-            let dead = lane.head.filter(|head| is_dead(*head));
-            let head = lane.head.filter(|_| dead.is_none());
-            let ends = lane.overflow.into_iter().flat_map(|it| [it.from, it.last]);
-            let mut known = head.into_iter().chain(lane.queue.iter().copied()).chain(ends);
+        let backlog = |(hash, subqueue): (&u64, &Subqueue)| {
+            let dead = subqueue.head.filter(|head| is_dead(*head));
+            let head = subqueue.head.filter(|_| dead.is_none());
+            let ends = subqueue.overflow.into_iter().flat_map(|it| [it.from, it.last]);
+            let mut known = head.into_iter().chain(subqueue.queue.iter().copied()).chain(ends);
             let first = known.next();
             let offsets = first.map_or(0..0, |first| first..known.next_back().unwrap_or(first) + 1);
             KeyBacklog {
                 hash: *hash,
                 dead,
                 offsets,
-                count: lane.behind() + u64::from(head.is_some()),
+                count: subqueue.behind() + u64::from(head.is_some()),
             }
         };
-        (open.collect(), self.sorted_lanes().into_iter().map(backlog).collect())
+        (open.collect(), self.sorted_subqueues().into_iter().map(backlog).collect())
     }
 
     /// Takes in the keys of a range, for a consumer group that has read up to `next`, and advances
@@ -146,7 +146,7 @@ impl KeyOrder {
     pub(super) fn finish(&mut self, offset: u64) {
         self.unknown.remove(&offset);
         if let Some(&key) = self.heads.get(&offset) {
-            self.change(key, |lane| lane.head = None);
+            self.change(key, |subqueue| subqueue.head = None);
         }
     }
 
@@ -155,12 +155,12 @@ impl KeyOrder {
     pub(super) fn skip(&mut self, offset: u64) {
         self.unknown.remove(&offset);
         let Some(&key) = self.heads.get(&offset) else { return };
-        self.change(key, |lane| {
-            if let (Some(&from), Some(&back)) = (lane.queue.front(), lane.queue.back()) {
-                let last = lane.overflow.map_or(back, |overflow| overflow.last);
-                lane.overflow = Some(Overflow { from, last, count: lane.behind() });
+        self.change(key, |subqueue| {
+            if let (Some(&from), Some(&back)) = (subqueue.queue.front(), subqueue.queue.back()) {
+                let last = subqueue.overflow.map_or(back, |overflow| overflow.last);
+                subqueue.overflow = Some(Overflow { from, last, count: subqueue.behind() });
             }
-            (lane.head, lane.queue) = (None, VecDeque::new());
+            (subqueue.head, subqueue.queue) = (None, VecDeque::new());
         });
     }
 
@@ -199,11 +199,11 @@ impl KeyOrder {
         let heads = self.heads.range(..first).map(|(_, key)| *key);
         let starved = self.hungry.range(..(first, 0)).map(|(_, key)| *key);
         for key in Vec::from_iter(heads.chain(starved)) {
-            self.change(key, |lane| {
-                lane.head = lane.head.filter(|head| *head >= first);
-                let gone = lane.queue.partition_point(|offset| *offset < first);
-                lane.queue.drain(..gone);
-                removed += gone as u64 + lane.skip_to(first);
+            self.change(key, |subqueue| {
+                subqueue.head = subqueue.head.filter(|head| *head >= first);
+                let gone = subqueue.queue.partition_point(|offset| *offset < first);
+                subqueue.queue.drain(..gone);
+                removed += gone as u64 + subqueue.skip_to(first);
             });
         }
         removed
@@ -232,8 +232,12 @@ impl KeyOrder {
 
     /// The lowest offset that was read and never delivered, or a lower bound on it.
     pub(super) fn low_water_mark(&self) -> Option<u64> {
-        let waiting = self.lanes.values().filter_map(|lane| {
-            lane.queue.front().copied().or_else(|| lane.overflow.map(|overflow| overflow.from))
+        let waiting = self.subqueues.values().filter_map(|subqueue| {
+            subqueue
+                .queue
+                .front()
+                .copied()
+                .or_else(|| subqueue.overflow.map(|overflow| overflow.from))
         });
         waiting.chain(self.ready.first().copied()).min()
     }
@@ -255,7 +259,7 @@ impl KeyOrder {
         let ready =
             self.ready.range(span.clone()).chain(before).chain(self.ready.range(span.end..).next());
         let mut ranges = Vec::from_iter(ready.map(|offset| *offset..offset + 1));
-        for KeyLane { queue, overflow, .. } in self.lanes.values() {
+        for Subqueue { queue, overflow, .. } in self.subqueues.values() {
             let [start, end] =
                 [span.start, span.end].map(|at| queue.partition_point(|it| *it < at));
             let queued = queue.range(start.saturating_sub(1)..queue.len().min(end + 1));
@@ -267,27 +271,32 @@ impl KeyOrder {
 
     /// The number of keys that these dead letters block, and of the records behind them.
     pub(super) fn blocked(&self, dead: impl Iterator<Item = u64>) -> (u64, u64) {
-        let lanes = dead.filter_map(|offset| self.lanes.get(self.heads.get(&offset)?));
-        lanes.fold((0, 0), |(keys, records), lane| (keys + 1, records + lane.behind()))
+        let subqueues = dead.filter_map(|offset| self.subqueues.get(self.heads.get(&offset)?));
+        subqueues.fold((0, 0), |(keys, records), subqueue| (keys + 1, records + subqueue.behind()))
     }
 
-    /// Makes the copied dead letters in the range the heads of their lanes.
+    /// Makes the copied dead letters in the range the heads of their subqueues.
     fn identify(&mut self, keys: &ScannedKeys, records: &[(u64, u64)]) {
         for offset in Vec::from_iter(self.unknown.range(keys.from..keys.until).copied()) {
             self.unknown.remove(&offset);
             let found = records.binary_search_by_key(&offset, |(offset, _)| *offset);
             let key = found.map_or(NO_KEY, |position| records[position].1);
             // A wrong position may name another key, and no snapshot with two heads can be read.
-            if key != NO_KEY && !self.lanes.contains_key(&key) && !self.heads.contains_key(&offset)
+            if key != NO_KEY
+                && !self.subqueues.contains_key(&key)
+                && !self.heads.contains_key(&offset)
             {
-                self.change(key, |lane| lane.head = Some(offset));
+                self.change(key, |subqueue| subqueue.head = Some(offset));
             }
         }
     }
 
     /// Moves records into the queues from the overflows that start in the range.
     fn refill(&mut self, keys: &ScannedKeys, records: &[(u64, u64)]) -> u64 {
-        let starts = self.lanes.iter().filter_map(|(key, lane)| Some((*key, lane.overflow?.from)));
+        let starts = self
+            .subqueues
+            .iter()
+            .filter_map(|(key, subqueue)| Some((*key, subqueue.overflow?.from)));
         let starts = starts.filter(|(_, from)| (keys.from..keys.until).contains(from));
         let mut found: BTreeMap<u64, (u64, Vec<u64>)> =
             starts.map(|(key, from)| (key, (from, Vec::new()))).collect();
@@ -298,14 +307,14 @@ impl KeyOrder {
         }
         let (capacity, mut removed) = (self.queue_capacity(), 0);
         for (key, (_, offsets)) in found {
-            self.change(key, |lane| {
-                let fitting = capacity.saturating_sub(lane.queue.len()).min(offsets.len());
-                lane.queue.extend(&offsets[..fitting]);
-                if let Some(overflow) = &mut lane.overflow {
+            self.change(key, |subqueue| {
+                let fitting = capacity.saturating_sub(subqueue.queue.len()).min(offsets.len());
+                subqueue.queue.extend(&offsets[..fitting]);
+                if let Some(overflow) = &mut subqueue.overflow {
                     overflow.count = overflow.count.saturating_sub(fitting as u64);
                 }
                 let unqueued = offsets.get(fitting).copied().unwrap_or(keys.until);
-                removed += lane.skip_to(unqueued);
+                removed += subqueue.skip_to(unqueued);
             });
         }
         removed
@@ -321,54 +330,54 @@ impl KeyOrder {
             return true;
         }
         let capacity = self.queue_capacity();
-        self.change(key, |lane| match &mut lane.overflow {
+        self.change(key, |subqueue| match &mut subqueue.overflow {
             Some(overflow) => (overflow.last, overflow.count) = (offset, overflow.count + 1),
-            None if lane.queue.len() < capacity => lane.queue.push_back(offset),
-            None => lane.overflow = Some(Overflow { from: offset, last: offset, count: 1 }),
+            None if subqueue.queue.len() < capacity => subqueue.queue.push_back(offset),
+            None => subqueue.overflow = Some(Overflow { from: offset, last: offset, count: 1 }),
         });
         true
     }
 
-    fn sorted_lanes(&self) -> Vec<(&u64, &KeyLane)> {
-        let mut lanes = Vec::from_iter(&self.lanes);
-        lanes.sort_unstable_by_key(|(key, _)| **key);
-        lanes
+    fn sorted_subqueues(&self) -> Vec<(&u64, &Subqueue)> {
+        let mut subqueues = Vec::from_iter(&self.subqueues);
+        subqueues.sort_unstable_by_key(|(key, _)| **key);
+        subqueues
     }
 
     fn queue_capacity(&self) -> usize {
-        (QUEUED_SHARED / self.lanes.len().max(1)).clamp(QUEUE_MIN, QUEUE_MAX)
+        (QUEUED_SHARED / self.subqueues.len().max(1)).clamp(QUEUE_MIN, QUEUE_MAX)
     }
 
-    /// Changes a lane, gives it a head if it can have one, and updates the derived fields.
-    fn change(&mut self, key: u64, change: impl FnOnce(&mut KeyLane)) {
-        let mut entry = match self.lanes.entry(key) {
+    /// Changes a subqueue, gives it a head if it can have one, and updates the derived fields.
+    fn change(&mut self, key: u64, change: impl FnOnce(&mut Subqueue)) {
+        let mut entry = match self.subqueues.entry(key) {
             Entry::Occupied(entry) => entry,
-            Entry::Vacant(entry) => entry.insert_entry(KeyLane::default()),
+            Entry::Vacant(entry) => entry.insert_entry(Subqueue::default()),
         };
-        let lane = entry.get_mut();
-        let (head, hunger, behind) = (lane.head, lane.hunger(), lane.behind());
-        change(lane);
-        if lane.head.is_none() {
-            lane.head = lane.queue.pop_front();
-            lane.head.map(|head| self.ready.insert(head));
+        let subqueue = entry.get_mut();
+        let (head, hunger, behind) = (subqueue.head, subqueue.hunger(), subqueue.behind());
+        change(subqueue);
+        if subqueue.head.is_none() {
+            subqueue.head = subqueue.queue.pop_front();
+            subqueue.head.map(|head| self.ready.insert(head));
             // A queue that was long once must not keep its memory.
-            if lane.queue.capacity() > 4 * lane.queue.len().max(QUEUE_MIN) {
-                lane.queue.shrink_to_fit();
+            if subqueue.queue.capacity() > 4 * subqueue.queue.len().max(QUEUE_MIN) {
+                subqueue.queue.shrink_to_fit();
             }
         }
-        if head != lane.head {
+        if head != subqueue.head {
             head.map(|head| self.heads.remove(&head));
-            lane.head.map(|head| self.heads.insert(head, key));
+            subqueue.head.map(|head| self.heads.insert(head, key));
         }
-        if hunger != lane.hunger() {
+        if hunger != subqueue.hunger() {
             hunger.map(|from| self.hungry.remove(&(from, key)));
-            lane.hunger().map(|from| self.hungry.insert((from, key)));
+            subqueue.hunger().map(|from| self.hungry.insert((from, key)));
         }
-        self.behind = self.behind - behind + lane.behind();
-        if lane.head.is_none() && lane.overflow.is_none() {
+        self.behind = self.behind - behind + subqueue.behind();
+        if subqueue.head.is_none() && subqueue.overflow.is_none() {
             entry.remove();
-            if self.lanes.capacity() > 4 * self.lanes.len().max(READY_MAX) {
-                self.lanes.shrink_to_fit();
+            if self.subqueues.capacity() > 4 * self.subqueues.len().max(READY_MAX) {
+                self.subqueues.shrink_to_fit();
             }
         }
     }
@@ -377,11 +386,11 @@ impl KeyOrder {
     pub(super) fn put(&self, out: &mut BytesMut) {
         put_offsets(out, self.ready.iter());
         put_offsets(out, self.unknown.iter());
-        out.put_list(&self.sorted_lanes(), |out, (key, lane)| {
+        out.put_list(&self.sorted_subqueues(), |out, (key, subqueue)| {
             out.put_u64_le(**key);
-            put_offsets(out, lane.head.iter().chain(&lane.queue));
-            out.put_u8(u8::from(lane.overflow.is_some()));
-            if let Some(Overflow { from, last, count }) = lane.overflow {
+            put_offsets(out, subqueue.head.iter().chain(&subqueue.queue));
+            out.put_u8(u8::from(subqueue.overflow.is_some()));
+            if let Some(Overflow { from, last, count }) = subqueue.overflow {
                 [from, last, count].into_iter().for_each(|number| out.put_u64_le(number));
             }
         });
@@ -413,13 +422,13 @@ impl KeyOrder {
             require(head.is_none_or(|it| {
                 !order.heads.contains_key(&it) && (is_delivered(&it) || order.ready.contains(&it))
             }))?;
-            order.change(key, |lane| *lane = KeyLane { head, queue, overflow });
+            order.change(key, |subqueue| *subqueue = Subqueue { head, queue, overflow });
         }
         Ok(order)
     }
 }
 
-impl KeyLane {
+impl Subqueue {
     /// The start of the overflow, if it is time to scan it.
     fn hunger(&self) -> Option<u64> {
         self.overflow.filter(|_| self.queue.len() <= QUEUE_LOW).map(|overflow| overflow.from)

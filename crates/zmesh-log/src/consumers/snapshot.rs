@@ -10,8 +10,8 @@
 //!            | member list | in flight list | available list | delayed list | dead list
 //!            | in version 2: log time ms u64, or 0 | policy | repeats u64 | suspect offset list
 //!            | order, if ordered by key
-//! order      ready offset list | unknown offset list | lane list
-//! lane       key hash u64 | offset list | 0, or 1 and the overflow: from, last, count u64
+//! order      ready offset list | unknown offset list | subqueue list
+//! subqueue       key hash u64 | offset list | 0, or 1 and the overflow: from, last, count u64
 //! wheel      round u64 | turning u8              of deliveries, then of members
 //! member     id u64 | name text | time u64
 //! in flight  tried | member u64 | time u64

@@ -13,7 +13,7 @@ use zmesh_node::__private::Copying;
 use zmesh_protocol::replica::copy::{CLOCK_SHIFT_MIN, CopyVerdict};
 
 use super::{CopiedRow, ListedRow, StoreChange};
-use crate::clock::Moment;
+use crate::clock::ClockReading;
 use crate::codec::{Encoding, List, Plain, Repeated, Value, Wire};
 use crate::draft::RowChanges;
 use crate::kv::command::{Eviction, KeyRange, Limits, LogTime};
@@ -77,8 +77,8 @@ impl Copying for KvMachine {
     }
 
     fn query_pinned(&self, query: &Bytes, _: &dyn AppliedLog) -> Bytes {
-        let moment = Moment::new(self.shown_time(), None);
-        self.answer(query, &moment).unwrap_or_else(|refusal| refusal.encode())
+        let reading = ClockReading::new(self.shown_time(), None);
+        self.answer(query, &reading).unwrap_or_else(|refusal| refusal.encode())
     }
 
     fn stand_by(&mut self) {

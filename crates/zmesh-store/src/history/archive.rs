@@ -18,7 +18,7 @@ use crate::cow::Queue;
 use crate::kv::command::{DATABASES, KeyRange, Limits, Position, RESERVED};
 use crate::rows::layout::{HEADERS, Header, Row};
 use crate::rows::outbox::OUTBOX;
-use crate::rows::read_mode::Lens;
+use crate::rows::read_mode::ReadMode;
 use crate::rows::version::Version;
 
 /// Changes that have left the history, oldest first.
@@ -97,15 +97,15 @@ impl Archive {
     }
 
     /// Whether it has all changes that a reader of this range sees.
-    pub(crate) fn covers(&self, range: &KeyRange, lens: Lens) -> bool {
+    pub(crate) fn covers(&self, range: &KeyRange, read_mode: ReadMode) -> bool {
         let is_under = |prefix| range.start.starts_with(prefix) && range.end.starts_with(prefix);
-        let keys = if lens == Lens::Rows && is_under(HEADERS) {
+        let keys = if read_mode == ReadMode::Rows && is_under(HEADERS) {
             KeyRange::between(range.start.slice(HEADERS.len()..), range.end.slice(HEADERS.len()..))
         } else {
             range.clone()
         };
         let has_internal = keys.start < DATABASES && (keys.end.is_empty() || keys.end > RESERVED);
-        (lens == Lens::Keys || !has_internal || is_under(OUTBOX))
+        (read_mode == ReadMode::Keys || !has_internal || is_under(OUTBOX))
             && !self.redis_keys.overlaps(&keys)
     }
 

@@ -42,7 +42,7 @@ impl Keyspace<'_> {
     pub(crate) fn chunked(&self, key: &Bytes) -> Option<Object> {
         self.draft.peek(key).filter(|value| value.is_empty())?;
         let header = Header::decode(self.draft.peek(&header_row(key))?).ok()?;
-        let is_chunked = header.has_chunks() && !self.moment.is_past(header.expiry);
+        let is_chunked = header.has_chunks() && !self.reading.is_past(header.expiry);
         is_chunked.then(|| Object::new(key.clone(), header))
     }
 

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use zmesh_base::feature::Feature;
 
 use crate::KvMachine;
-use crate::clock::Moment;
+use crate::clock::ClockReading;
 use crate::draft::DraftAccess;
 use crate::leases::LeaseTiming;
 use crate::notifications::EXPIRED;
@@ -68,8 +68,8 @@ impl KvMachine {
                 ExpiryTimer::Key(key) => expired.push(Bytes::copy_from_slice(key.bytes())),
             }
         }
-        let moment = Moment::new(self.time, None);
-        let mut keys = self.keyspace(&moment, DraftAccess::Upkeep);
+        let reading = ClockReading::new(self.time, None);
+        let mut keys = self.keyspace(&reading, DraftAccess::Upkeep);
         keys.delete_leased(&leased, EXPIRED, "expired");
         self.store.prefetch(expired.iter().flat_map(|key| [key.clone(), header_row(key)]));
         for key in &expired {

@@ -10,7 +10,7 @@ use std::ops::{Deref, DerefMut};
 use bytes::Bytes;
 use zmesh_base::feature::Feature;
 
-use crate::clock::Moment;
+use crate::clock::ClockReading;
 use crate::draft::{Draft, DraftAccess, DraftLimit};
 use crate::kv::command::{KeyRange, Kind, RESERVED};
 use crate::notifications::{EXPIRED, Flags};
@@ -34,7 +34,7 @@ pub(crate) struct Object {
 /// The keys as one command sees them.
 pub(crate) struct Keyspace<'a> {
     pub(crate) draft: Draft<'a>,
-    pub(crate) moment: &'a Moment,
+    pub(crate) reading: &'a ClockReading,
     /// Log time, in milliseconds.
     pub(crate) now: u64,
 }
@@ -82,8 +82,8 @@ impl DerefMut for Object {
 }
 
 impl<'a> Keyspace<'a> {
-    pub(crate) fn new(draft: Draft<'a>, moment: &'a Moment) -> Self {
-        Self { draft, moment, now: moment.time.now }
+    pub(crate) fn new(draft: Draft<'a>, reading: &'a ClockReading) -> Self {
+        Self { draft, reading, now: reading.time.now }
     }
 
     /// Reads a key's header, and deletes the key if it has expired.
@@ -92,7 +92,7 @@ impl<'a> Keyspace<'a> {
             self.draft.fail(DraftLimit::Reserved);
         }
         let object = self.stored_header(key)?;
-        if self.moment.is_past(object.expiry) {
+        if self.reading.is_past(object.expiry) {
             self.discard(&object);
             self.draft.notify(EXPIRED, "expired", key);
             return None;

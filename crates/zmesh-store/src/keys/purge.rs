@@ -8,7 +8,7 @@
 
 use bytes::Bytes;
 
-use crate::clock::Moment;
+use crate::clock::ClockReading;
 use crate::draft::{DraftAccess, Purge};
 use crate::kv::command::{KeyRange, RESERVED};
 use crate::mvcc::KeyStore;
@@ -35,7 +35,7 @@ impl KvMachine {
         };
         self.watched.carry(&self.store, self.time.now);
         self.watched.pass_purge(revision, &rest);
-        let moment = Moment::new(self.time, None);
+        let reading = ClockReading::new(self.time, None);
         loop {
             if self.is_redis_commit {
                 self.store.retire(revision);
@@ -47,7 +47,7 @@ impl KvMachine {
                     || (spares_databases && key.starts_with(RESERVED))
                     || (self.index.has_mirrors && mirrors::is_marked(&self.store, key))
             };
-            let part = self.view(&moment).keys(&rest);
+            let part = self.view(&reading).keys(&rest);
             let part = part.filter(|key| !(spares_protected && is_protected(key)));
             let part: Vec<Bytes> = part.take(PART_KEYS).map(Bytes::copy_from_slice).collect();
             let Some(last) = part.last() else { return };
@@ -56,7 +56,7 @@ impl KvMachine {
             if let Some(archive) = self.store.archive.as_mut().filter(|_| self.is_redis_commit) {
                 part.iter().for_each(|key| archive.redis_keys.insert(key));
             }
-            let mut keys = self.keyspace(&moment, DraftAccess::Upkeep);
+            let mut keys = self.keyspace(&reading, DraftAccess::Upkeep);
             for key in &part {
                 keys.delete(key);
             }

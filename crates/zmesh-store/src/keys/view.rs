@@ -6,7 +6,7 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 
-use crate::clock::Moment;
+use crate::clock::ClockReading;
 use crate::kv::command::{Annotation, Entry, KeyRange, Kind, is_internal};
 use crate::mvcc::{KeyStore, RowsOfKey};
 use crate::rows::layout::{HEADERS, Header, Row, header_rows, string_rows, with_name};
@@ -19,7 +19,7 @@ pub(crate) struct KeyView<'a> {
     pub(crate) store: &'a KeyStore,
     pub(crate) revision: u64,
     /// The time that decides which keys have expired, or `None` for a view of rows.
-    pub(crate) moment: Option<&'a Moment>,
+    pub(crate) reading: Option<&'a ClockReading>,
     /// False if no key has a header, which saves a lookup.
     pub(crate) has_headers: bool,
 }
@@ -35,14 +35,14 @@ pub(crate) struct FoundKey<'a> {
 impl<'a> KeyView<'a> {
     /// The current rows.
     pub(crate) fn rows(store: &'a KeyStore) -> Self {
-        Self { store, revision: store.revision, moment: None, has_headers: true }
+        Self { store, revision: store.revision, reading: None, has_headers: true }
     }
 
     pub(crate) fn get(&self, key: &[u8]) -> Option<FoundKey<'a>> {
-        if self.moment.is_some() && is_internal(key) {
+        if self.reading.is_some() && is_internal(key) {
             return None;
         }
-        let (own, header) = if self.moment.is_none() || !self.has_headers {
+        let (own, header) = if self.reading.is_none() || !self.has_headers {
             (self.row(key), None)
         } else if self.revision == self.store.revision {
             let RowsOfKey { own, header, .. } = self.store.rows_of(key);
@@ -63,7 +63,7 @@ impl<'a> KeyView<'a> {
         is_reverse: bool,
     ) -> impl Iterator<Item = (&'a [u8], Option<FoundKey<'a>>)> + use<'a> {
         let nothing = || KeyRange::between("1", "0");
-        let (mut strings, headers) = match self.moment {
+        let (mut strings, headers) = match self.reading {
             Some(_) => (string_rows(range), header_rows(range)),
             None => ([range.clone(), nothing()], nothing()),
         };
@@ -120,7 +120,7 @@ impl<'a> KeyView<'a> {
     ) -> Option<FoundKey<'a>> {
         let (key, header) =
             (Row::of(row.key()).key()?, Header::decode(row.value()).unwrap_or_default());
-        if self.moment.is_some_and(|moment| moment.is_past(header.expiry)) {
+        if self.reading.is_some_and(|reading| reading.is_past(header.expiry)) {
             return None;
         }
         FoundKey::collection(row).or_else(|| Some(FoundKey { key, row: own()?, header }))

@@ -7,7 +7,7 @@ use zmesh_node::restriction::Restriction;
 
 use super::{BYTES_MAX, EntryStamp, Maintained};
 use crate::capacity::SpacePriority;
-use crate::clock::Moment;
+use crate::clock::ClockReading;
 use crate::codec::Wire;
 use crate::draft::{Draft, DraftAccess};
 use crate::kv::command::outbox::{Lane, LaneItem, OutboxResponse};
@@ -127,8 +127,8 @@ impl KvMachine {
 
     /// Commits a change if the store has space for it.
     fn grow(&mut self, revision: u64, change: impl FnOnce(&mut Draft<'_>)) -> Maintained {
-        let moment = Moment::new(self.time, None);
-        let mut keys = self.keyspace(&moment, DraftAccess::Native);
+        let reading = ClockReading::new(self.time, None);
+        let mut keys = self.keyspace(&reading, DraftAccess::Native);
         change(&mut keys.draft);
         if !keys.make_fit(0, SpacePriority::Ordinary) {
             return Err(failed(Failure::Quota { bytes_max: self.store.limits.bytes_max }));

@@ -20,12 +20,12 @@ use crate::redis::batch::RedisBatch;
 use crate::replica::{Checked, Inspector};
 use crate::rows::layout::{ELEMENTS, HEADERS, NOTIFICATIONS, Row, TRIMS};
 use crate::rows::mirror::REVISIONS;
-use crate::rows::read_mode::Lens;
+use crate::rows::read_mode::ReadMode;
 
 impl RightsCheck<'_, '_> {
     pub(super) fn query(&mut self, bytes: &Bytes) -> Checked {
         use StoreQuery as Q;
-        let Ok(Unwrapped { query, lens, .. }) = Unwrapped::decode(bytes) else {
+        let Ok(Unwrapped { query, read_mode, .. }) = Unwrapped::decode(bytes) else {
             return self.unknown(Read).map(|()| None);
         };
         let checked = match query {
@@ -38,8 +38,8 @@ impl RightsCheck<'_, '_> {
             | Q::GetHistory(GetHistory { key, .. })
             | Q::GetValue(GetValue { key }) => self.read(Row::of(&key).key().unwrap_or(&key)),
             Q::GetEntries(it) => it.keys.iter().try_for_each(|key| self.read(key)),
-            Q::GetEvents(it) => self.events(&it.query.range, lens),
-            Q::ListKeys(it) => self.list(&it.selection.range, lens),
+            Q::GetEvents(it) => self.events(&it.query.range, read_mode),
+            Q::ListKeys(it) => self.list(&it.selection.range, read_mode),
             Q::ListLeases(_) => {
                 self.restrict();
                 Ok(())
@@ -95,20 +95,22 @@ impl RightsCheck<'_, '_> {
         checked.map_or(Bytes::new(), |replaced| replaced.unwrap_or(query))
     }
 
-    fn events(&mut self, range: &KeyRange, lens: Lens) -> Result<(), Denied> {
-        match lens {
-            Lens::Keys => self.filter(range),
+    fn events(&mut self, range: &KeyRange, read_mode: ReadMode) -> Result<(), Denied> {
+        match read_mode {
+            ReadMode::Keys => self.filter(range),
             // Redis ports watch these for blocked commands and keyspace notifications.
-            Lens::Rows if [HEADERS, NOTIFICATIONS].iter().any(|it| strip(it, range).is_some()) => {
+            ReadMode::Rows
+                if [HEADERS, NOTIFICATIONS].iter().any(|it| strip(it, range).is_some()) =>
+            {
                 self.filter(&KeyRange::all())
             }
-            Lens::Rows => self.rows(range),
-            Lens::RowsOfKeys => self.range(Read, range).and_then(|()| self.filter(range)),
+            ReadMode::Rows => self.rows(range),
+            ReadMode::RowsOfKeys => self.range(Read, range).and_then(|()| self.filter(range)),
         }
     }
 
-    fn list(&mut self, range: &KeyRange, lens: Lens) -> Result<(), Denied> {
-        if lens == Lens::Keys {
+    fn list(&mut self, range: &KeyRange, read_mode: ReadMode) -> Result<(), Denied> {
+        if read_mode == ReadMode::Keys {
             self.filter(range)
         } else if [ELEMENTS, TRIMS].iter().any(|it| strip(it, range).is_some()) {
             // Only the state tells to which key an element belongs.

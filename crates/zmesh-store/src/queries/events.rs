@@ -18,7 +18,7 @@ use crate::kv::command::{
 };
 use crate::mvcc::KeyStore;
 use crate::rows::layout::{Header, Pack, ROW_BYTES_MAX, Row, header_row, header_rows};
-use crate::rows::read_mode::Lens;
+use crate::rows::read_mode::ReadMode;
 use crate::rows::version::Version;
 
 /// Maximum changes scanned for a page of events.
@@ -35,15 +35,17 @@ impl KeyStore {
     pub(crate) fn events(
         &self,
         query: &EventQuery,
-        lens: Lens,
+        read_mode: ReadMode,
         is_shown: impl Fn(&[u8]) -> bool,
     ) -> Result<Events, Failure> {
         if !self.is_compacted(query.from) {
             let start = self.event_number(query.from);
             let changes = self.events.range(start, self.events.len());
-            return Ok(self.page(query, lens, is_shown, changes, |at| self.position(start + at)));
+            return Ok(
+                self.page(query, read_mode, is_shown, changes, |at| self.position(start + at))
+            );
         }
-        let archive = self.archive_of(std::slice::from_ref(&query.range), lens);
+        let archive = self.archive_of(std::slice::from_ref(&query.range), read_mode);
         let first = archive.map_or(self.first, |archive| archive.first);
         let archive = archive.filter(|_| first == 0 || query.from >= Position::after(first));
         let archive = archive.ok_or(Failure::Compacted { first })?;
@@ -52,14 +54,14 @@ impl KeyStore {
             next.map_or_else(|| Position::after(self.first), ArchivedChange::position)
         };
         let changes = archive.since(query.from).map(|change| &change.event);
-        Ok(self.page(query, lens, is_shown, changes, position))
+        Ok(self.page(query, read_mode, is_shown, changes, position))
     }
 
     /// Fills a page. `position` returns that of the change which follows so many others.
     fn page<'a>(
         &self,
         query: &EventQuery,
-        lens: Lens,
+        read_mode: ReadMode,
         is_shown: impl Fn(&[u8]) -> bool,
         changes: impl Iterator<Item = &'a history::HistoryEvent>,
         position: impl FnOnce(usize) -> Position,
@@ -68,8 +70,8 @@ impl KeyStore {
         let mut found = Events { revision: self.revision, ..Events::default() };
         let (mut bytes, mut passed, mut owners) = (0, 0, RowOwners::default());
         for event in changes.take(SCANNED_MAX) {
-            if lens.may_match(&query.range, event.key()) && is_shown(event.key()) {
-                let events = self.events_of(event, query, lens, &mut owners);
+            if read_mode.may_match(&query.range, event.key()) && is_shown(event.key()) {
+                let events = self.events_of(event, query, read_mode, &mut owners);
                 bytes += events.iter().map(size).sum::<usize>();
                 if !found.events.is_empty() && !events.is_empty() && bytes > bytes_max {
                     break;
@@ -85,19 +87,19 @@ impl KeyStore {
         found
     }
 
-    /// What a query shows of a change that [may match](Lens::may_match) it. That is usually one
+    /// What a query shows of a change that [may match](ReadMode::may_match) it. That is usually one
     /// event, which follows the expiry of a key that the change has created again.
     pub(crate) fn events_of(
         &self,
         event: &history::HistoryEvent,
         query: &EventQuery,
-        lens: Lens,
+        read_mode: ReadMode,
         owners: &mut RowOwners,
     ) -> Vec<Event> {
-        let change = match lens {
-            Lens::Keys => self.key_change(event),
-            Lens::RowsOfKeys if !self.is_owned(event, &query.range, owners) => None,
-            Lens::Rows | Lens::RowsOfKeys => row_change(event),
+        let change = match read_mode {
+            ReadMode::Keys => self.key_change(event),
+            ReadMode::RowsOfKeys if !self.is_owned(event, &query.range, owners) => None,
+            ReadMode::Rows | ReadMode::RowsOfKeys => row_change(event),
         };
         let (Some((key, now, before)), revision) = (change, event.revision()) else {
             return Vec::new();
@@ -106,7 +108,7 @@ impl KeyStore {
             return self.events_of_pack(id, event, query.wants_previous);
         }
         let is_recreated =
-            lens == Lens::Keys && event.now.version == 1 && event.replaced().is_some();
+            read_mode == ReadMode::Keys && event.now.version == 1 && event.replaced().is_some();
         let mut before = before.filter(|_| query.wants_previous);
         let expiry = is_recreated.then(|| self.to_event(revision, key, None, before.take()));
         expiry.into_iter().chain([self.to_event(revision, key, now, before)]).collect()
@@ -163,7 +165,7 @@ impl KeyStore {
 
     /// Whether an events query that had no answer at revision `since` may have one now. This runs
     /// for every waiting query, so it examines only new changes.
-    pub(crate) fn may_answer(&self, query: &EventQuery, lens: Lens, since: u64) -> bool {
+    pub(crate) fn may_answer(&self, query: &EventQuery, read_mode: ReadMode, since: u64) -> bool {
         let from = query.from.revision;
         let passed = self.events.len().checked_sub(self.progress_interval());
         let passed = passed.and_then(|number| self.events.get(number));
@@ -174,18 +176,24 @@ impl KeyStore {
             .take_while(|event| event.revision() > since && event.revision() >= from);
         self.is_compacted(query.from)
             || is_late
-            || new.any(|event| lens.may_match(&query.range, event.key()))
+            || new.any(|event| read_mode.may_match(&query.range, event.key()))
     }
 
     /// Reads a key's changes after a revision, oldest first.
-    pub(crate) fn history(&self, key: &[u8], after: u64, limit: u32, lens: Lens) -> Events {
+    pub(crate) fn history(
+        &self,
+        key: &[u8],
+        after: u64,
+        limit: u32,
+        read_mode: ReadMode,
+    ) -> Events {
         let (limit, bytes_max) = limits(limit, PAGE_BYTES_MAX);
         let next = Position::after(self.revision);
         let mut found = Events { events: Vec::new(), next, revision: self.revision };
         let (header, mut bytes) = (header_row(key), 0);
         let mut own = self.all_versions(key, after).peekable();
         let mut headers =
-            self.versions(&header, after).take_while(|_| lens == Lens::Keys).peekable();
+            self.versions(&header, after).take_while(|_| read_mode == ReadMode::Keys).peekable();
         let rows = std::iter::from_fn(|| {
             let next = own.peek().map_or(u64::MAX, |row| row.revision);
             headers.next_if(|row| row.revision < next).or_else(|| own.next())
@@ -193,7 +201,7 @@ impl KeyStore {
         for row in rows {
             let event = self.events.of_revision(row.revision, row.key()).next();
             let change = match event.filter(|event| event.key() == row.key()) {
-                Some(event) if lens == Lens::Keys => self.key_change(event),
+                Some(event) if read_mode == ReadMode::Keys => self.key_change(event),
                 Some(event) => row_change(event),
                 // The version is older than the history.
                 None if row.key() == key => {

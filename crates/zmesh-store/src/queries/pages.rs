@@ -36,7 +36,7 @@ impl KeyView<'_> {
         let page = Page { revision: self.revision, ..Page::default() };
         let (bytes, annotations) = Default::default();
         let count = 1 + if selection.count_only { COUNTED_MAX } else { limit };
-        let of_rows = if self.moment.is_none() { parts } else { &[] };
+        let of_rows = if self.reading.is_none() { parts } else { &[] };
         let store = self.store.with_score_rows(of_rows, selection.is_reverse, count, self.revision);
         let view = KeyView { store: store.as_ref().unwrap_or(self.store), ..self };
         let mut builder =

@@ -17,7 +17,7 @@ use super::events::{RowOwners, size};
 use crate::kv::command::{Event, EventQuery, Events, KeyRange, PAGE_BYTES_MAX, Position};
 use crate::mvcc::KeyStore;
 use crate::rows::layout::Row;
-use crate::rows::read_mode::Lens;
+use crate::rows::read_mode::ReadMode;
 
 /// How long a range stays watched after a poll, in milliseconds: usually, while there are many, and
 /// if its buffer has lost what was asked for, so that a watch that has ended causes no more copies.
@@ -49,7 +49,7 @@ struct SharedRanges {
     ranges: Mutex<BTreeMap<WatchedRange, CarriedChanges>>,
 }
 
-type WatchedRange = (Lens, Bytes, Bytes);
+type WatchedRange = (ReadMode, Bytes, Bytes);
 
 /// The log time of a poll, and the first revision that it asked for.
 #[derive(Clone, Copy, Debug, Default)]
@@ -79,10 +79,10 @@ impl WatchedRanges {
     }
 
     /// Records that a watch has polled at the log time `now`.
-    pub(crate) fn polled(&self, query: &EventQuery, lens: Lens, now: u64) {
+    pub(crate) fn polled(&self, query: &EventQuery, read_mode: ReadMode, now: u64) {
         let (range, poll) = (&query.range, LastPoll { at: now, from: query.from.revision });
         let mut ranges = self.lock();
-        if let Some(buffer) = ranges.get_mut(&(lens, range.start.clone(), range.end.clone())) {
+        if let Some(buffer) = ranges.get_mut(&(read_mode, range.start.clone(), range.end.clone())) {
             buffer.poll = poll;
             return;
         }
@@ -101,7 +101,7 @@ impl WatchedRanges {
             // The query is a slice of a frame, which must not stay in memory.
             let [start, end] = [&range.start, &range.end].map(|it| Bytes::copy_from_slice(it));
             let buffer = CarriedChanges { poll, after, ..CarriedChanges::default() };
-            ranges.insert((lens, start, end), buffer);
+            ranges.insert((read_mode, start, end), buffer);
         }
     }
 
@@ -115,14 +115,14 @@ impl WatchedRanges {
         let changed = changed.flat_map(|(at, it)| names_of(it.key()).map(move |name| (name, at)));
         let mut changed = Vec::from_iter(changed);
         changed.sort_unstable();
-        let changes_of = |(lens, start, end): &WatchedRange| {
+        let changes_of = |(read_mode, start, end): &WatchedRange| {
             let below = |bound: &[u8]| changed.partition_point(|(name, _)| *name < bound);
             let from = below(start);
-            match lens {
+            match read_mode {
                 // The rows of elements are not named after their keys.
-                Lens::RowsOfKeys => &changed[..],
-                Lens::Keys | Lens::Rows if end.is_empty() => &changed[from..],
-                Lens::Keys | Lens::Rows => &changed[from..below(end).max(from)],
+                ReadMode::RowsOfKeys => &changed[..],
+                ReadMode::Keys | ReadMode::Rows if end.is_empty() => &changed[from..],
+                ReadMode::Keys | ReadMode::Rows => &changed[from..below(end).max(from)],
             }
         };
         let busy =
@@ -159,10 +159,10 @@ impl WatchedRanges {
     /// Passes over a revision that deletes keys of a range, and leaves no history of that.
     pub(crate) fn pass_purge(&self, revision: u64, purged: &KeyRange) {
         let mut ranges = self.lock();
-        for ((lens, start, end), buffer) in ranges.iter_mut() {
+        for ((read_mode, start, end), buffer) in ranges.iter_mut() {
             let ends_before = |end: &[u8], start: &[u8]| !end.is_empty() && end <= start;
             let is_apart = ends_before(end, &purged.start) || ends_before(&purged.end, start);
-            if *lens != Lens::Keys || !is_apart {
+            if *read_mode != ReadMode::Keys || !is_apart {
                 buffer.reset(revision);
             }
         }
@@ -174,12 +174,12 @@ impl WatchedRanges {
         &self,
         store: &KeyStore,
         query: &EventQuery,
-        lens: Lens,
+        read_mode: ReadMode,
     ) -> Option<Events> {
         let EventQuery { range, from, wants_previous, .. } = query;
         let ranges = self.lock();
         let carried = self.guard()? - 1;
-        let buffer = ranges.get(&(lens, range.start.clone(), range.end.clone()))?;
+        let buffer = ranges.get(&(read_mode, range.start.clone(), range.end.clone()))?;
         if carried < store.first || from.revision <= buffer.after {
             return None;
         }
@@ -230,7 +230,7 @@ impl CarriedChanges {
         share: usize,
         excess: usize,
     ) {
-        let (lens, start, end) = range;
+        let (read_mode, start, end) = range;
         if changes.is_empty() {
             return;
         }
@@ -241,13 +241,13 @@ impl CarriedChanges {
         let query = EventQuery { range, from, limit: 0, bytes_max: 0, wants_previous: true };
         let (mut newest, mut bytes, mut owners) = (Vec::<Event>::new(), 0, RowOwners::default());
         let changes = positions.iter().rev().filter_map(|position| store.events.get(*position));
-        for change in changes.filter(|change| lens.may_match(&query.range, change.key())) {
+        for change in changes.filter(|change| read_mode.may_match(&query.range, change.key())) {
             let is_earlier = newest.last().is_some_and(|it| it.revision > change.revision());
             if bytes > share + excess || (bytes > share && is_earlier) {
                 self.reset(change.revision());
                 break;
             }
-            let events = store.events_of(change, &query, *lens, &mut owners);
+            let events = store.events_of(change, &query, *read_mode, &mut owners);
             bytes += events.iter().map(size).sum::<usize>();
             newest.extend(events.into_iter().rev());
         }

@@ -264,7 +264,7 @@ impl<'a> Db<'a> {
         let [before, after] = around(range, KeyRange::prefix(RESERVED));
         let headers = |range| self.elements(header_row(&prefix), range, false);
         let headers = headers(&before).chain(headers(&after)).map(move |(key, header)| {
-            let header = Header::decode(header).ok().filter(|it| !self.moment.is_past(it.expiry));
+            let header = Header::decode(header).ok().filter(|it| !self.reading.is_past(it.expiry));
             (
                 key,
                 header
@@ -301,7 +301,7 @@ impl<'a> Db<'a> {
         };
         if draft.supports(Feature::LogTime) {
             let is_unchanged = |key| changes.is_empty() || !draft.is_changed(&header_row(key));
-            let expired = index.expired(self.moment).filter(|key| is_selected(key));
+            let expired = index.expired(self.reading).filter(|key| is_selected(key));
             hidden += expired.filter(|key| !is_of_system(key) && is_unchanged(*key)).count();
         }
         (stored + added.count()).saturating_sub(hidden + removed.count())

@@ -22,7 +22,7 @@ use super::scripts::{ScriptMode, Scripting};
 use super::spool::REPLIES_BYTES_MAX;
 use super::switch::script_id;
 use super::{BatchMode, REPLIES_BYTES, commands};
-use crate::clock::Moment;
+use crate::clock::ClockReading;
 use crate::codec::{Malformed, Wire};
 use crate::draft::{Draft, DraftAccess, Drafted};
 use crate::features::StoreFeatures;
@@ -41,7 +41,7 @@ impl KvMachine {
         mut scripting: Scripting,
         effects: &mut Effects,
     ) -> Result<Bytes, Response> {
-        let moment = Moment::new(self.time, None);
+        let reading = ClockReading::new(self.time, None);
         // An empty commit still drops old history, as it does in earlier releases.
         let mut batch = admit(batch, self.features())
             .inspect_err(|_| self.commit_draft(revision, Drafted::default()))?;
@@ -51,7 +51,7 @@ impl KvMachine {
         let pinned_bytes_max = pinned_bytes_max(effects);
         let mode = BatchMode::Command { pinned_bytes_max, spool: &self.spool };
         let (mut drafted, mut outcome) =
-            self.run_batch(&mut batch, self.restriction.as_ref(), &moment, mode, &mut scripting);
+            self.run_batch(&mut batch, self.restriction.as_ref(), &reading, mode, &mut scripting);
         effects.count_work(drafted.steps);
         if scripting.is_stale {
             effects.reject_as_stale();
@@ -80,7 +80,7 @@ impl KvMachine {
         }
         // With the same seed, a missing collection would get the id of one that was just created.
         let reads = RedisBatch { seed: mixed(!batch.seed), commands: reads, ..batch };
-        let longer = self.with_reads(outcome, reads, &moment).encode();
+        let longer = self.with_reads(outcome, reads, &reading).encode();
         if longer.len() > REPLIES_BYTES_MAX {
             return Ok(response);
         }
@@ -93,11 +93,17 @@ impl KvMachine {
         &self,
         batch: Bytes,
         restriction: Option<&Restriction>,
-        moment: &Moment,
+        reading: &ClockReading,
     ) -> Result<Bytes, Response> {
-        let mut batch = admit(RedisBatch::from_bytes(batch), moment.features())?;
+        let mut batch = admit(RedisBatch::from_bytes(batch), reading.features())?;
         Ok(self
-            .run_batch(&mut batch, restriction, moment, BatchMode::Query, &mut Scripting::default())
+            .run_batch(
+                &mut batch,
+                restriction,
+                reading,
+                BatchMode::Query,
+                &mut Scripting::default(),
+            )
             .1
             .encode())
     }
@@ -107,17 +113,17 @@ impl KvMachine {
         &self,
         batch: &mut RedisBatch,
         restriction: Option<&Restriction>,
-        moment: &Moment,
+        reading: &ClockReading,
         mode: BatchMode<'_>,
         scripting: &mut Scripting,
     ) -> (Drafted, Outcome) {
-        let of_port = Moment::new(LogTime { now: batch.now, ahead: 0 }, None);
-        let features = if mode.may_write() { self.features() } else { moment.features() };
-        let moment = if features.has(Feature::LogTime) { moment } else { &of_port };
+        let of_port = ClockReading::new(LogTime { now: batch.now, ahead: 0 }, None);
+        let features = if mode.may_write() { self.features() } else { reading.features() };
+        let reading = if features.has(Feature::LogTime) { reading } else { &of_port };
         loop {
             let mut draft = Draft::new(&self.store, &self.index, features, DraftAccess::Redis);
             draft.restriction = restriction;
-            let mut keyspace = Keyspace::new(draft, moment);
+            let mut keyspace = Keyspace::new(draft, reading);
             if matches!(scripting.mode, ScriptMode::Replay) {
                 // TTLs count from the time at which the scripts ran. Keys expire by the store's clock.
                 keyspace.now = keyspace.now.min(batch.now);
@@ -144,9 +150,9 @@ impl KvMachine {
         };
         // The entry's stamp is not applied yet, and the replies of a script depend on its time.
         let now = if is_prepared { batch.now } else { self.time.now };
-        let moment = Moment::new(self.time, Some(now));
+        let reading = ClockReading::new(self.time, Some(now));
         let restriction = Restriction::detach(entry).map(|(restriction, _)| restriction);
-        let mut keyspace = self.keyspace(&moment, DraftAccess::Redis);
+        let mut keyspace = self.keyspace(&reading, DraftAccess::Redis);
         (keyspace.now, keyspace.draft.restriction) = (now, restriction.as_ref());
         keyspace.draft.limit_steps(cost::SLOW_STEPS);
         let mode = BatchMode::Command { pinned_bytes_max: usize::MAX, spool: &self.spool };
@@ -156,12 +162,17 @@ impl KvMachine {
     }
 
     /// Extends the outcome of a pipeline's writes by that of the reads that follow them.
-    fn with_reads(&self, mut outcome: Outcome, mut reads: RedisBatch, moment: &Moment) -> Outcome {
+    fn with_reads(
+        &self,
+        mut outcome: Outcome,
+        mut reads: RedisBatch,
+        reading: &ClockReading,
+    ) -> Outcome {
         let restriction = self.restriction.as_ref();
         let (_, read) = self.run_batch(
             &mut reads,
             restriction,
-            moment,
+            reading,
             BatchMode::Query,
             &mut Scripting::default(),
         );

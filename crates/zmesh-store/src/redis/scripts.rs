@@ -214,7 +214,7 @@ fn connection_command(db: &Db<'_>, name: &str, words: &[Bytes]) -> Answer {
         // Nobody has received the message yet.
         ("publish" | "spublish", [_, _]) => Reply::Integer(0),
         ("time", []) => {
-            let now = db.moment.time.to_wall(db.now);
+            let now = db.reading.time.to_wall(db.now);
             Reply::pair((now / 1_000).to_string(), (now % 1_000 * 1_000).to_string())
         }
         ("wait", [_, _]) => Reply::Integer(0),

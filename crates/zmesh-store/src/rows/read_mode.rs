@@ -7,7 +7,7 @@ use crate::kv::command::KeyRange;
 
 /// What a query is about.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(crate) enum Lens {
+pub(crate) enum ReadMode {
     /// The rows in a range.
     Rows,
     /// The logical keys in a range.
@@ -16,7 +16,7 @@ pub(crate) enum Lens {
     RowsOfKeys,
 }
 
-impl Lens {
+impl ReadMode {
     /// Whether a change of this row can concern a query for the range.
     pub(crate) fn may_match(self, range: &KeyRange, name: &[u8]) -> bool {
         match (self, Row::of(name)) {

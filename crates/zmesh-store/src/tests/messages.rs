@@ -1,8 +1,8 @@
 //! The row with the messages of a transaction.
 
 use super::timed::Timed;
-use crate::redis::messages::{ChannelMessage, CommittedMessages};
 use crate::redis::batch::{Outcome, RedisBatch};
+use crate::redis::messages::{ChannelMessage, CommittedMessages};
 use crate::rows::layout::MESSAGES;
 
 fn transaction(world: &Timed, text: &str) -> RedisBatch {

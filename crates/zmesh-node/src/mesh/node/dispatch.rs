@@ -3,14 +3,14 @@
 //! A handler's future is polled once when its message arrives, and becomes a task only if it has to
 //! wait. Most handlers complete immediately, and so need no task. A handler that panics fails only
 //! its own request. On a multi-thread runtime, the first poll of an application handler happens in
-//! a [lane] and not in the driver.
+//! a [runner] and not in the driver.
 
 mod addressed;
 mod backpressure;
 mod dropped_ticks;
 mod handoff;
 mod job;
-mod lane;
+mod runner;
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -99,7 +99,7 @@ pub(crate) struct Dispatcher {
     payloads: Payloads,
     payload_bytes_max: usize,
     backlog: BusyQueues,
-    /// Set on a multi-thread runtime, where application messages go through lanes.
+    /// Set on a multi-thread runtime, where application messages go through runners.
     handoff: Option<Handoff>,
     /// Outcomes of handlers that completed immediately, not yet passed to the core.
     outcomes: Vec<(ReplyTo, Outcome)>,
@@ -135,7 +135,7 @@ impl Dispatcher {
         }
     }
 
-    /// False if the lanes have to catch up before more messages are delivered.
+    /// False if the runners have to catch up before more messages are delivered.
     #[inline]
     pub(crate) fn has_capacity(&self) -> bool {
         self.handoff.as_ref().is_none_or(Handoff::has_capacity)
@@ -146,7 +146,7 @@ impl Dispatcher {
         self.handoff.as_ref().map_or(Poll::Ready(()), |handoff| handoff.poll_capacity(cx))
     }
 
-    /// Passes the messages that were delivered in this turn to their lanes.
+    /// Passes the messages that were delivered in this turn to their runners.
     pub(crate) fn hand_off(&mut self) {
         self.handoff.iter_mut().for_each(Handoff::flush);
     }
@@ -395,8 +395,9 @@ impl Dispatcher {
             if let Some(handoff) = &mut self.handoff {
                 handoff.prune(|id| self.queues.get(id).is_some_and(|queue| queue.is_busy()));
             }
-            let has_lane = |id: &QueueId| self.handoff.as_ref().is_some_and(|it| it.has_lane(id));
-            self.queues.retain(|id, queue| has_lane(id) || queue.is_busy());
+            let has_runner =
+                |id: &QueueId| self.handoff.as_ref().is_some_and(|it| it.has_runner(id));
+            self.queues.retain(|id, queue| has_runner(id) || queue.is_busy());
         }
         let limits = self.payloads.limits();
         let queue = Arc::new(HandlerQueue::new(Limits {

@@ -51,7 +51,7 @@ fn export_stream(db: &mut Db<'_>, key: &Bytes) -> Answer<rdb::RdbStream> {
 }
 
 fn export_group(db: &mut Db<'_>, key: &Bytes, name: Bytes) -> Answer<rdb::RdbGroup> {
-    let (group, clock) = (StreamGroup::existing(db, key, &name)?, db.moment.time);
+    let (group, clock) = (StreamGroup::existing(db, key, &name)?, db.reading.time);
     let consumers = group.consumers(db).map(|(name, times)| {
         let [seen, active] = numbers(times).map(|time| clock.to_wall(time));
         rdb::RdbConsumer { name: db.copy(name), seen, active: (active > 0).then_some(active) }
@@ -71,7 +71,7 @@ fn restore(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
     let (mut replaces, mut origin) = (false, db.now);
     while let Some(name) = args.option(&["ABSTTL", "FREQ", "IDLETIME", "REPLACE"]) {
         match name {
-            "ABSTTL" => origin = db.moment.time.to_log(0),
+            "ABSTTL" => origin = db.reading.time.to_log(0),
             "REPLACE" => replaces = true,
             // Hints for Redis's eviction.
             _ => require(args.integer()? >= 0, format!("ERR Invalid {name} value, must be >= 0"))?,
@@ -128,7 +128,7 @@ fn import(db: &mut Db<'_>, key: &Bytes, value: RdbValue) -> Answer<Object> {
 }
 
 fn import_group(db: &mut Db<'_>, key: &Bytes, saved: rdb::RdbGroup) -> Answer<()> {
-    let (group, clock) = (StreamGroup::named(db, key, &saved.name)?, db.moment.time);
+    let (group, clock) = (StreamGroup::named(db, key, &saved.name)?, db.reading.time);
     group.set_last(db, saved.last, saved.read);
     for rdb::RdbConsumer { name, seen, active } in saved.consumers {
         let active = active.map_or(0, |time| clock.to_log(time));

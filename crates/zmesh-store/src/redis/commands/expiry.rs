@@ -28,7 +28,7 @@ pub(super) const FORMS: &[&str] = &["EX", "PX", "EXAT", "PXAT"];
 
 /// The unit and origin of an expiry format, in milliseconds.
 fn scale(db: &Db<'_>, form: &str) -> (u32, u64) {
-    let origin = if form.ends_with("AT") { db.moment.time.to_log(0) } else { db.now };
+    let origin = if form.ends_with("AT") { db.reading.time.to_log(0) } else { db.now };
     (if form.starts_with('E') { 1_000 } else { 1 }, origin)
 }
 

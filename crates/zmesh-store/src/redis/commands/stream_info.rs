@@ -130,7 +130,7 @@ fn list_stream(db: &Db<'_>, stream: &RedisStream, groups: &[StreamGroup], count:
 fn list_group(db: &Db<'_>, group: &StreamGroup, count: usize) -> Reply {
     let wall = |time: u64| match time {
         0 => Reply::Integer(-1),
-        time => db.moment.time.to_wall(time).into(),
+        time => db.reading.time.to_wall(time).into(),
     };
     let row = |it: &PendingEntry, consumer: Option<Reply>| {
         let cells = [Some(it.id.into()), consumer, Some(wall(it.time)), Some(it.deliveries.into())];

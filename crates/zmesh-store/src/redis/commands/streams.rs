@@ -222,7 +222,7 @@ fn add(db: &mut Db<'_>, args: &mut Args<'_>) -> Answer {
         (must_exist | args.flag("NOMKSTREAM"), args.word()?, args.pairs()?);
     let mut stream = RedisStream::open(db, key)?;
     (stream.last, stream.added) =
-        (stream.next_id(id, db.moment.time.to_wall(db.now))?, stream.added.saturating_add(1));
+        (stream.next_id(id, db.reading.time.to_wall(db.now))?, stream.added.saturating_add(1));
     if must_exist && db.find(key).is_none() {
         return Ok(Reply::Null);
     }

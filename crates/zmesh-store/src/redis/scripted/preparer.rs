@@ -6,7 +6,7 @@ use tokio::time::Instant;
 use zmesh_node::restriction::Restriction;
 
 use super::super::spool::{Spool, SpoolSize};
-use crate::clock::Moment;
+use crate::clock::ClockReading;
 use crate::codec::{Feature, Row as _};
 use crate::draft::{DraftAccess, Drafted};
 use crate::kv::command::LogTime;
@@ -95,8 +95,8 @@ impl KvMachine {
             is_trial,
         );
         let mut scripting = Scripting::new(ScriptMode::Record(Box::new(recorder)));
-        let moment = Moment::new(self.time, None);
-        let mut keyspace = self.keyspace(&moment, DraftAccess::Redis);
+        let reading = ClockReading::new(self.time, None);
+        let mut keyspace = self.keyspace(&reading, DraftAccess::Redis);
         keyspace.draft.restriction = self.restriction.as_ref();
         // Whether the spool has space is decided when the batch is applied.
         let mode = redis::BatchMode::Command { pinned_bytes_max: 0, spool: &Spool::default() };

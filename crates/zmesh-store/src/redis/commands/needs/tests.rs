@@ -5,7 +5,7 @@ use zmesh_base::feature::LEVEL_MAX;
 use super::super::all;
 use super::*;
 use crate::KvMachine;
-use crate::clock::Moment;
+use crate::clock::ClockReading;
 use crate::redis::BatchMode;
 use crate::redis::batch::RedisBatch;
 use crate::redis::scripts::Scripting;
@@ -60,9 +60,9 @@ fn no_command_uses_a_key_that_it_does_not_declare() {
         };
         let [(drafted, one), (_, other)] = stores.each_ref().map(|store| {
             let mut batch = RedisBatch::decode(batch(vec![words.clone()])).unwrap();
-            let moment = Moment::new(store.time, None);
+            let reading = ClockReading::new(store.time, None);
             let mode = BatchMode::Command { pinned_bytes_max: 0, spool: &store.spool };
-            store.run_batch(&mut batch, None, &moment, mode, &mut Scripting::default())
+            store.run_batch(&mut batch, None, &reading, mode, &mut Scripting::default())
         });
         let is_written = drafted.changes.rows().any(|it| Row::of(it).key() == Some(&b"secret"[..]));
         assert!(declares(WRITE) || !is_written, "{words:?} writes");

@@ -1,9 +1,9 @@
 //! Shell: Starts application handlers away from the driver, on a multi-thread runtime.
 //!
-//! Each handler queue has a lane: a task that starts its messages in arrival order, as the driver
+//! Each handler queue has a runner: a task that starts its messages in arrival order, as the driver
 //! does on a current-thread runtime. Handlers that complete immediately therefore keep their order,
 //! occupy no slot and slow down a sender that floods them, none of which a task per message would
-//! do. If a handler blocks, a new task takes over the lane. While the lane's handlers are slow on
+//! do. If a handler blocks, a new task takes over the runner. While the runner's handlers are slow on
 //! average, each gets a task of its own, so that they run in parallel.
 //!
 //! A task starts many handlers in a row, and passes its slot in the queue from one to the next. It
@@ -12,7 +12,7 @@
 //! The replies of a burst reach the driver together. One by one, each would cost a wake-up and a
 //! write to the socket.
 //!
-//! Invariant: only the task of the current generation takes messages from a lane.
+//! Invariant: only the task of the current generation takes messages from a runner.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -31,12 +31,12 @@ use crate::node::handler::registry::{Order, SHARED_QUEUE};
 use crate::node::shared::blocked_worker;
 use crate::time::Time;
 
-/// The longest time that a handler blocks its lane before another task takes over.
+/// The longest time that a handler blocks its runner before another task takes over.
 const TAKEOVER_AFTER: Duration = Duration::from_millis(10);
 /// Above this average time until their first await, handlers get tasks of their own.
 const SLOW: Duration = Duration::from_micros(500);
 /// The weight of the past in that average. One start counts as at most this many times [`SLOW`], so
-/// a single preempted handler does not make a lane slow.
+/// a single preempted handler does not make a runner slow.
 const AVERAGE_OF: u32 = 8;
 /// How long a task starts one handler after another before it yields.
 const RUN_MAX: Duration = SLOW;
@@ -45,13 +45,13 @@ const LINGER: Duration = Duration::from_micros(100);
 /// How long after a quick handler a full queue applies backpressure to ticks instead of dropping
 /// them. A thread that the system has preempted looks like a blocked handler, but resumes soon.
 const PREEMPTION_MAX: Duration = Duration::from_millis(500);
-/// The driver stops delivering while the messages in all lanes weigh more than this many bytes.
+/// The driver stops delivering while the messages in all runners weigh more than this many bytes.
 const WEIGHT_MAX: usize = 1 << 20;
 /// The weight of a message in addition to its payload.
 const MESSAGE_WEIGHT: usize = size_of::<QueuedJob>();
 
 /// The messages of one handler queue that have arrived, and are neither started nor queued yet.
-pub(super) struct HandlerLane {
+pub(super) struct HandlerRunner {
     backlog: BusyQueues,
     arrivals: Arc<Arrivals>,
     order: Order,
@@ -69,7 +69,7 @@ struct State {
     /// Whether a task is checking for a blocked handler.
     is_watched: bool,
     generation: u64,
-    /// How many handlers the lane's tasks have started.
+    /// How many handlers the runner's tasks have started.
     starts: u64,
     /// Whether the current task is inside a handler.
     in_handler: bool,
@@ -98,7 +98,7 @@ enum RemainingWork {
     Waiting(QueuedJob),
 }
 
-impl HandlerLane {
+impl HandlerRunner {
     pub(super) fn new(
         backlog: BusyQueues,
         arrivals: Arc<Arrivals>,
@@ -117,7 +117,7 @@ impl HandlerLane {
         Arc::ptr_eq(&self.queue, queue)
     }
 
-    /// Adds messages of this total weight, and starts the lane's tasks unless they are running.
+    /// Adds messages of this total weight, and starts the runner's tasks unless they are running.
     pub(super) fn append(self: &Arc<Self>, messages: &mut VecDeque<QueuedJob>, weight: usize) {
         self.arrivals.weight.fetch_add(weight, Ordering::SeqCst);
         let mut state = self.state.lock();
@@ -180,7 +180,7 @@ impl HandlerLane {
             && self.queue.is_full(&job.call.peer.node, job.call.payload.len())
     }
 
-    /// Records that the lane's task enters a handler, unless the handlers are too slow for that.
+    /// Records that the runner's task enters a handler, unless the handlers are too slow for that.
     fn begin_unless_slow(&self) -> bool {
         let mut state = self.state.lock();
         state.starts += 1;
@@ -188,7 +188,7 @@ impl HandlerLane {
         state.in_handler
     }
 
-    /// Records that a task has left its handler, and returns whether it is still the lane's task.
+    /// Records that a task has left its handler, and returns whether it is still the runner's task.
     fn end(&self, generation: u64) -> bool {
         let mut state = self.state.lock();
         let is_current = state.generation == generation;
@@ -196,7 +196,7 @@ impl HandlerLane {
         is_current
     }
 
-    /// Does the rest of a slot's work away from the lane's task, until no message waits for it.
+    /// Does the rest of a slot's work away from the runner's task, until no message waits for it.
     async fn keep_slot(self: Arc<Self>, first: RemainingWork) {
         let mut next = Some(first);
         while let Some(rest) = next {
@@ -216,7 +216,7 @@ impl HandlerLane {
     }
 
     /// Runs the handler of a message that holds a slot until its first await, and the handlers of
-    /// further messages while they complete immediately. The lane's task passes its `generation`.
+    /// further messages while they complete immediately. The runner's task passes its `generation`.
     /// The caller flushes afterwards.
     fn start(&self, mut message: QueuedJob, generation: Option<u64>) -> Option<RemainingWork> {
         let (shared, queue) = (&self.backlog.shared, &self.queue);
@@ -251,7 +251,7 @@ impl HandlerLane {
             began = now;
             let oldest = state.replies.first().or(reply.as_ref());
             let is_due = oldest.is_some_and(|oldest| now - oldest.began > LINGER);
-            // No message waits in the queue while the lane's task holds a slot that it found free.
+            // No message waits in the queue while the runner's task holds a slot that it found free.
             let keeps_slot = continues && !is_due && generation == Some(state.generation);
             if keeps_slot && let Some(next) = state.begin_next() {
                 state.replies.extend(reply);
@@ -288,7 +288,7 @@ impl HandlerLane {
         drop(holds);
     }
 
-    /// Replaces the lane's task whenever it stays in one handler for too long.
+    /// Replaces the runner's task whenever it stays in one handler for too long.
     async fn watch(self: Arc<Self>) {
         let mut seen = None;
         loop {
@@ -337,7 +337,7 @@ impl State {
     }
 }
 
-/// The total weight of the messages in a node's lanes, which applies backpressure to its driver.
+/// The total weight of the messages in a node's runners, which applies backpressure to its driver.
 #[derive(Debug)]
 pub(super) struct Arrivals {
     weight: AtomicUsize,
@@ -352,13 +352,13 @@ impl Arrivals {
         Self { weight: AtomicUsize::new(0), weight_max, driver: Mutex::new(None) }
     }
 
-    /// Whether the lanes can accept more messages after some of this weight.
+    /// Whether the runners can accept more messages after some of this weight.
     #[inline]
     pub(super) fn has_capacity(&self, weight: usize) -> bool {
         self.weight.load(Ordering::SeqCst) + weight <= self.weight_max
     }
 
-    /// Ready while the lanes can accept more messages.
+    /// Ready while the runners can accept more messages.
     pub(super) fn poll_capacity(&self, cx: &Context<'_>) -> Poll<()> {
         if self.has_capacity(0) {
             return Poll::Ready(());
