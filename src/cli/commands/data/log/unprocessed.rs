@@ -15,6 +15,7 @@ use crate::cli::output::failure::Failure;
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(1);
 /// How many topics it queries concurrently.
 const SEARCH_TOPICS: usize = 32;
+/// More would push the rest of the status off the screen. The last remark names the full list.
 const REMARKS_MAX: usize = 10;
 
 /// The flag of the commands that can discard unprocessed jobs.
