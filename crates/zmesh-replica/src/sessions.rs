@@ -8,6 +8,20 @@
 //! it [exceeds the memory](responses). After that, a resubmission is rejected rather than applied
 //! again.
 //!
+//! For example, a client increments a counter. Each command has a sequence number, `serial`, and
+//! acknowledges the responses below `lowest`:
+//!
+//! ```text
+//! index  submission          counter  kept responses  outcome
+//! 10     open                0                        session 10
+//! 11     serial 1, lowest 1  1        serial 1: "1"   "1", which is lost with the leader
+//! 13     serial 1, lowest 1  1        serial 1: "1"   "1" of index 11: the retry is not applied
+//! 14     serial 2, lowest 2  2        serial 2: "2"   "2"
+//! 15     serial 1, lowest 1  2        serial 2: "2"   `Stale`: a delayed duplicate
+//! ```
+//!
+//! Had the response been large and evicted, the outcome at index 13 would be `AlreadyApplied`.
+//!
 //! A client that writes only once uses a [named command](names) instead of opening a session.
 //!
 //! A session or name with an [owner](super::owner) does not exist for other owners.
@@ -292,6 +306,7 @@ impl<M: Machine> Sessions<M> {
                     // Without the feature, a name is an unknown session, as in earlier builds.
                     self.apply_in_session(index, numbered, effects)
                 };
+                // A retry returns the index of its first copy, and a refusal returns none.
                 if result.as_ref().map(|(applied, _)| *applied) != Ok(index) {
                     self.inner.skip(index, &command);
                 }
@@ -359,6 +374,8 @@ impl<M: Machine> Sessions<M> {
         };
         let session = self.sessions.get_mut(&id.session).map(Arc::make_mut);
         let session = session.expect("the inner state machine cannot end a session");
+        debug_assert!(id.serial >= session.lowest, "an acknowledged command was applied");
+        debug_assert!(!session.kept.contains_key(&id.serial), "a command was applied twice");
         self.session_bytes -= session.memory();
         session.keep(id.serial, CachedResponse { index, body, response: kept });
         self.session_bytes += session.memory();

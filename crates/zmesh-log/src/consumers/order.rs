@@ -1,9 +1,23 @@
 //! Ordering by key: which records of a consumer group may be delivered next.
 //!
+//! The records of one key must be processed one at a time. A key that is stuck must neither delay the
+//! other keys nor take memory for each of its records.
+//!
 //! Each key with unfinished records has a [`Subqueue`]. Only its head can be delivered, and the next
 //! record becomes the head when that one is done. A subqueue queues a bounded number of offsets. Of the
 //! records beyond them it keeps only the range, and finds them again by a [scan](ScannedKeys) of
 //! the topic. So the consumer group can read past any number of records of a blocked key.
+//!
+//! For example, the offsets 0 to 1999 have the key `a`, and 2000 has `b`. Once they are read, 0 and
+//! 2000 can be delivered. The subqueue of `a` then changes like this:
+//!
+//! ```text
+//! after             head  queue        overflow
+//! reading           0     1..=1024     1025..=1999
+//! 0 is done         1     2..=1024     1025..=1999
+//! 1021 is done      1022  1023, 1024   1025..=1999  the queue is low: `a` is in `hungry`
+//! a scan from 1025  1022  1023..=1999
+//! ```
 //!
 //! The state never reads the log. Keys arrive in commands: with the append if the consumer group has
 //! read all earlier records, and otherwise from the leader, which proposes what it has scanned.
@@ -131,6 +145,7 @@ impl KeyOrder {
             let admitted = new.iter().take_while(|(offset, key)| self.admit(*offset, *key)).count();
             let end =
                 new.get(admitted).map_or_else(|| keys.until.max(*next), |(offset, _)| *offset);
+            // The offsets up to `end` that the scan did not list are no longer in the topic.
             removed += end - *next - admitted as u64;
             *next = end;
         }
@@ -374,12 +389,20 @@ impl KeyOrder {
             subqueue.hunger().map(|from| self.hungry.insert((from, key)));
         }
         self.behind = self.behind - behind + subqueue.behind();
+        debug_assert!(subqueue.head.is_some() || subqueue.queue.is_empty(), "a queue has a head");
+        debug_assert!(
+            subqueue.hunger().is_none_or(|from| self.hungry.contains(&(from, key))),
+            "a low queue with an overflow awaits a scan"
+        );
         if subqueue.head.is_none() && subqueue.overflow.is_none() {
             entry.remove();
             if self.subqueues.capacity() > 4 * self.subqueues.len().max(READY_MAX) {
                 self.subqueues.shrink_to_fit();
             }
         }
+        debug_assert!(self.heads.len() <= self.subqueues.len(), "a key has at most one head");
+        debug_assert!(self.hungry.len() <= self.subqueues.len(), "a key awaits at most one scan");
+        debug_assert!(!self.subqueues.is_empty() || self.behind == 0, "records wait in subqueues");
     }
 
     /// Encodes the state for a [snapshot](super::snapshot).

@@ -1,12 +1,28 @@
 //! The cluster's time, and the log time that a leader derives from it.
 //!
+//! Replicas must expire a key at the same log entry, so a state machine reads no clock. The leader
+//! writes *stamps* into the log instead, and its own wall clock may be wrong.
+//!
 //! Every member measures the voters' wall clocks against its own monotonic clock, and takes their
 //! median as the cluster's time. A minority of wrong clocks therefore changes nothing, even if the
 //! leader's is among them.
 //!
 //! A leader starts log time at the cluster's time. If the clocks were set back behind the log, it
-//! keeps log time as far ahead of them as it was. From there it runs on the monotonic clock, so the difference between two of its stamps is a
-//! measured duration. It steps forward only when a majority of the wall clocks has.
+//! keeps log time as far ahead of them as it was. From there it runs on the monotonic clock, so the
+//! difference between two of its stamps is a measured duration. It steps forward only when a
+//! majority of the wall clocks has.
+//!
+//! For example, in milliseconds and without measurement error, with A's clock 40 s ahead:
+//!
+//! ```text
+//! elapsed  A       B       C       median  log time
+//! 0        90,000  50,000  50,020  50,020  50,020    A leads; B and C outvote its clock
+//! 2,000    92,000  52,000  52,020  52,020  52,020
+//! 3,000    93,000  43,000  43,020  43,020  53,020    B and C were set back: A logs `ahead` 10,000
+//! 4,000    94,000  44,000  44,020  44,020  54,020    B leads, and adds `ahead` to the median
+//! ```
+//!
+//! A key that got a TTL of 4 s in the first row thus expires in the last.
 //!
 //! Pure: both clocks are passed in. Invariant: within a term, log time never decreases.
 
@@ -78,6 +94,7 @@ impl ClusterClock {
         if sent > now || now - sent > ROUND_TRIP_MAX {
             return;
         }
+        // The later in the round trip the peer read its clock, the lower is its offset.
         let low = signed(wall) - monotonic(now) - RESOLUTION;
         let high = signed(wall) - monotonic(sent) + RESOLUTION;
         // A slow response must not widen what a fast one has established.
@@ -114,16 +131,21 @@ impl ClusterClock {
     /// Starts or corrects log time, on a leader.
     pub(super) fn lead(&mut self, now: Time, logged: Logged) {
         let Some(cluster) = self.estimate else { return };
+        // The offset at which log time would equal the last stamp.
         let least = signed(logged.time) - monotonic(now);
         let offset = match self.running {
+            // A majority of the clocks has stepped forward.
             Some(it) if cluster.is_agreed && cluster.offset - it.offset > STEP_MIN => {
                 cluster.offset
             }
             Some(it) => it.offset,
+            // A term starts while the clocks are behind the log.
             None if cluster.offset < least => cluster.offset + signed(logged.ahead),
             None => cluster.offset,
         }
         .max(least);
+        debug_assert!(self.running.is_none_or(|it| it.offset <= offset), "log time decreases");
+        // A difference within the tolerated skew counts as none.
         let ahead = Some(offset - cluster.offset).filter(|ahead| !is_near(*ahead, 0));
         let ahead = ahead.and_then(|ahead| u64::try_from(ahead).ok()).unwrap_or(0);
         let is_same = |it: LeaderTime| {
@@ -134,6 +156,7 @@ impl ClusterClock {
         if has_stalled || !self.running.is_some_and(is_same) {
             self.running = Some(LeaderTime { offset, ahead, has_stepped: true });
         }
+        debug_assert!(self.running.is_some_and(|it| it.offset >= least), "time is behind the log");
     }
 
     /// Stops log time, because the term has ended.

@@ -8,6 +8,18 @@
 //! 3. Commands that free space continue in the remainder of the last segment. When that is used up and
 //!    no snapshot can free space, they get a further segment from the reserve.
 //!
+//! For example, the store needs 40 MiB for a snapshot. The log needs 4 MiB for one, and 16 MiB for
+//! relocation. The node's reserve is the sum, 60 MiB, of which segments leave the largest snapshot:
+//!
+//! ```text
+//! free space  append to a topic  set a key  delete a topic
+//! 100 MiB     accepted           accepted   accepted
+//! 50 MiB      refused            accepted   accepted        stage 1
+//! 40 MiB      refused            refused    accepted        stages 2 and 3
+//! ```
+//!
+//! The table ignores the space that is left in the segments which are already allocated.
+//!
 //! A write needs space on a quorum. A leader whose own disk is full asks the followers for theirs,
 //! and holds writes back while leadership may still move to one that has space.
 //!
@@ -99,6 +111,7 @@ impl FreeSpace {
     /// The space beyond the reserve, if it is known.
     fn spare(&self) -> Option<u64> {
         let WalSpace { free, remainder, allocatable, .. } = self.wal;
+        // The remainder is allocated already, so the file system does not report it as free.
         let unreserved = free?.saturating_add(remainder).saturating_sub(self.reserve);
         Some(unreserved.min(allocatable.saturating_add(remainder)))
     }
@@ -247,6 +260,10 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
     }
 
     pub(super) fn observe_reserve(&mut self, totals: &AccountTotals) {
+        debug_assert!(
+            totals.snapshot_reserve <= totals.disk_reserve,
+            "a snapshot must fit the reserve"
+        );
         let log_bytes = self.accounting.footprint().log_bytes;
         self.space.reserve = totals.disk_reserve;
         self.space.snapshot_reserve = totals.snapshot_reserve;

@@ -43,6 +43,10 @@ impl<M: Machine> Sessions<M> {
     }
 
     pub(super) fn end_pause(&mut self, index: u64, cut: u64) {
+        debug_assert!(
+            self.cutting.intact.is_empty() || self.cutting.still_since.is_some(),
+            "a change invalidates every pause"
+        );
         let machine = self.inner.copying().filter(|_| self.cutting.intact.contains(&cut));
         let state = machine.map(|machine| PinnedState {
             index,

@@ -143,6 +143,8 @@ impl ResponseCache {
                 self.pinned_bytes -= cost(&response);
             }
         }
+        debug_assert!(self.pinned_bytes <= self.bytes, "pinned responses count in the total");
+        debug_assert!(self.order.len() <= self.len(), "only cached responses await eviction");
     }
 }
 
@@ -160,5 +162,6 @@ fn cost(response: &Bytes) -> u64 {
 
 /// Equal for responses of about the same size, and lower for larger ones.
 fn rank(response: &Bytes) -> u64 {
+    // One rank spans a factor of four, such as 256 to 1,023 bytes. Its oldest is evicted first.
     u64::from((response.len() as u64).leading_zeros() / 2)
 }

@@ -125,6 +125,7 @@ impl<M: Machine> Sessions<M> {
     /// The largest response that a session can keep now without a risk of eviction.
     pub(super) fn pinned_bytes_max(&self) -> usize {
         let Some(bytes) = self.retained_bytes else { return limit::PINNED_RESPONSE_BYTES };
+        // Half of the limit is for pinned responses, and each takes a part of what is left of it.
         let share = (bytes / 2).saturating_sub(self.responses.pinned_bytes()) / FREE_PARTS;
         let share = usize::try_from(share).unwrap_or(usize::MAX);
         share.clamp(INLINE_BYTES_MAX, limit::PINNED_RESPONSE_BYTES)

@@ -83,6 +83,8 @@ impl ClientSession {
             self.inline_bytes -= response.inline_bytes();
             responses.release(index, &response);
         }
+        debug_assert!(self.inline_bytes <= self.kept_bytes, "inline responses are also kept");
+        debug_assert!(!self.kept.is_empty() || self.kept_bytes == 0, "a response is still counted");
     }
 
     /// Whether it can keep no further response, once those below `lowest` are acknowledged.

@@ -1,5 +1,21 @@
 //! A Raft group as part of a standby: the runs that write to it, and the changes that they stage.
 //!
+//! A standby must hold a *cut*: the state that its source had at one moment. The changes between two
+//! cuts span many commands and several Raft groups, and the mirror process may die after any command.
+//! So this is a two-phase commit, which the store decides. A *run* is the time in which one process
+//! writes. For example:
+//!
+//! ```text
+//! command                             store            log
+//!                                     cut 6            cut 6
+//! Stage   run 1, cut 7, to both       cut 6, staged 7  cut 6, staged 7
+//! Commit  run 1, cut 7, to the store  cut 7            cut 6, staged 7  the process stalls
+//! Begin   run 2, decided 7            cut 7            cut 7
+//! Commit  run 1, cut 7, to the log    cut 7            cut 7            refused: `Overtaken`
+//! ```
+//!
+//! Without the store's commit, run 2 would begin with `decided` 6, and both would discard cut 7.
+//!
 //! Pure and deterministic. Invariants: only the last run changes anything; the changes of a cut are
 //! applied in one command, or not at all.
 
@@ -85,6 +101,7 @@ impl<M: Machine> Sessions<M> {
         match command {
             CopyCommand::Pause { cut, .. } => self.begin_pause(index, cut),
             CopyCommand::Resume { cut } => self.end_pause(index, cut),
+            // A retry must not discard what its run has staged since.
             CopyCommand::Begin { run, process, .. }
                 if (run, process, phase) == (last, owner, Following) => {}
             CopyCommand::Begin { run, process, decided, note }
@@ -100,6 +117,7 @@ impl<M: Machine> Sessions<M> {
                         (decided, self.former_keys().into());
                 }
                 let state = &mut self.standby.state;
+                debug_assert_eq!(state.staged, 0, "a run inherits no staged cut");
                 (state.phase, state.run, state.process) = (Following, run, process);
                 self.standby.next_part = 0;
                 // The caller has read the stored note before a commit that may have followed.
@@ -160,6 +178,7 @@ impl<M: Machine> Sessions<M> {
     }
 
     fn promote(&mut self, index: u64, is_undo: bool, effects: &mut Effects) {
+        debug_assert_eq!(self.standby.state.staged, 0, "a promotion leaves no staged cut");
         let former = std::mem::take(&mut self.standby.former);
         if is_undo {
             self.change_keys(index, &former.keys);
@@ -176,9 +195,12 @@ impl<M: Machine> Sessions<M> {
         effects: &mut Effects,
     ) -> CopyVerdict {
         let StandbyProgress { ref state, next_part, bytes, .. } = self.standby;
+        debug_assert!(state.phase == StandbyPhase::Following, "only a run stages changes");
+        // A retry.
         if part < next_part {
             return CopyVerdict::Done;
         }
+        // Parts have no gaps, and all belong to one new cut. `staged` is 0 before the first.
         if part > next_part || cut <= state.cut || ![0, cut].contains(&state.staged) {
             return CopyVerdict::Mismatch;
         }
@@ -213,6 +235,7 @@ impl<M: Machine> Sessions<M> {
             effects.count_work(self.standby.bytes);
         }
         self.standby.bytes = 0;
+        // The time for an undo has passed. `until` is 0 if no keys are kept.
         if (1..self.inner.log_time().unwrap_or_default().time).contains(&self.standby.former.until)
         {
             self.standby.former = Arc::default();

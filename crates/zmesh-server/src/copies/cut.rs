@@ -2,6 +2,12 @@
 //!
 //! Every leader pauses, and none resumes before all have paused. So there is a moment at which each
 //! has the state of its pause, and no client can have seen one of them later than another.
+//!
+//! For example, a client sets a key and then appends a record. Reading the store before the first
+//! write and the log after the second would copy the record without the key. Instead, the store
+//! pauses at index 40 and the log at index 90, and they resume at 41 and 91. A key that is set at 42
+//! is acknowledged after the log has paused, so its record follows 91, and the cut has neither. If a
+//! leader lets a write in between its pause and its resume, nothing is pinned and the cut is retried.
 
 use std::sync::Arc;
 use std::time::Duration;

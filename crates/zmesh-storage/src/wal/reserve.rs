@@ -4,6 +4,11 @@
 //! shrinks the file and is repeated. The file grows back as soon as another is deleted, and whenever
 //! the free space is measured. It has no content, so it is never synced, and it can be deleted at any time.
 //!
+//! For example, the file has 60 MiB when another program fills the disk. A write of 10 MiB for a
+//! snapshot fails, shrinks the file to 50 MiB, and is repeated. Each further failure releases a
+//! little more: 4 KiB, 8 KiB, and so on. Deleting the previous snapshot of 9 MiB grows the file to
+//! about 59 MiB in the same call. The last MiB follows when the disk has free space again.
+//!
 //! ZFS does not preallocate, and zeros take no space where files are compressed. So only allocated
 //! blocks count: the reserve is then filled with random bytes, and what other files were granted
 //! but have not written yet is subtracted from the free space.
@@ -124,9 +129,11 @@ impl ReserveFile {
             file.set_len(held)?;
         }
         let freed = free.saturating_sub(free_before.unwrap_or(free));
+        // What a deletion has freed is taken back in full, regardless of the slack and the step.
         let growth = free.saturating_sub(SLACK_BYTES).min(GROWTH_BYTES_MAX).max(freed);
         let length = file.len()?;
         let wanted = needed.min(length + growth);
+        // The file shrinks only from twice the need, so that it does not follow every fluctuation.
         let resized = if length / 2 > needed {
             file.set_len(needed)
         } else if length < wanted {
@@ -150,7 +157,8 @@ impl ReservingFile {
         if size(&unbacked) != before {
             // Additions wrap around, so this can also subtract.
             let difference = size(&unbacked).wrapping_sub(before);
-            self.reserve.unbacked_bytes.fetch_add(difference, Ordering::Relaxed);
+            let total = self.reserve.unbacked_bytes.fetch_add(difference, Ordering::Relaxed);
+            debug_assert!(total >= before, "the total includes the range of every open file");
         }
     }
 }

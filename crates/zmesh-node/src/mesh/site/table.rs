@@ -14,6 +14,19 @@
 //!
 //! A route through a draining node is chosen last, and does not keep another uplink from being made.
 //!
+//! An offer has the whole path, as in BGP, because a distance would not reveal a loop. For example,
+//! the node `a` has three offers of `x`:
+//!
+//! ```text
+//! neighbour  path    route
+//! b          []      a b x      chosen, as the shortest
+//! c          [e]     a c e x    chosen if `b` drains or withdraws its offer
+//! d          [a, b]  a d a b x  ignored: it is the route of `a` itself
+//! ```
+//!
+//! If `x` stops, `b` and `c` withdraw their offers. `a` then withdraws its own, instead of exchanging
+//! ever longer routes with `d`.
+//!
 //! Pure.
 //!
 //! Invariant: no route passes through this node, or twice through another.
@@ -240,6 +253,8 @@ impl RouteTable {
             }
             changed.push(node);
         }
+        debug_assert!(offering.offers.len() <= OFFERS_MAX, "a neighbour's offers are bounded");
+        // The list is complete, so what it has not repeated is withdrawn.
         if page.revision >= page.last {
             for node in std::mem::take(&mut offering.stale) {
                 offering.offers.remove(&node);
@@ -315,9 +330,14 @@ impl RouteTable {
                 present.is_some_and(|present| present.offer.incarnation != route.offer.incarnation);
             let moves = present.is_some_and(|present| present.via != route.via);
             let is_ending = self.is_ending(node, route);
+            // The lowest wins, and `false` is lower. `moves` keeps equal routes from flapping.
             (!is_linked, is_other, is_ending, route.offer.path.len(), moves, route.via.clone())
         };
         let best = self.routes(node).min_by_key(rank);
+        debug_assert!(
+            best.as_ref().is_none_or(|it| !it.offer.path.contains(&self.own)),
+            "a route passes through this node"
+        );
         let other = best.as_ref().and_then(|best| {
             self.routes(node).find(|route| route.offer.incarnation != best.offer.incarnation)
         });
@@ -341,6 +361,8 @@ impl RouteTable {
         self.nodes.insert(node.clone(), KnownRoutes { changed: self.revision, route: best });
         self.remote_changed.insert(node.clone());
         self.forget();
+        debug_assert_eq!(self.changes.len(), self.nodes.len(), "each node has one latest change");
+        debug_assert!(self.gone <= TOMBSTONES_MAX, "tombstones are bounded");
         self.set_draining(node, is_draining);
     }
 

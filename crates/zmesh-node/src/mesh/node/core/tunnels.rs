@@ -148,7 +148,7 @@ impl<T> Core<T> {
             (self.paths_to(peer, incarnation), self.link_of(&tunnel.path, tunnel.is_dialed));
         let is_replaced = self.peers.first_hop(peer.as_str()).is_some_and(|it| it.2 != incarnation)
             || tunnel.owner.clone().zip(self.offered_owner(peer)).is_some_and(|it| it.0 != it.1);
-        // A tunnel that has moved to a direct link shares its fate.
+        // A tunnel that has moved to a direct link closes with that link.
         let is_cut = link.is_none() && tunnel.path.relays() == 0;
         if is_cut || tunnel.is_dialed && (is_replaced || paths.is_empty() && !tunnel.is_open()) {
             return self.close_tunnel(now, id);

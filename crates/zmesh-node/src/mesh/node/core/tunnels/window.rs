@@ -1,5 +1,7 @@
 //! The sliding window of a tunnel: numbers the segments, and keeps them until they are acknowledged.
 //!
+//! A relay that fails loses the packets in its queues, and only the two ends can repeat them.
+//!
 //! This is go-back-N without a retransmission timer. A path keeps the order of its packets, so a
 //! packet whose number is ahead proves that the segments before it are lost, or on an abandoned
 //! path. A slow path therefore never causes a second copy.
@@ -103,10 +105,12 @@ impl Window {
     pub(super) fn next(&mut self) -> Option<(WindowCounts, Bytes)> {
         let segment = self.unacknowledged.get(self.sent)?;
         let unasked = self.unasked + segment.weight();
+        // Asking after a quarter of the window lets the answer arrive before the window is full.
         let progress = self.progress(unasked >= UNASKED_MAX.min(self.size / 4));
         self.unasked = if progress.asks { 0 } else { unasked };
         self.sent += 1;
         self.in_flight += segment.weight();
+        debug_assert!(self.unasked <= self.in_flight, "unasked segments are in flight");
         Some((progress, segment.frame.clone()))
     }
 
@@ -137,12 +141,16 @@ impl Window {
             && let Some(segment) = self.unacknowledged.pop_front()
         {
             self.first += 1;
+            // A window that is acknowledged in full grows by half.
             self.size += segment.weight() / 2;
+            // A segment of an earlier round may be acknowledged before it is repeated.
             if self.sent > 0 {
                 self.sent -= 1;
                 self.in_flight -= segment.weight();
             }
         }
+        debug_assert!(self.sent <= self.unacknowledged.len(), "segments in flight are kept");
+        debug_assert_eq!(self.sent == 0, self.in_flight == 0, "only segments in flight count");
         if other.missed == self.round {
             self.go_back();
             self.size /= 4;
