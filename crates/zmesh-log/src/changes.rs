@@ -61,7 +61,7 @@ pub enum TopicChange {
     },
     #[wire(tag = 5)]
     NotScheduled { ids: Range<u64> },
-    /// A piece of an encoded [`TopicHead`].
+    /// A piece of an encoded `TopicHead`.
     #[wire(tag = 6)]
     Head {
         is_last: bool,
@@ -104,7 +104,7 @@ pub(crate) struct TopicHead {
 pub struct TopicPosition {
     #[wire(with = Name)]
     pub topic: Bytes,
-    /// The [id](TopicSource::id) of its source, or 0 if it is no copy.
+    /// The id of its source, or 0 if it is no copy.
     pub origin: u64,
     /// Whether a mirror of an earlier release has made it.
     pub is_legacy: bool,

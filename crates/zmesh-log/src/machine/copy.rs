@@ -1,7 +1,7 @@
 //! The log as part of a cluster that is copied as a whole.
 //!
 //! [`digest`] defines what is copied. A source finds the [changes](crate::changes) in
-//! [`sending`], and a standby applies them in [`standby`].
+//! [`sending`], and a standby applies them in `standby`.
 //!
 //! Pure.
 

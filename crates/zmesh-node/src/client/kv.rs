@@ -1,4 +1,4 @@
-//! The commands and the client of the key-value store. Its state machine is in `zmesh-server`.
+//! The commands and the client of the key-value store. Its state machine is in `zmesh-store`.
 
 mod client;
 pub mod command;

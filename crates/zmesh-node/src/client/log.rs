@@ -1,4 +1,4 @@
-//! The commands and the client of the log. Its state machine is in `zmesh-server`.
+//! The commands and the client of the log. Its state machine is in `zmesh-log`.
 
 pub mod batch;
 mod bookmark;

@@ -279,7 +279,7 @@ impl SnapshotKeeper {
     /// A snapshot that is being written or received is always kept, because a background job may
     /// have given its file the final name without having reported that yet.
     fn prune(&mut self) {
-        let mut keep: Vec<Point> = self.transfers.pinned().collect();
+        let mut keep: Vec<Point> = self.transfers.snapshots_in_use().collect();
         let oldest = keep.iter().map(|point| point.index).min().unwrap_or(u64::MAX);
         if let Some(base) = self.retention.prune(self.low_water) {
             let index = base.index.min(oldest);

@@ -149,7 +149,7 @@ impl Transfers {
     }
 
     /// Snapshots that are being sent, which must not be deleted.
-    pub(crate) fn pinned(&self) -> impl Iterator<Item = Point> + '_ {
+    pub(crate) fn snapshots_in_use(&self) -> impl Iterator<Item = Point> + '_ {
         self.outgoing.values().map(|outgoing| outgoing.snapshot.point)
     }
 

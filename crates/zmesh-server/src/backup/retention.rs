@@ -35,12 +35,12 @@ pub(super) fn after(
     if !catalog.get(&verified).is_some_and(is_complete) {
         return Vec::new();
     }
-    let (mut kept, mut doomed) = (1, Vec::new());
+    let (mut kept, mut to_delete) = (1, Vec::new());
     for (name, files) in older(catalog, verified).rev() {
         if is_complete(files) && kept < keep {
             kept += 1;
         } else {
-            doomed.extend(all_files(*name, files));
+            to_delete.extend(all_files(*name, files));
         }
     }
     let abandoned = catalog.iter().filter(|(name, files)| {
@@ -49,8 +49,8 @@ pub(super) fn after(
             && files.contains_key(&BackupFile::Draft)
             && age_ms > FOREIGN_DRAFT_MS_MAX
     });
-    doomed.extend(abandoned.map(|(name, _)| (*name, BackupFile::Draft)));
-    doomed
+    to_delete.extend(abandoned.map(|(name, _)| (*name, BackupFile::Draft)));
+    to_delete
 }
 
 /// The attempts of the same cluster that precede `own`, oldest first.

@@ -1,7 +1,7 @@
 //! The commands and queries of the store, each with its opcode, feature, fields and response.
 //!
-//! To add one, add its row. The compiler then asks for its handler in `kv/machine/commands.rs` or
-//! `queries.rs`, and for its rights in `kv/machine/inspector.rs` of `zmesh-server`. Any row may be
+//! To add one, add its row. The compiler then asks for its handler in `commands.rs` or
+//! `queries.rs`, and for its rights in `permissions.rs` of `zmesh-store`. Any row may be
 //! answered with the refusal or the failure of a [`Response`] instead.
 //!
 //! The bytes are specified in `docs/internals/wire-store.md`.

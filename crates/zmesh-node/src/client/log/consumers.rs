@@ -1,4 +1,4 @@
-//! The commands, responses and options of consumer groups. Their state is in `zmesh-server`.
+//! The commands, responses and options of consumer groups. Their state is in `zmesh-log`.
 //!
 //! Pure.
 

@@ -1,7 +1,7 @@
 //! Every command and query of the log: its opcode, its feature, its fields and its response.
 //!
-//! To add one, add its row. The compiler then asks for its handler in `log/machine/dispatch.rs` and
-//! its rights in `log/machine/inspector.rs` of `zmesh-server`. A row whose body is plain bytes is
+//! To add one, add its row. The compiler then asks for its handler in `machine/dispatch.rs` and
+//! its rights in `machine/permissions.rs` of `zmesh-log`. A row whose body is plain bytes is
 //! built and decoded only by the server.
 //!
 //! The bytes are specified in `docs/internals/wire-store.md`. Pure; decoding never panics and

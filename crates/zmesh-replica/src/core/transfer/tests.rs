@@ -85,7 +85,7 @@ fn body_arrives_in_chunks_with_few_in_flight() {
     receiver.settled(&ready, true);
     deliver(&mut receiver, &mut sender, at(4), &[]);
     assert_eq!(sender.take_ended(), [(2, snapshot(1_050).point, TransferEnd::Arrived)]);
-    assert_eq!(sender.pinned().count(), 0);
+    assert_eq!(sender.snapshots_in_use().count(), 0);
 }
 
 /// Only the lost chunk is requested again.
@@ -210,5 +210,5 @@ fn out_of_range_request_is_answered_without_reporting_corruption() {
         let answers = sender.take_frames();
         assert_eq!(answers.len(), 1, "{offset}");
     }
-    assert_eq!(sender.pinned().count(), 1, "the receiver may still request other chunks");
+    assert_eq!(sender.snapshots_in_use().count(), 1, "the receiver may still request other chunks");
 }
