@@ -2,8 +2,15 @@
 //!
 //! Store commands that arrive together run as one batch. No later command starts before that batch
 //! completes.
+//!
+//! This file reads commands, batches them and writes their replies. `unbatched` runs all other
+//! commands, with `multi` for transactions, `subscriber` for channels and `users` for passwords.
+//! `blocking` retries a command that waits for a key.
 
 mod blocking;
+mod multi;
+mod subscriber;
+mod unbatched;
 mod users;
 
 use std::net::SocketAddr;
@@ -11,31 +18,25 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::time::sleep;
 use uuid::Uuid;
-use zmesh_base::feature::Feature;
 
-use super::channels::{self, Channels, Kind, Subscribed};
+use super::channels::Channels;
 use super::clients::ClientEntry;
-use super::outage::OutageStyle;
 use super::request::{self, Executor, Request};
 use super::shared::{Handles, Shared};
 use super::slow_log::SlowLogEntry;
 use super::socket::{MustClose, RedisSocket};
 use super::transaction::MultiState;
-use super::{all_clients, decoder, info, introspection, replicas, scripts, sentinel, statistics};
-use crate::kv::messages::{QUEUED_PUBLISH, QUEUED_SHARD_PUBLISH};
-use crate::kv::redis::args::Args;
+use super::{decoder, scripts, statistics};
 use crate::kv::redis::batch::{self, BatchEnd, Outcome, RedisBatch};
-use crate::kv::redis::commands;
 use crate::kv::redis::reply::{Answer, Error, ErrorClass, OK, Reply, require};
 use crate::port::caller::Caller;
 use crate::port::charge::FREE_BYTES;
 use crate::port::credentials::Credentials;
 use crate::port::grace::{GRACE, cut_off};
-use crate::port::problem::Problem;
 use crate::port::{Connection, REQUEST_TIMEOUT};
 use crate::time::Time;
 
@@ -49,10 +50,6 @@ const UNAUTHENTICATED_BYTES_MAX: usize = 16 << 10;
 const UNLOGGED: [&str; 7] = ["acl", "auth", "hello", "wait", "waitaof", "xread", "xreadgroup"];
 const QUEUED: Reply = Reply::Status("QUEUED");
 const NO_AUTH: Error = Error::new("NOAUTH Authentication required.");
-const NO_MEMORY: Error = Error::classified(
-    ErrorClass::Uncertain,
-    "UNCERTAIN the replies exceed the node's memory budget",
-);
 /// The error at the connection limit, in the words of Redis.
 pub(super) const NO_SLOT: Error = Error::new("ERR max number of clients reached");
 
@@ -164,33 +161,6 @@ impl Session<'_> {
                 _ = self.stop.changed() => return Err(MustClose(None)),
             }
         }
-    }
-
-    /// Buffers a published message, and those behind it while the buffer has space.
-    fn deliver(&mut self, message: Answer) -> Answer<()> {
-        self.write(&message?);
-        while !self.socket.is_full()
-            && let Some(message) = self.state.channels.try_next(self.caller)
-        {
-            self.write(&message?);
-        }
-        Ok(())
-    }
-
-    /// Buffers the messages that have arrived, including those that wait for the store.
-    async fn deliver_held(&mut self) -> Answer<()> {
-        if let Some(message) = self.state.channels.try_next(self.caller) {
-            self.deliver(message)?;
-        }
-        let Some((_, last)) = self.state.channels.held() else { return Ok(()) };
-        while let Some(message) = self.state.channels.next_held(self.caller, last).await {
-            self.write(&message?);
-        }
-        Ok(())
-    }
-
-    fn is_only_subscriber(&self) -> bool {
-        !self.state.is_resp3 && self.state.channels.len() > 0
     }
 
     fn now(&self) -> Time {
@@ -309,13 +279,6 @@ impl Session<'_> {
         self.flush_if_full().await
     }
 
-    fn queue(&mut self, request: Request) -> Answer<()> {
-        self.check_queued(request.name, &request.words)?;
-        let words = self.state.transaction.keep(self.caller, &request.words)?;
-        self.state.transaction.queued.get_or_insert_default().push(Request { words, ..request });
-        Ok(())
-    }
-
     fn batch_of(&self, commands: Vec<Vec<Bytes>>) -> RedisBatch {
         let database = Some(self.state.database).filter(|database| *database != 0);
         RedisBatch { is_resp3: self.state.is_resp3, database, commands, ..RedisBatch::default() }
@@ -382,285 +345,6 @@ impl Session<'_> {
         }
         Ok(())
     }
-
-    /// Runs a command that is not batched.
-    async fn run(&mut self, request: &Request) -> Result<Answer, MustClose> {
-        let (name, args) = (request.name, &mut Args::new(&request.words));
-        Ok(match name {
-            "xread" | "xreadgroup" => {
-                self.socket.flush().await?;
-                tokio::select! {
-                    answer = self.port.topics.run(self.caller, name, args) => answer,
-                    closed = self.socket.closed() => return Err(closed),
-                    _ = self.stop.changed() => return Err(MustClose(None)),
-                }
-            }
-            "wait" | "waitaof" => {
-                self.socket.flush().await?;
-                tokio::select! {
-                    answer = replicas::wait(&self.port.store, name, args, true) => answer,
-                    closed = self.socket.closed() => return Err(closed),
-                    _ = self.stop.changed() => return Err(MustClose(None)),
-                }
-            }
-            _ if request.executor == Executor::Log => {
-                self.socket.attend(pin!(self.port.topics.run(self.caller, name, args))).await
-            }
-            _ if name.ends_with("unsubscribe") => {
-                self.deliver_held().await?;
-                self.subscribe(name, args.rest()).await
-            }
-            _ if name.ends_with("subscribe") => self.subscribe(name, args.rest()).await,
-            "exec" => self.exec().await,
-            "sentinel" => match self.answer(name, &request.words).await {
-                // Some clients take null for an unknown name, and ask no other Sentinel.
-                Ok(Reply::NullArray) if !self.port.sentinel.has_explicit_errors() => {
-                    return Err(MustClose(None));
-                }
-                answer => answer,
-            },
-            "watch" => self.watch(&request.words).await,
-            "quit" => {
-                self.deliver_held().await?;
-                self.write(&OK);
-                return Err(MustClose(None));
-            }
-            "ping" | "reset" if self.state.channels.len() > 0 => {
-                self.deliver_held().await?;
-                self.answer(name, &request.words).await
-            }
-            _ => self.answer(name, &request.words).await,
-        })
-    }
-
-    async fn answer(&mut self, name: &str, words: &[Bytes]) -> Answer {
-        let (port, args) = (&Arc::clone(&self.port), &mut Args::new(words));
-        match name {
-            "acl" => self.acl(args),
-            "client" if args.flag("REPLY") => {
-                self.state.silenced = match args.option(&["ON", "OFF", "SKIP"]) {
-                    Some("ON") => 0,
-                    Some("OFF") => u64::MAX,
-                    // The reply to this command, and the next.
-                    Some(_) => self.state.silenced.max(2),
-                    None => return Err(Error::SYNTAX),
-                };
-                Ok(OK)
-            }
-            "client" if all_clients::is_for_all(words) => {
-                all_clients::answer(port, self.id, &self.caller.credentials(), words).await
-            }
-            "client" => port.clients.lock().answer(self.id, args),
-            "command" => introspection::command(args),
-            "config" if args.len() == 1 && args.flag("RESETSTAT") => {
-                info::reset(port, self.caller.traffic()).await
-            }
-            "config" => introspection::config(port, args).await,
-            "hello" => self.hello(args),
-            "info" => Ok(info::info(port, self.caller.traffic(), args.rest()).await),
-            "ping" if args.len() > 1 => Err(args.wrong_number()),
-            "ping" if self.is_only_subscriber() => {
-                Ok(Reply::pair("pong", args.word().cloned().unwrap_or_default()))
-            }
-            "ping" if self.state.channels.len() == 0 && port.health.is_down() => {
-                port.health.check().map(|()| Reply::Status("PONG"))
-            }
-            "ping" | "echo" => Ok(args.word().map_or(Reply::Status("PONG"), Reply::from)),
-            "publish" | "spublish" => channels::publish(port, words, 0).await,
-            "wait" | "waitaof" => replicas::wait(&port.store, name, args, false).await,
-            "pubsub" => channels::describe(&port.node, args),
-            "reset" => {
-                self.state = State::default();
-                self.caller.sign_out();
-                port.clients.lock().get(self.id).reset();
-                Ok(Reply::Status("RESET"))
-            }
-            "role" => Ok(sentinel::role(port).await),
-            "script" => scripts::kill(&port.store).await,
-            "sentinel" => sentinel::answer(port, self.local_address, args).await,
-            "slowlog" => {
-                port.require_administrator("SLOWLOG").and_then(|()| port.slow_log.answer(args))
-            }
-            "time" => {
-                let usage = port.store.kv.usage().await;
-                let usage = usage.map_err(|error| Problem::from(error).of_read())?;
-                let now = usage.unix_ms().unwrap_or_else(|| port.node.wall().unix_ms());
-                Ok(Reply::pair((now / 1_000).to_string(), (now % 1_000 * 1_000).to_string()))
-            }
-            _ => self.change(name, args).map(|()| OK),
-        }
-    }
-
-    /// Runs a command whose reply is `OK`.
-    fn change(&mut self, name: &str, args: &mut Args<'_>) -> Answer<()> {
-        let transaction = &mut self.state.transaction;
-        match name {
-            "auth" => self.authenticate(args.rest())?,
-            "multi" => transaction.queued = Some(Vec::new()),
-            "discard" if transaction.queued.is_none() => {
-                return Err("ERR DISCARD without MULTI".into());
-            }
-            "discard" | "unwatch" => *transaction = MultiState::default(),
-            "select" => self.select(commands::database(args)?),
-            "function" => require(args.flag("FLUSH"), args.unknown_subcommand())?,
-            // Every node serves both reads and writes.
-            _ => debug_assert!(matches!(name, "readonly" | "readwrite")),
-        }
-        Ok(())
-    }
-
-    fn select(&mut self, database: u8) {
-        self.state.database = database;
-        self.port.clients.lock().get(self.id).database = database;
-    }
-
-    /// Subscribes or unsubscribes. Each name gets a confirmation. The last confirmation is
-    /// returned, and the earlier ones are written to the output buffer.
-    async fn subscribe(&mut self, command: &str, names: &[Bytes]) -> Answer {
-        let kind = Kind::of(command);
-        let names = if names.is_empty() { self.state.channels.names(kind) } else { names.to_vec() };
-        let confirmation = |name: Option<&Bytes>, channels: &Channels| {
-            Reply::Push(vec![command.into(), name.into(), channels.count(kind).into()])
-        };
-        if !command.ends_with("unsubscribe") {
-            // A command that is refused for one name subscribes to none.
-            let credentials = self.caller.credentials();
-            for name in &names {
-                if Subscribed::new(&credentials, kind, name)?.is_for_sentinel {
-                    self.port.sentinel.reached_at(self.local_address);
-                }
-            }
-        }
-        let (mut confirmations, mut result) = (Vec::new(), Ok(()));
-        for name in &names {
-            let channels = &mut self.state.channels;
-            if command.ends_with("unsubscribe") {
-                channels.unsubscribe(self.caller, kind, name);
-            } else {
-                result = channels.subscribe(&self.port, self.caller, kind, name).await;
-            }
-            if result.is_err() {
-                break;
-            }
-            self.port.clients.lock().get(self.id).is_subscribed = channels.len() > 0;
-            confirmations.push(confirmation(Some(name), channels));
-        }
-        self.state.channels.confirm().await?;
-        confirmations.truncate(names.len().saturating_sub(1));
-        confirmations.iter().for_each(|confirmation| self.write(confirmation));
-        result?;
-        if command.ends_with("unsubscribe") {
-            self.port.node.announce_subscriptions();
-        }
-        Ok(confirmation(names.last(), &self.state.channels))
-    }
-
-    async fn watch(&mut self, words: &[Bytes]) -> Answer {
-        let mut words = self.state.transaction.keep(self.caller, words)?;
-        words[0] = "_watch".into();
-        let (store, mut batch) = (&self.port.store, self.batch_of(vec![words]));
-        let transaction = &mut self.state.transaction;
-        // If `WATCH` fails, fail the transaction too: a pipelining client sends `EXEC` before it
-        // sees the error.
-        let mut outcome = store
-            .run(&mut batch, false, None)
-            .await
-            .inspect_err(|_| transaction.has_failed = true)?;
-        transaction.cluster = transaction.cluster.or_else(|| store.kv.client().cluster());
-        transaction.watched.append(&mut outcome.numbered);
-        Ok(only_reply(outcome))
-    }
-
-    /// Runs `EXEC`. The store commands run atomically; the others, such as `PUBLISH`, run
-    /// afterwards.
-    async fn exec(&mut self) -> Answer {
-        let queued = self.state.transaction.queued.take().ok_or("ERR EXEC without MULTI")?;
-        let mut transaction = std::mem::take(&mut self.state.transaction);
-        let (watched, cluster) = (std::mem::take(&mut transaction.watched), transaction.cluster);
-        require(
-            !transaction.has_failed,
-            "EXECABORT Transaction discarded because of previous errors.",
-        )?;
-        // The store follows each `SELECT` too, unless all select database 0, which works at any
-        // feature level.
-        let is_select = |request: &Request| request.name == "select";
-        let selects =
-            self.state.database != 0 || queued.iter().any(|it| is_select(it) && it.words[1] != "0");
-        let is_write = queued.iter().any(|it| it.is_write);
-        let is_message = |it: &Request| matches!(it.name, "publish" | "spublish");
-        let commits_messages = is_write && self.port.store.has(Feature::CommittedMessages);
-        let is_stored = |it: &Request| {
-            it.executor == Executor::Store
-                || selects && is_select(it)
-                || commits_messages && is_message(it)
-        };
-        let commands = queued.iter().filter(|it| is_stored(it)).map(stored_words);
-        let mut batch = RedisBatch { watched: Some(watched), ..self.batch_of(commands.collect()) };
-        let outcome = self.store(&mut batch, is_write, cluster).await?;
-        match outcome.end {
-            BatchEnd::Conflict => return Ok(Reply::NullArray),
-            BatchEnd::Failed(error) if error.class() == ErrorClass::Unavailable => {
-                return Err(error);
-            }
-            BatchEnd::Failed(limit) => {
-                return Err(format!(
-                    "EXECABORT Transaction discarded because of: {}",
-                    limit.text()
-                )
-                .into());
-            }
-            BatchEnd::Done | BatchEnd::Writes | BatchEnd::Again | BatchEnd::Blocked(_) => {
-                self.port.store.cursors.remember(&outcome.numbered)
-            }
-        }
-        let (mut stored, mut replies) = (outcome.replies.into_iter(), Vec::new());
-        for request in &queued {
-            let reply = is_stored(request).then(|| stored.next()).flatten();
-            replies.push(match request.executor {
-                Executor::Store => reply.map(Reply::Encoded).into(),
-                Executor::Log | Executor::Port => {
-                    let answer = if is_message(request) {
-                        let revision = if commits_messages { outcome.messages_revision } else { 0 };
-                        channels::publish(&self.port, &request.words, revision).await
-                    } else {
-                        self.answer(request.name, &request.words).await
-                    };
-                    self.keep_reply(&mut transaction, answer)?
-                }
-            });
-        }
-        Ok(Reply::Array(replies))
-    }
-
-    /// Encodes the reply to a command that the port has run for a transaction.
-    fn keep_reply(&self, transaction: &mut MultiState, answer: Answer) -> Answer {
-        // A client that gets `LOADING` may repeat the whole transaction, which has committed.
-        let nested = |error: Error| match (self.port.outage, error.class()) {
-            (OutageStyle::Explicit, _) | (_, ErrorClass::Denied | ErrorClass::Refused) => {
-                Ok(Reply::from(error))
-            }
-            (OutageStyle::AsRedis, ErrorClass::Unavailable | ErrorClass::Uncertain) => {
-                Err(Error::formatted(ErrorClass::Uncertain, error.text().to_owned()))
-            }
-        };
-        let mut out = BytesMut::new();
-        answer.or_else(nested)?.write(self.state.is_resp3, &mut out);
-        match transaction.reserve(self.caller, out.capacity()) {
-            Ok(()) => Ok(Reply::Encoded(out.freeze())),
-            Err(_) => nested(NO_MEMORY),
-        }
-    }
-}
-
-/// The words with which the store runs a command of a transaction.
-fn stored_words(request: &Request) -> Vec<Bytes> {
-    let mut words = request.words.clone();
-    match request.name {
-        "publish" => words[0] = QUEUED_PUBLISH.into(),
-        "spublish" => words[0] = QUEUED_SHARD_PUBLISH.into(),
-        _ => {}
-    }
-    words
 }
 
 /// Whether the slow log may have a command that the port has run.

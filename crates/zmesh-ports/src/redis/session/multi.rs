@@ -1,0 +1,134 @@
+//! Shell: The transaction of a connection: `WATCH`, the commands that `MULTI` queues, and `EXEC`.
+
+use bytes::{Bytes, BytesMut};
+use zmesh_base::feature::Feature;
+
+use super::super::channels;
+use super::super::outage::OutageStyle;
+use super::super::request::{Executor, Request};
+use super::super::transaction::MultiState;
+use super::{Session, only_reply};
+use crate::kv::messages::{QUEUED_PUBLISH, QUEUED_SHARD_PUBLISH};
+use crate::kv::redis::batch::{BatchEnd, RedisBatch};
+use crate::kv::redis::reply::{Answer, Error, ErrorClass, Reply, require};
+
+const NO_MEMORY: Error = Error::classified(
+    ErrorClass::Uncertain,
+    "UNCERTAIN the replies exceed the node's memory budget",
+);
+
+impl Session<'_> {
+    pub(super) async fn watch(&mut self, words: &[Bytes]) -> Answer {
+        let mut words = self.state.transaction.keep(self.caller, words)?;
+        words[0] = "_watch".into();
+        let (store, mut batch) = (&self.port.store, self.batch_of(vec![words]));
+        let transaction = &mut self.state.transaction;
+        // If `WATCH` fails, fail the transaction too: a pipelining client sends `EXEC` before it
+        // sees the error.
+        let mut outcome = store
+            .run(&mut batch, false, None)
+            .await
+            .inspect_err(|_| transaction.has_failed = true)?;
+        transaction.cluster = transaction.cluster.or_else(|| store.kv.client().cluster());
+        transaction.watched.append(&mut outcome.numbered);
+        Ok(only_reply(outcome))
+    }
+
+    pub(super) fn queue(&mut self, request: Request) -> Answer<()> {
+        self.check_queued(request.name, &request.words)?;
+        let words = self.state.transaction.keep(self.caller, &request.words)?;
+        self.state.transaction.queued.get_or_insert_default().push(Request { words, ..request });
+        Ok(())
+    }
+
+    /// Runs `EXEC`. The store commands run atomically; the others, such as `PUBLISH`, run
+    /// afterwards.
+    pub(super) async fn exec(&mut self) -> Answer {
+        let queued = self.state.transaction.queued.take().ok_or("ERR EXEC without MULTI")?;
+        let mut transaction = std::mem::take(&mut self.state.transaction);
+        let (watched, cluster) = (std::mem::take(&mut transaction.watched), transaction.cluster);
+        require(
+            !transaction.has_failed,
+            "EXECABORT Transaction discarded because of previous errors.",
+        )?;
+        // The store follows each `SELECT` too, unless all select database 0, which works at any
+        // feature level.
+        let is_select = |request: &Request| request.name == "select";
+        let selects =
+            self.state.database != 0 || queued.iter().any(|it| is_select(it) && it.words[1] != "0");
+        let is_write = queued.iter().any(|it| it.is_write);
+        let is_message = |it: &Request| matches!(it.name, "publish" | "spublish");
+        let commits_messages = is_write && self.port.store.has(Feature::CommittedMessages);
+        let is_stored = |it: &Request| {
+            it.executor == Executor::Store
+                || selects && is_select(it)
+                || commits_messages && is_message(it)
+        };
+        let commands = queued.iter().filter(|it| is_stored(it)).map(stored_words);
+        let mut batch = RedisBatch { watched: Some(watched), ..self.batch_of(commands.collect()) };
+        let outcome = self.store(&mut batch, is_write, cluster).await?;
+        match outcome.end {
+            BatchEnd::Conflict => return Ok(Reply::NullArray),
+            BatchEnd::Failed(error) if error.class() == ErrorClass::Unavailable => {
+                return Err(error);
+            }
+            BatchEnd::Failed(limit) => {
+                return Err(format!(
+                    "EXECABORT Transaction discarded because of: {}",
+                    limit.text()
+                )
+                .into());
+            }
+            BatchEnd::Done | BatchEnd::Writes | BatchEnd::Again | BatchEnd::Blocked(_) => {
+                self.port.store.cursors.remember(&outcome.numbered)
+            }
+        }
+        let (mut stored, mut replies) = (outcome.replies.into_iter(), Vec::new());
+        for request in &queued {
+            let reply = is_stored(request).then(|| stored.next()).flatten();
+            replies.push(match request.executor {
+                Executor::Store => reply.map(Reply::Encoded).into(),
+                Executor::Log | Executor::Port => {
+                    let answer = if is_message(request) {
+                        let revision = if commits_messages { outcome.messages_revision } else { 0 };
+                        channels::publish(&self.port, &request.words, revision).await
+                    } else {
+                        self.answer(request.name, &request.words).await
+                    };
+                    self.keep_reply(&mut transaction, answer)?
+                }
+            });
+        }
+        Ok(Reply::Array(replies))
+    }
+
+    /// Encodes the reply to a command that the port has run for a transaction.
+    fn keep_reply(&self, transaction: &mut MultiState, answer: Answer) -> Answer {
+        // A client that gets `LOADING` may repeat the whole transaction, which has committed.
+        let nested = |error: Error| match (self.port.outage, error.class()) {
+            (OutageStyle::Explicit, _) | (_, ErrorClass::Denied | ErrorClass::Refused) => {
+                Ok(Reply::from(error))
+            }
+            (OutageStyle::AsRedis, ErrorClass::Unavailable | ErrorClass::Uncertain) => {
+                Err(Error::formatted(ErrorClass::Uncertain, error.text().to_owned()))
+            }
+        };
+        let mut out = BytesMut::new();
+        answer.or_else(nested)?.write(self.state.is_resp3, &mut out);
+        match transaction.reserve(self.caller, out.capacity()) {
+            Ok(()) => Ok(Reply::Encoded(out.freeze())),
+            Err(_) => nested(NO_MEMORY),
+        }
+    }
+}
+
+/// The words with which the store runs a command of a transaction.
+fn stored_words(request: &Request) -> Vec<Bytes> {
+    let mut words = request.words.clone();
+    match request.name {
+        "publish" => words[0] = QUEUED_PUBLISH.into(),
+        "spublish" => words[0] = QUEUED_SHARD_PUBLISH.into(),
+        _ => {}
+    }
+    words
+}
