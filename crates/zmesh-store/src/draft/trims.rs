@@ -157,9 +157,7 @@ impl<'a> Draft<'a> {
     fn trim_at(&self, id: u64, part: &[u8]) -> Option<TrimmedParts> {
         let before = KeyRange::between(trim_row(id, &[]), trim_row(id, &[part, &[0]].concat()));
         // Trims are transient, so they must not push a command over its work budget.
-        let work = self.budget.work.get();
-        let last = self.stored_range(&before, true).next();
-        self.budget.work.set(work);
+        let last = self.refunding(|| self.stored_range(&before, true).next());
         let (row, end) = last.filter(|(_, end)| part < *end)?;
         TrimmedParts::of(row, end)
     }

@@ -32,18 +32,17 @@ impl Counted {
 
 impl WorkBudget {
     pub(super) fn probe_peak(&self) {
-        let held = self.command_bytes.get().saturating_add(self.changed_bytes);
-        PEAK_BYTES.set(PEAK_BYTES.get().max(held));
+        PEAK_BYTES.set(PEAK_BYTES.get().max(self.memory.held()));
     }
 
     pub(in crate::draft) fn probe_totals(&self) {
         let counted = Counted {
-            work: self.work.get(),
-            free_work: self.free_work.get(),
-            work_max: self.work_max,
-            changed_bytes: self.changed_bytes,
+            work: self.work.limited.get(),
+            free_work: self.work.free.get(),
+            work_max: self.work.limited_max,
+            changed_bytes: self.memory.changed_bytes,
             peak_bytes: PEAK_BYTES.get(),
-            memory_max: self.memory_max,
+            memory_max: self.memory.bytes_max,
         };
         COUNTED.set(COUNTED.get().or(Some(counted)));
     }
