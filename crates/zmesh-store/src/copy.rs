@@ -1,7 +1,7 @@
 //! The store as part of a cluster that is copied as a whole, and the format of its changes.
 //!
-//! [`digest`] defines what is copied. A source finds the changes in [`sending`], and a standby applies
-//! them in [`standby`]. Rows keep their revisions and leases, so all that is stored in rows is copied
+//! `digest` defines what is copied. A source finds the changes in `sending`, and a standby applies
+//! them in `standby`. Rows keep their revisions and leases, so all that is stored in rows is copied
 //! without code of its own.
 //!
 //! Pure.

@@ -1,5 +1,9 @@
 //! The rows of the store, overlaid with the uncommitted changes of one command.
 //!
+//! A command must read its own writes, and may fail after some of them. So it never changes the
+//! store: it appends to a list of changes, which reads consult first. A *mark* is a length of that
+//! list, and a rollback truncates the list to a mark.
+//!
 //! Every access is counted as work. For Redis clients, the draft also enforces limits: once one is
 //! reached, reads find nothing and writes are ignored, so the command ends quickly. The caller then
 //! finds the [limit](Draft::limit) and rolls the command back.
@@ -7,6 +11,22 @@
 //! While a Redis database other than 0 is selected, the draft adds its prefix to the name of every
 //! string and header that is read or written singly, so commands use the names that clients use.
 //! Ranges and `changes` have the stored names.
+//!
+//! # Example
+//!
+//! The store has `a = 1` and `b = 2`. The second command of a batch fails:
+//!
+//! ```text
+//!                             changes                reads see
+//! first    put(a, 5)          a=5                    a=5  b=2
+//! second   mark() returns 1
+//!          put(a, 6)          a=5, a=6               a=6  b=2
+//!          clear(b)           a=5, a=6, b deleted    a=6
+//!          roll_back(1)       a=5                    a=5  b=2
+//! ```
+//!
+//! After [`Draft::finish`], the last change of each row is committed, all in one revision: here
+//! only `a = 5`. The work of the second command still counts against the [`budget`].
 //!
 //! Pure. Without a clock, the work of every access must stay as it is: replicas of feature level 3
 //! end a batch by it.
@@ -198,6 +218,7 @@ impl<'a> Draft<'a> {
     /// By how many bytes all changes grow the store.
     pub(crate) fn growth(&mut self) -> i128 {
         let (mark, growth) = self.measured;
+        debug_assert!(mark <= self.mark(), "the growth includes changes that were rolled back");
         self.measured = (self.mark(), growth + self.growth_since(mark));
         self.measured.1
     }
@@ -208,6 +229,7 @@ impl<'a> Draft<'a> {
         let pays_feeds = self.supports(Feature::Outbox)
             && matches!(self.access, DraftAccess::Native | DraftAccess::Redis);
         let is_compact = self.supports(Feature::LargeRedis);
+        // Each row counts once: its latest size, less its size before the first of these changes.
         let first = self.changes.since(mark).filter(|it| it.is_first && !is_garbage(it.row));
         let growth = first.map(|PastChange { row, before, .. }| {
             let before = match before {
@@ -437,6 +459,8 @@ impl<'a> Draft<'a> {
     }
 
     pub(crate) fn roll_back(&mut self, mark: usize) {
+        debug_assert!(mark <= self.mark(), "an earlier rollback has passed this mark");
+        // The folded copy has the changes too. Undo them there, newest first.
         if let Some(folded) = &mut self.folded {
             for PastChange { row, before, .. } in self.changes.since(mark).rev() {
                 let drafted = before.map(|it| it.map(|new| new.value));

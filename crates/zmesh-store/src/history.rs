@@ -218,6 +218,8 @@ impl RowHistory {
         if latest.version.revision <= revision {
             return Some(&latest.version);
         }
+        // Skip along the marks, then walk to the first change after the revision. The version
+        // that it has replaced was current at the revision.
         let nearest = self.heads(latest, revision).last()?;
         self.back_from(nearest, revision).last()?.1.before.as_ref()
     }

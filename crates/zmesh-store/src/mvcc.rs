@@ -1,5 +1,8 @@
 //! The multi-version key store.
 //!
+//! A read in several pages must see one state while writes continue, and a watch must resume where
+//! it stopped. So a write keeps what it replaces, and a reader names the revision that it wants.
+//!
 //! Every change creates a [`Version`]. A key's newest version is in `live`, or in `cleared` if it
 //! is a tombstone that is still in the history. Older versions are in the [`RowHistory`]. All of
 //! these share their nodes with snapshots in progress, so taking a snapshot costs nothing.
@@ -9,6 +12,24 @@
 //! that for the keys that Redis clients do not write.
 //!
 //! The entries of the [`ScoreIndex`] are rows too, but most have no versions. See [`rows`].
+//!
+//! # Example
+//!
+//! `a@5` is the version of `a` from revision 5:
+//!
+//! ```text
+//! revision   command     live       cleared   added to the history
+//! 5          set a = x   a@5                  a@5
+//! 6          set b = y   a@5  b@6             b@6
+//! 7          set a = z   a@7  b@6             a@7, which replaces a@5
+//! 8          delete b    a@7        b@8       the tombstone b@8, which replaces b@6
+//! ```
+//!
+//! A read of `a` at revision 6 finds `a@7`, which is too new, and follows its change back to `a@5`.
+//! A read of `b` starts in `cleared`, and reaches `b@6` in the same way.
+//!
+//! Compacting to 7 drops the first three changes, and with them `a@5`, so revision 6 is no longer
+//! readable. `b@6` stays, because the last change holds it. Compacting to 8 leaves only `a@7`.
 //!
 //! Pure. Invariants: an old version is retained exactly as long as the change that replaced it, and
 //! a tombstone as long as its own change. A key is in at most one of the two maps. No bare key in
@@ -217,6 +238,7 @@ impl KeyStore {
         let end = ranges.iter().map(|it| &it.end).max_by_key(|end| (end.is_empty(), *end));
         let [start, end] = [start, end].map(|bound| bound.cloned().unwrap_or_default());
         let (all, mut store) = (KeyRange::between(start, end), self.clone());
+        // Undo the archived changes, newest first.
         for event in archive.since(Position::after(revision)).rev().map(|it| &it.event) {
             let row = event.key();
             if all.contains(row) || Row::of(row).key().is_some_and(|key| all.contains(key)) {
@@ -315,7 +337,10 @@ impl KeyStore {
         mode: CommitMode,
         mut changed: impl FnMut(&HistoryEvent),
     ) {
+        let mut previous: Option<&[u8]> = None;
         for (key, new) in changes {
+            debug_assert!(previous < Some(key), "changes are in key order, one for each key");
+            previous = Some(key);
             let event = match new {
                 _ if self.is_unversioned(key, mode.is_compact) => {
                     self.change_unversioned(key, new.is_some(), revision)
@@ -378,6 +403,7 @@ impl KeyStore {
                 event = Some(latest.change(make(Some(&latest.version)), number));
                 return None;
             }
+            // A recreated key continues the chain of its tombstone, so its past stays readable.
             let (mut latest, change) = match cleared.remove(key) {
                 Some((_, mut latest)) => {
                     let change = latest.change(make(None), number);
@@ -400,6 +426,10 @@ impl KeyStore {
         key: &[u8],
         make: impl FnOnce(&Version) -> Version,
     ) -> Option<HistoryEvent> {
+        debug_assert!(
+            self.cleared.get(key).is_none() || self.get(key).is_none(),
+            "a key is in at most one map"
+        );
         let (key, mut latest) = self.live.remove(key)?;
         let event = latest.change(make(&latest.version), self.events.next());
         self.cleared.insert(key, latest);
@@ -408,6 +438,7 @@ impl KeyStore {
 
     /// Stores a tombstone for a key that does not exist.
     fn trace(&mut self, tombstone: Version) -> HistoryEvent {
+        debug_assert!(self.get(tombstone.key()).is_none(), "a key is in at most one map");
         let number = self.events.next();
         if let Some(latest) = self.cleared.get_mut(tombstone.key()) {
             return latest.change(tombstone, number);
@@ -423,6 +454,11 @@ impl KeyStore {
             self.past_bytes += event.now.cost();
             return self.events.push(event);
         }
+        debug_assert_eq!(
+            self.latest(event.key()).map(|latest| latest.version.revision),
+            Some(event.revision()),
+            "the newest change of a key has its newest version"
+        );
         self.scores.replaced(event.replaced(), &event.now);
         if let Some(before) = event.replaced() {
             self.live_bytes -= before.charge();
@@ -462,6 +498,7 @@ impl KeyStore {
                 self.dropped_bytes += event.now.cost();
             } else if event.now.is_clear() {
                 self.uncount_past(&event.now);
+                // The key may have been recreated and deleted again. That later tombstone stays.
                 let is_last = |latest: &LatestChange| latest.version.revision == event.revision();
                 if self.cleared.get(event.key()).is_some_and(is_last) {
                     self.cleared.remove(event.key());

@@ -1,7 +1,25 @@
 //! The outbox: records and acknowledgements that are committed with keys, and wait for the log.
 //!
+//! The store and the log are separate Raft groups, so no command changes both, and a client that
+//! writes to one after the other may crash in between. A transaction therefore stores what the log
+//! is to receive in the same revision as its keys.
+//!
 //! Entries are [rows](crate::rows::outbox), queued per topic in the order of their revisions. The
-//! [relay](crate::relay) reads them, and confirms what the log has accepted.
+//! relay in `zmesh-server` reads them, and confirms what the log has accepted.
+//!
+//! # Example
+//!
+//! A worker handles offset 7 of the topic `orders`. Its transaction sets `stock`, and appends a
+//! record to `invoices`.
+//!
+//! 1. Revision 40 commits the key, an entry with the record, an entry with the acknowledgement,
+//!    and offset 7 as [`processed`]. The sequence numbers of the entries start with the revision.
+//! 2. The relay appends the record, and its node fails before it confirms. The log remembers the
+//!    sequence number, so the relay of the next leader adds no second record.
+//! 3. The log has no acknowledgement yet, and redelivers offset 7. That worker's transaction finds
+//!    it processed: it changes no key, and only queues the acknowledgement again.
+//! 4. The relay confirms the entries, which removes them. Offset 7 stays processed, because
+//!    another worker may still hold it.
 //!
 //! Pure. Invariant: an entry is removed only by a confirmation or by an operator, and neither needs
 //! free space.
@@ -130,6 +148,7 @@ impl Draft<'_> {
 
     /// Removes a lane's first entries, up to a sequence number. Returns the number of records.
     fn dequeue(&mut self, lane: &Lane, through: u128) -> u64 {
+        debug_assert_eq!(self.access, DraftAccess::Upkeep, "no transaction removes an entry");
         let end = entry_row(lane, through.saturating_add(1));
         let (store, mut records) = (self.store, 0);
         for row in store.range(&KeyRange::between(entry_row(lane, 0), end)).take(ENTRIES_MAX) {
@@ -258,6 +277,7 @@ impl KvMachine {
     ) -> Maintained {
         let mut draft = Draft::new(&self.store, &self.index, self.features(), DraftAccess::Upkeep);
         let removed = change(self, &mut draft);
+        debug_assert_eq!(draft.limit(), None, "no limit keeps the outbox from draining");
         let drafted = draft.finish();
         self.commit_draft(revision, drafted);
         Ok(OutboxResponse { removed: removed.map_err(failed)? })

@@ -59,6 +59,10 @@ impl Draft<'_> {
             && let Some((database, key)) = split_key(name)
         {
             let notification = Notification { database, event, key: name.slice_ref(key) };
+            debug_assert!(
+                self.notices.last().is_none_or(|(after, _)| *after <= self.mark()),
+                "a rollback needs the notifications in the order of their marks"
+            );
             self.notices.push((self.mark(), notification));
         }
     }

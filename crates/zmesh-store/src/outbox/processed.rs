@@ -8,7 +8,17 @@
 //! The relay has a deleted consumer group forgotten. Its consumers may not know of the deletion, so
 //! the first job of an unknown consumer group must have been [checked](is_checked) since.
 //!
-//! Pure. Invariant: the runs of one consumer group and epoch neither overlap nor touch.
+//! # Example
+//!
+//! ```text
+//! transactions process 5, 6 and 9            5..7  9..10
+//! a consumer acknowledges 7 only in the log  5..7  9..10
+//! the relay reports 5..8 as settled          5..8  9..10
+//! a transaction processes 8                  5..10
+//! ```
+//!
+//! Pure. Invariant: the runs of one consumer group and epoch neither overlap nor touch, unless
+//! their rows are corrupt.
 
 use std::cmp::Reverse;
 use std::ops::Range;
@@ -124,6 +134,7 @@ pub(super) fn insert(draft: &mut Draft<'_>, group: &GroupId, run: &Run) {
     let (prefix, new) = (prefix(group, run.epoch), &run.offsets);
     let runs_max = if draft.supports(Feature::LargeRedis) { ROW_RUNS_MAX } else { 1 };
     let (mut runs, mut replaced) = (Vec::new(), Vec::new());
+    // Collect the rows that the run may touch, going backwards from its end.
     for (name, value) in draft.range(&rows(&prefix, new.end), true) {
         let own = Vec::from_iter(runs_of(name, value));
         let is_earlier = own.iter().all(|it| it.end < new.start);
@@ -134,12 +145,14 @@ pub(super) fn insert(draft: &mut Draft<'_>, group: &GroupId, run: &Run) {
         replaced.push(row(&prefix, own[0].start));
         runs.splice(..0, own);
     }
+    // Replace all runs that overlap or touch the new one by their union.
     let touching = runs.extract_if(.., |it| it.end >= new.start && it.start <= new.end);
     let merged = touching.fold(new.clone(), |all, it| all.start.min(it.start)..all.end.max(it.end));
     runs.insert(runs.partition_point(|it| it.start < merged.start), merged);
     replaced.into_iter().for_each(|row| draft.clear(&row));
     // Equal parts, so that runs which are added in the middle leave no nearly empty rows.
     for part in runs.chunks(runs.len().div_ceil(runs.len().div_ceil(runs_max))) {
+        debug_assert!(part.len() <= runs_max, "the feature level limits the runs in a row");
         draft.put(&row(&prefix, part[0].start), &runs_value(&part[0], &part[1..]));
     }
 }

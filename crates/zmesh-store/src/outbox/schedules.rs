@@ -1,4 +1,4 @@
-//! The schedules of periodic jobs. The [scheduler](crate::scheduler) decides when they are due.
+//! The schedules of periodic jobs. The scheduler in `zmesh-server` decides when they are due.
 //!
 //! Commands are pure. Invariant: a run enters the outbox together with the progress that counts it.
 

@@ -52,7 +52,7 @@ pub struct RedisBatch {
     pub commands: Vec<Vec<Bytes>>,
     /// Whether the port can read a [`SpooledOutcome`]. It is refused below feature level 5.
     pub allows_spooling: bool,
-    /// Whether the store keeps the [messages](crate::kv::messages) that the batch publishes. It is
+    /// Whether the store keeps the [messages](super::messages) that the batch publishes. It is
     /// refused below feature level 6.
     pub commits_messages: bool,
 }
@@ -91,7 +91,7 @@ pub struct Outcome {
     pub published: Vec<Vec<Bytes>>,
     /// How many keys the reading commands found, and missed. Only for a batch with a database.
     pub lookups: [u32; 2],
-    /// The revision that has the [messages](crate::kv::messages) of the batch, or 0 if none has.
+    /// The revision that has the [messages](super::messages) of the batch, or 0 if none has.
     pub messages_revision: u64,
 }
 

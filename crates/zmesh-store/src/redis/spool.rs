@@ -5,6 +5,21 @@
 //! its port has it, because it may be the only copy of what a pop took. The name of a killed script
 //! is kept for as long as its port may repeat it.
 //!
+//! # Example
+//!
+//! In a store with a limit of 1 GiB, `LPOP jobs 20` takes 20 elements of 1 MiB.
+//!
+//! 1. Before the batch runs, [`Spool::outcome_bytes_max`] limits its replies: to about 410 MiB if
+//!    the spool is empty. If other contents left too little, the pop would be rolled back, and its
+//!    port would send it again.
+//! 2. Every replica commits the pop and keeps the outcome under the same id. The response has only
+//!    that id and the size.
+//! 3. The port reads 21 parts of up to [`PART_BYTES`], since the encoding adds a few bytes. If the
+//!    leader fails meanwhile, the next one has the same outcome.
+//! 4. The port removes the outcome. If the port has failed, it expires after [`SPOOL_TTL`].
+//!
+//! # Format
+//!
 //! ```text
 //! in a snapshot   count u64 | for each: id u64 | kind u64 | owner u64 | expiry u64 | bytes u64 | content
 //! kind            0 in parts | 1 an outcome that fits a message | 2 a killed script
@@ -73,7 +88,9 @@ impl SpoolSize {
         let size =
             |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX / 4).max(REPLIES_BYTES_MAX);
         let quarter = size(limits.bytes_max / 4);
-        Self { content: if is_exact { size(limits.bytes_max / 5 * 2) } else { quarter }, quarter }
+        let content = if is_exact { size(limits.bytes_max / 5 * 2) } else { quarter };
+        debug_assert!(content.div_ceil(2) <= quarter, "the largest content fits an empty spool");
+        Self { content, quarter }
     }
 }
 
@@ -100,7 +117,7 @@ impl Spool {
         true
     }
 
-    /// Keeps an outcome for which there is [room](Self::outcome_bytes_max).
+    /// Keeps an outcome for which there is [space](Self::outcome_bytes_max).
     pub(crate) fn keep_outcome(&mut self, id: u64, owner: u64, outcome: Bytes, now: u64) {
         let is_whole = outcome.len() <= REPLIES_BYTES_MAX;
         if self.append(id, owner, 0, outcome, now) && is_whole {
@@ -143,7 +160,10 @@ impl Spool {
     }
 
     pub(crate) fn get(&self, id: u64, owner: u64) -> Option<Bytes> {
-        Some(self.owned(id, owner)?.parts.concat().into())
+        let content = self.owned(id, owner)?;
+        let whole: Vec<u8> = content.parts.concat();
+        debug_assert_eq!(whole.len(), content.bytes, "a content counts all its parts");
+        Some(whole.into())
     }
 
     /// Up to one part of an outcome, from an offset.
@@ -152,6 +172,11 @@ impl Spool {
             [whole] => whole.clone(),
             parts => parts.concat().into(),
         };
+        debug_assert_eq!(
+            whole.len(),
+            self.owned(id, owner).map_or(0, |it| it.bytes),
+            "a content counts all its parts"
+        );
         let start = usize::try_from(offset).unwrap_or(usize::MAX).min(whole.len());
         whole.slice(start..whole.len().min(start + PART_BYTES))
     }
@@ -171,12 +196,14 @@ impl Spool {
     pub(crate) fn outcome_bytes_max(&self, size: SpoolSize, now: u64) -> usize {
         let half = (size.quarter / 2).max(REPLIES_BYTES_MAX);
         let is_whole = |it: &SpooledContent| it.kind == SpooledKind::WholeOutcome;
+        // It was kept at `expiry - SPOOL_TTL`, and is recent until `RECENT` after that.
         let is_recent = |it: &SpooledContent| after(it.expiry, RECENT) > after(now, SPOOL_TTL);
         let recent = self.bytes_where(|it| is_whole(it) && is_recent(it));
         if recent < half && self.bytes_where(is_whole) < 2 * half {
             return self.free_bytes(size, 0).max(REPLIES_BYTES_MAX);
         }
-        // An outcome is somewhat larger than its replies.
+        // Only the reserves are left: find the largest size whose reserve has space. An outcome is
+        // somewhat larger than its replies, hence the factor.
         let used = |size: usize| self.bytes_where(|it| is_whole(it) && it.bytes <= 2 * size);
         RESERVED_SIZES.into_iter().find(|size| used(*size) < SPOOL_RESERVE_BYTES).unwrap_or(0)
     }

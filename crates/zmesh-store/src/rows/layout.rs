@@ -10,12 +10,12 @@
 //! h | key             the header of a collection, or of a string that expires or has chunks:
 //!                     kind u8 | expiry u64, 0 none | id u64 | length u64 | head u64
 //!                     and for a list with gaps: | gaps u64, which its stored length includes
-//! o | ...             the outbox and feeds, see `kv/outbox.rs`
+//! o | ...             the outbox and feeds, see `rows/outbox.rs`
 //! r | id | part       a trim: the elements from this part up to the part in the value, exclusive,
 //!                     are deleted and still to be reclaimed
 //! s | name            a cached script: loaded u8 | source
 //! t | expiry | key    an index of expiry times, which feature level 3 maintains
-//! u                   the messages of the last script or transaction, see `machine/messages.rs`
+//! u                   the messages of the last script or transaction, see `redis/messages.rs`
 //! v | number u32      a part of the keyspace notifications of the last revision that had any
 //! w                   the setting `notify-keyspace-events`
 //! x                   the setting `work-limit`
