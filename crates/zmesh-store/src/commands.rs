@@ -83,7 +83,7 @@ impl KvMachine {
             C::RunSpooledScripted(it) => Ok(self.unprepared_spooled(it.id)),
             C::RunSpooledPrepared(it) => self.run_spooled_prepared(revision, it.id, effects),
             C::DropSpooled(it) => it.answer(|it| Ok(self.drop_spooled(it.id))),
-            C::DoomScript(it) => it.answer(|it| Ok(self.doom(it.script))),
+            C::CancelScript(it) => it.answer(|it| Ok(self.cancel(it.script))),
 
             C::TransactOutbox(it) => it.answer(|base| {
                 let (revocations, delayed) = Default::default();
@@ -204,7 +204,7 @@ impl KvMachine {
         Ok(self.done())
     }
 
-    fn doom(&mut self, script: u64) -> KvDone {
+    fn cancel(&mut self, script: u64) -> KvDone {
         self.spool.keep_killed(script, self.time.now);
         self.switch.kill(script);
         self.done()

@@ -114,7 +114,7 @@ pub(crate) fn disk_use(command: &Bytes) -> DiskUse {
             | C::CompactHistory(_)
             | C::DeleteSchedule(_)
             | C::DiscardDelayed(_)
-            | C::DoomScript(_)
+            | C::CancelScript(_)
             | C::DropSpooled(_)
             | C::RevokeLease(_)
             | C::SetLimits(_),

@@ -165,7 +165,7 @@ impl RightsCheck<'_, '_> {
 
             C::AmendPolicy(_)
             | C::ChangePolicy(_)
-            | C::DoomScript(_)
+            | C::CancelScript(_)
             | C::RestrictedCommand(_)
             | C::RunPrepared(_)
             | C::RunSpooledPrepared(_) => self.unknown(Write),

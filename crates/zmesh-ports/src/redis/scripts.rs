@@ -25,7 +25,7 @@ use crate::kv::redis::commands::{self, NO_LUA};
 use crate::kv::redis::reply::{Answer, Error, ErrorClass, OK, Reply, require};
 use crate::kv::redis::script_cache::NO_SCRIPT;
 use crate::kv::redis::scripts::{NOT_BUSY, needs_lua};
-use crate::kv::table::{DoomScript, FindScript, KillFoundScript, KillScript};
+use crate::kv::table::{CancelScript, FindScript, KillFoundScript, KillScript};
 use crate::kv::{Rehearsal, rehearse};
 use crate::port::problem::Problem;
 
@@ -99,7 +99,7 @@ async fn kill_everywhere(store: &Store, script: u64) -> Option<bool> {
     if !is_killed().await {
         return Some(false);
     }
-    store.kv.client().command(DoomScript { script }.request().ok()?).await.ok()?;
+    store.kv.client().command(CancelScript { script }.request().ok()?).await.ok()?;
     // Another leader may have run the script to its end meanwhile.
     Some(is_killed().await)
 }

@@ -42,7 +42,7 @@ pub const PART_BYTES: usize = 1 << 20;
 /// The largest outcome that fits a message: one maximum-size value plus overhead.
 pub(crate) const REPLIES_BYTES_MAX: usize = VALUE_BYTES_MAX + (32 << 10);
 /// How long a killed script is remembered. Its port may repeat it throughout an outage.
-pub(crate) const FATE_TTL: Duration = OUTAGE_MAX.saturating_mul(2);
+pub(crate) const ENDING_TTL: Duration = OUTAGE_MAX.saturating_mul(2);
 /// The time in which a port usually removes an outcome.
 const RECENT: Duration = Duration::from_secs(2);
 /// The outcomes up to each of these sizes have a reserve, so that larger ones do not hold them up.
@@ -126,7 +126,7 @@ impl Spool {
     }
 
     pub(crate) fn keep_killed(&mut self, script: u64, now: u64) {
-        let (kind, expiry) = (SpooledKind::KilledScript, after(now, FATE_TTL));
+        let (kind, expiry) = (SpooledKind::KilledScript, after(now, ENDING_TTL));
         self.0.entry(script).or_insert(SpooledContent {
             kind,
             expiry,

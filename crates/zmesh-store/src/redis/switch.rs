@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::reply::Error;
-use super::spool::FATE_TTL;
+use super::spool::ENDING_TTL;
 use crate::rows::layout::mixed;
 
 pub(crate) const KILLED: Error =
@@ -29,16 +29,16 @@ pub(crate) struct Switch {
 struct KnownScripts {
     running: Option<u64>,
     /// At most one for each `SCRIPT KILL`, with the time of its last change.
-    fates: BTreeMap<u64, (ScriptFate, Instant)>,
+    endings: BTreeMap<u64, (ScriptEnding, Instant)>,
 }
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-enum ScriptFate {
+enum ScriptEnding {
     /// `SCRIPT KILL` has found it, and will ask again.
     Found,
     /// Each of its runs on this replica is ended.
-    Doomed,
-    /// It is doomed, and one run has been ended.
+    Cancelled,
+    /// It is cancelled, and one run has been ended.
     Killed,
     /// The record of a run that ended by itself is applied.
     Finished,
@@ -54,8 +54,8 @@ impl Switch {
     pub(crate) fn find(&self) -> Option<u64> {
         let mut scripts = self.scripts.lock();
         let script = scripts.running?;
-        if scripts.fate(script).is_none() {
-            scripts.remember(script, ScriptFate::Found);
+        if scripts.ending(script).is_none() {
+            scripts.remember(script, ScriptEnding::Found);
         }
         Some(script)
     }
@@ -63,10 +63,12 @@ impl Switch {
     /// Ends this script whenever it runs. Returns whether it was killed, once that is known.
     pub(crate) fn kill(&self, script: u64) -> Option<bool> {
         let mut scripts = self.scripts.lock();
-        if let Some(fate @ (ScriptFate::Killed | ScriptFate::Finished)) = scripts.fate(script) {
-            return Some(fate == ScriptFate::Killed);
+        if let Some(ending @ (ScriptEnding::Killed | ScriptEnding::Finished)) =
+            scripts.ending(script)
+        {
+            return Some(ending == ScriptEnding::Killed);
         }
-        scripts.remember(script, ScriptFate::Doomed);
+        scripts.remember(script, ScriptEnding::Cancelled);
         self.is_off.fetch_or(scripts.running == Some(script), Ordering::Relaxed);
         None
     }
@@ -82,9 +84,9 @@ impl Switch {
     /// it may be the next leader.
     pub(crate) fn applied(&self, script: u64, was_killed: bool) {
         let mut scripts = self.scripts.lock();
-        if was_killed || scripts.fate(script).is_some() {
-            let fate = if was_killed { ScriptFate::Killed } else { ScriptFate::Finished };
-            scripts.remember(script, fate);
+        if was_killed || scripts.ending(script).is_some() {
+            let ending = if was_killed { ScriptEnding::Killed } else { ScriptEnding::Finished };
+            scripts.remember(script, ending);
         }
     }
 }
@@ -94,7 +96,8 @@ impl Switch {
     pub(crate) fn begin(&self, script: u64) {
         let mut scripts = self.scripts.lock();
         scripts.running = Some(script);
-        let is_off = matches!(scripts.fate(script), Some(ScriptFate::Doomed | ScriptFate::Killed));
+        let is_off =
+            matches!(scripts.ending(script), Some(ScriptEnding::Cancelled | ScriptEnding::Killed));
         self.is_off.store(is_off, Ordering::Relaxed);
     }
 
@@ -108,23 +111,23 @@ impl Switch {
             return false;
         }
         let mut scripts = self.scripts.lock();
-        let is_doomed = |script: &u64| scripts.fate(*script) == Some(ScriptFate::Doomed);
-        if let Some(script) = scripts.running.filter(is_doomed) {
-            scripts.remember(script, ScriptFate::Killed);
+        let is_cancelled = |script: &u64| scripts.ending(*script) == Some(ScriptEnding::Cancelled);
+        if let Some(script) = scripts.running.filter(is_cancelled) {
+            scripts.remember(script, ScriptEnding::Killed);
         }
         true
     }
 }
 
 impl KnownScripts {
-    fn fate(&self, script: u64) -> Option<ScriptFate> {
-        self.fates.get(&script).map(|(fate, _)| *fate)
+    fn ending(&self, script: u64) -> Option<ScriptEnding> {
+        self.endings.get(&script).map(|(ending, _)| *ending)
     }
 
-    fn remember(&mut self, script: u64, fate: ScriptFate) {
+    fn remember(&mut self, script: u64, ending: ScriptEnding) {
         let now = Instant::now();
-        if self.fates.insert(script, (fate, now)).is_none() {
-            self.fates.retain(|_, (_, since)| now - *since < FATE_TTL);
+        if self.endings.insert(script, (ending, now)).is_none() {
+            self.endings.retain(|_, (_, since)| now - *since < ENDING_TTL);
         }
     }
 }
@@ -138,8 +141,8 @@ mod tests {
         let switch = Switch::default();
         (0..1_000).for_each(|script| switch.applied(script, true));
         assert_eq!(switch.kill(0), Some(true));
-        tokio::time::advance(FATE_TTL).await;
+        tokio::time::advance(ENDING_TTL).await;
         switch.applied(1_000, true);
-        assert_eq!(switch.scripts.lock().fates.len(), 1);
+        assert_eq!(switch.scripts.lock().endings.len(), 1);
     }
 }

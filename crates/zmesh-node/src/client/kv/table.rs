@@ -85,7 +85,7 @@ zmesh_protocol::table! {
     /// Removes a batch or an outcome from the spool.
     [29, 4] LargeRedis => DropSpooled { id: u64 } -> KvDone;
     /// A [`KillFoundScript`] for every replica, since each may become the leader.
-    [29, 5] LargeRedis => DoomScript { script: u64 } -> KvDone;
+    [29, 5] LargeRedis => CancelScript { script: u64 } -> KvDone;
 
     /// Applies several steps atomically.
     #[wire(check = |it: &Self| it.edit.check())]

@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::KvMachine;
-use crate::kv::table::{DoomScript, FindScript, KillFoundScript};
+use crate::kv::table::{CancelScript, FindScript, KillFoundScript};
 use crate::kv::{Command, Limits};
 use crate::redis::batch::RedisBatch;
 use crate::replica::session::{Outcome as Submitted, Sessions, Submission};
@@ -97,7 +97,7 @@ fn killed_script_fails_at_every_later_leader() {
         assert_eq!(first.ask(&kill), None);
     });
     assert_eq!((first.ask(&FindScript {}), first.ask(&kill)), (None, Some(true)));
-    let command = DoomScript { script: kill.script }.request().unwrap();
+    let command = CancelScript { script: kill.script }.request().unwrap();
     second.apply(&Submission::Once { command }.encode());
     third.machine.restore(&mut &image_bytes(second.machine.snapshot())[..]).unwrap();
     let prepared = second.prepare(&endless(1));

@@ -186,7 +186,7 @@ pub(super) fn commands_of_level_5() -> Vec<Bytes> {
         bytes(RunSpooledScripted { id: 1, seed: 7 }),
         bytes(RunSpooledPrepared { id: 1 }),
         bytes(DropSpooled { id: 1 }),
-        bytes(DoomScript { script: 7 }),
+        bytes(CancelScript { script: 7 }),
         bytes(SpoolPart { id: 1, offset: 0, bytes: spooling.clone() }),
         spooling,
     ]
