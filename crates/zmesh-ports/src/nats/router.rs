@@ -179,6 +179,10 @@ impl Router {
     /// and delivers what the mesh has sent so far.
     pub(super) async fn settle(&self) {
         let revision = self.state.lock().revision;
+        if revision != Revision::default() {
+            // Without its links, a node that has just started would ask no publisher.
+            zmesh_node::__private::linked(&self.node).await;
+        }
         tokio::join!(
             self.bridge.confirmed(revision),
             self.node.announced(),
