@@ -9,7 +9,7 @@
 //!    no snapshot can free space, they get a further segment from the reserve.
 //!
 //! For example, the store needs 40 MiB for a snapshot. The log needs 4 MiB for one, and 16 MiB for
-//! relocation. The node's reserve is the sum, 60 MiB, of which segments leave the largest snapshot:
+//! relocation. The node's reserve is the sum, 60 MiB. New segments must leave 40 MiB of it free:
 //!
 //! ```text
 //! free space  append to a topic  set a key  delete a topic

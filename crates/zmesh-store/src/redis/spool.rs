@@ -9,7 +9,8 @@
 //!
 //! In a store with a limit of 1 GiB, `LPOP jobs 20` takes 20 elements of 1 MiB.
 //!
-//! 1. Before the batch runs, [`Spool::outcome_bytes_max`] limits its replies: to about 410 MiB if
+//! 1. Before the batch runs, [`Spool::outcome_bytes_max`] limits its replies: to two fifths of
+//!    the limit, or about 410 MiB, if
 //!    the spool is empty. If other contents left too little, the pop would be rolled back, and its
 //!    port would send it again.
 //! 2. Every replica commits the pop and keeps the outcome under the same id. The response has only

@@ -7,8 +7,9 @@
 //! path. A slow path therefore never causes a second copy.
 //!
 //! For example, segments 7 and 8 are lost with their relay. The sender probes another path with
-//! `number` 9 in `round` 1. The receiver answers with `received` 7 and `missed` 1, and the sender
-//! repeats 7 and 8 in round 2. Further reports of round 1 have no effect.
+//! `number` 9 in `round` 1. The receiver answers that it expects 7 (`received`), and has seen a
+//! gap in round 1 (`missed`). The sender repeats 7 and 8 in round 2. Further reports of round 1
+//! have no effect.
 //!
 //! Pure. Invariant: the receiver takes each segment once, and in order.
 
