@@ -5,10 +5,10 @@
 //! pass.
 
 pub(crate) mod cleaner;
+mod disk_space;
 mod key_scans;
 mod pager;
 mod queues;
-mod reclaimer;
 mod releaser;
 
 use std::collections::hash_map::RandomState;
@@ -109,7 +109,7 @@ pub fn keep(replica: &Replica, upkeep: Upkeep) {
 
 fn maintain(replica: &Replica, upkeep: Upkeep, keys_max: usize) {
     spawn_leader_task(replica, key_scans::KeyScanner::default);
-    spawn_leader_task(replica, reclaimer::Reclaimer::default);
+    spawn_leader_task(replica, disk_space::Reclaimer::default);
     spawn_leader_task(replica, releaser::Releaser::default);
     spawn_leader_task(replica, move || Maintenance {
         upkeep,

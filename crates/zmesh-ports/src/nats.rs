@@ -2,7 +2,7 @@
 //! how it maps to the mesh.
 //!
 //! A [`session`] decodes the operations of one client. The [`hub`] delivers messages between the
-//! port's clients directly, by its subscription [`table`] and into their [`outboxes`]. The
+//! port's clients directly, by its [`subscriptions`] and into their [`outboxes`]. The
 //! [`router`] exchanges messages with the rest of the mesh, and [`calls`] connects NATS requests
 //! with calls in both directions.
 
@@ -22,7 +22,7 @@ mod router;
 mod service_error;
 mod session;
 mod shared;
-mod table;
+mod subscriptions;
 mod trie;
 mod unanswered;
 

@@ -6,13 +6,13 @@
 
 mod assignments;
 mod decoder;
-mod framing;
 mod fuzz;
 mod operations;
 mod peer;
 mod pools;
 mod port;
 mod prefixes;
+mod publication;
 mod publisher;
 mod request;
 mod requester;

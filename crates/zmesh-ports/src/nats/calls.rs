@@ -16,7 +16,7 @@ use super::headers;
 use super::hub::decoded;
 use super::router::{Destinations, Router};
 use super::service_error;
-use super::table::{Audience, InterestId};
+use super::subscriptions::{Audience, InterestId};
 use crate::access::Verb;
 use crate::call::{Answer, Context, Format, Offer, OfferOptions};
 use crate::error::{Effect, ErrorCode};

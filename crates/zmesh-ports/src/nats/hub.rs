@@ -8,7 +8,7 @@ use super::decoder::{self, Message, NatsInput, Operation, is_space};
 use super::headers;
 use super::inboxes::{self, Awaited, ReplyOrigins};
 use super::outboxes::{Outboxes, Pause};
-use super::table::{Audience, ClientId, InterestId, SubjectTable};
+use super::subscriptions::{Audience, ClientId, InterestId, SubjectTable};
 use super::trie::is_subject;
 use crate::id::NodeId;
 use crate::port::caller::Caller;

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::decoder::Message;
-use super::table::ClientId;
+use super::subscriptions::ClientId;
 use super::trie::{is_wildcard, words};
 use crate::id::NodeId;
 

@@ -8,7 +8,7 @@ use std::task::{Context, Poll, Waker};
 use super::decoder::Message;
 use super::frame::{self, Frame};
 use super::permit::Permit;
-use super::table::ClientId;
+use super::subscriptions::ClientId;
 use super::unanswered::Unanswered;
 use crate::codec::Sink;
 use crate::port::caller::Caller;

@@ -23,7 +23,7 @@ use super::decoder::Message;
 use super::hub::{HubOutcome, QueueChooser, SessionHub};
 use super::inboxes::is_inbox;
 use super::outboxes::Pause;
-use super::table::{Audience, ClientId, InterestId};
+use super::subscriptions::{Audience, ClientId, InterestId};
 use super::{frame, headers};
 use crate::call::Offer;
 use crate::error::Effect;

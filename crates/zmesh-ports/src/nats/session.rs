@@ -25,7 +25,7 @@ use super::info::{Connect, Notice};
 use super::outboxes::Pause;
 use super::router::{Destinations, QueueMembership, RECONNECT_TIMEOUT};
 use super::shared::Shared;
-use super::table::{self, Audience, ClientId};
+use super::subscriptions::{self, Audience, ClientId};
 use super::trie::{is_pattern, is_subject, is_wildcard, words};
 use super::{calls, frame, headers};
 use crate::access::Rights;
@@ -429,7 +429,7 @@ impl<'a> Session<'a> {
         if self.is_stopping() && group.is_some() {
             return Ok(());
         }
-        self.reserve(table::memory_of(sid, pattern))?;
+        self.reserve(subscriptions::memory_of(sid, pattern))?;
         self.has_changes |= !is_inbox(pattern);
         if group.is_some() {
             self.next_drain_wait = Some(self.caller.clock().now() + DRAIN_WAIT_INTERVAL);

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::framing::subject_start;
+use super::publication::subject_start;
 
 /// The longest prefix, which may continue into the text after a subject.
 pub(super) const PREFIX_BYTES_MAX: usize = 512;
@@ -98,7 +98,7 @@ mod tests {
                 }
                 model.insert(prefix);
             }
-            let subject = crate::zeromq::framing::subject_of(topic.as_bytes());
+            let subject = crate::zeromq::publication::subject_of(topic.as_bytes());
             let copies = mesh.iter().filter(|(_, it)| it.0.matches(&subject) && subject.starts_with(&it.1));
             let delivered = copies.filter(|(id, _)| prefixes.wants(topic.as_bytes(), **id));
             let is_wanted = model.iter().any(|prefix| topic.starts_with(prefix));

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use tokio::sync::watch;
 
 use super::decoder::ZmtpInput;
-use super::framing::{self, FramedMessage};
 use super::peer::ZmqPeer;
+use super::publication::{self, FramedMessage};
 use super::shared::{Shared, outcome};
 use crate::port::problem::Problem;
 use crate::port::socket::Ended;
@@ -40,7 +40,7 @@ pub(super) async fn serve(
 }
 
 async fn publish(shared: &Shared, frames: &[Bytes]) -> Result<usize, Problem> {
-    let FramedMessage { subject, payload, headers } = framing::join(frames);
+    let FramedMessage { subject, payload, headers } = publication::join(frames);
     let publish = shared.node.publish_raw(&subject, payload);
     Ok(headers.into_iter().fold(publish, |it, (name, value)| it.header(name, value)).await?)
 }

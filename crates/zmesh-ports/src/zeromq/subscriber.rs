@@ -14,9 +14,9 @@ use tokio::sync::watch;
 use zmesh_node::__private::{add_unconfirmed, with_prefix};
 
 use super::decoder::ZmtpInput;
-use super::framing;
 use super::peer::{BATCH_BYTES, ZmqPeer};
 use super::prefixes::{PREFIX_BYTES_MAX, SocketPrefixes, pattern};
+use super::publication;
 use super::request::quoted;
 use super::shared::{Shared, outcome};
 use crate::access::{Rights, Verb};
@@ -162,7 +162,7 @@ impl ZmqSubscriber<'_> {
             Ok(message) => {
                 let payload = for_client(peer.caller, message.format, message.payload.clone());
                 let frames =
-                    payload.map(|it| framing::split(message.subject(), it, &message.headers));
+                    payload.map(|it| publication::split(message.subject(), it, &message.headers));
                 let first =
                     frames.as_ref().map_or_else(|_| message.subject().as_bytes(), |it| &it[0]);
                 if !self.prefixes.wants(first, message.pattern) {

@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 
 use super::Router;
 use crate::nats::info::LABEL;
-use crate::nats::table::{ClientId, InterestId, SubjectInterest};
+use crate::nats::subscriptions::{ClientId, InterestId, SubjectInterest};
 use crate::port::subject::escape_pattern;
 
 /// How long a disconnected client has to join its groups again. Clients try the next server immediately.

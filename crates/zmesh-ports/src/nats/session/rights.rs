@@ -9,7 +9,7 @@ use std::borrow::Cow;
 use super::super::decoder::Message;
 use super::super::inboxes::{is_inbox, is_owner};
 use super::super::permit::Permit;
-use super::super::table::InterestId;
+use super::super::subscriptions::InterestId;
 use super::super::{calls, frame};
 use super::{CloseReason, NO_SLOT, Session};
 use crate::access::Verb;
