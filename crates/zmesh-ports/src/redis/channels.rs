@@ -72,6 +72,8 @@ pub(super) struct Channels {
     notifications: Option<Box<Notifications>>,
     committed: Option<Box<Notifications>>,
     order: MessageOrder<Message>,
+    /// A loss that is reported after the messages in `order`, which precede it.
+    loss: Option<Box<Loss>>,
     events: Option<broadcast::Receiver<SentinelEvent>>,
     /// The messages for the last event that are still to be sent.
     announced: VecDeque<Reply>,
@@ -205,7 +207,9 @@ impl Channels {
         self.announced.clear();
         match &mut self.messages {
             Some(messages) if !self.ids.is_empty() => messages.remove(id),
-            Some(_) | None => (self.messages, self.order, self.events) = Default::default(),
+            Some(_) | None => {
+                (self.messages, self.order, self.loss, self.events) = Default::default()
+            }
         }
         self.memory -= memory_of(name);
         self.settle(caller);
@@ -238,9 +242,12 @@ impl Channels {
             };
             let Some(messages) = &mut self.messages else { return pending().await };
             let is_held = !self.order.is_empty();
+            if let Some(loss) = self.loss.take_if(|_| !is_held) {
+                return Err(format!("ERR {loss}").into());
+            }
             let received = tokio::select! {
                 biased;
-                received = messages.next(), if !self.order.is_full() => received,
+                received = messages.next(), if !self.order.is_full() && self.loss.is_none() => received,
                 message = next_of(self.notifications.as_deref()) => {
                     match self.push_fed(message?, false) {
                         Some(push) => return Ok(push),
@@ -275,6 +282,7 @@ impl Channels {
                     );
                     return Err(format!("ERR {loss}; {limit}").into());
                 }
+                Err(loss @ Loss::Missed { .. }) => self.loss = Some(Box::new(loss)),
                 Err(loss) => return Err(format!("ERR {loss}").into()),
             }
         }
