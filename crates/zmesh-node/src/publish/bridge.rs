@@ -54,6 +54,9 @@ pub struct Bridge {
     patterns: Mutex<BTreeMap<u64, bool>>,
 }
 
+/// The header with which the NATS port passes on the reply subject.
+const REPLY_HEADER: &str = "zmesh-nats-reply";
+
 /// A state of a node's subscriptions. The default precedes all others.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
 pub struct Revision(u64);
@@ -238,7 +241,8 @@ impl Bridge {
         };
         // A request, whose reply subject is a header, must not arrive after the port has reported that
         // nobody got it. Nor must a message for a mailbox, which the port then sends elsewhere.
-        let may_hold = content.headers.is_empty() && !Self::is_mailbox(content.subject.as_str());
+        let is_request = content.headers.get(REPLY_HEADER).is_some();
+        let may_hold = !is_request && !Self::is_mailbox(content.subject.as_str());
         Box::pin(publish_except(&self.node, self.node.id(), &content, may_hold, is_skipped)).await
     }
 }

@@ -217,7 +217,7 @@ impl Publisher {
         let mut gone = Vec::new();
         self.expected.retain(|node, _| linked.contains_key(node));
         for (node, peer) in &mut self.peers {
-            peer.replay.may_have_lost = true;
+            peer.replay.reported = None;
             match linked.get(node) {
                 Some(link) if link.incarnation == peer.incarnation => {
                     peer.distance = link.distance;
@@ -288,7 +288,7 @@ impl Publisher {
             0 => {
                 let seen =
                     BTreeMap::from_iter(interest.added.iter().map(|it| (it.id, it.counts.sent)));
-                peer.replay.rewind(|id, last| seen.get(&id).is_some_and(|seen| *seen < last));
+                peer.replay.rewind(now, |id, last| seen.get(&id).is_some_and(|seen| *seen < last));
                 peer.subscriptions.keys().copied().filter(|id| !seen.contains_key(id)).collect()
             }
             _ => interest.removed,

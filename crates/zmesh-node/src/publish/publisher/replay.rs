@@ -24,12 +24,15 @@ use crate::protocol::headers::Headers;
 use crate::publish::wire::SentCounts;
 use crate::time::{Time, earliest};
 
-/// The memory for one node: about what the socket buffers between a broker and its client hold.
+/// The memory for the sent ticks of one node, and again for the held ones: about what the socket
+/// buffers between a broker and its client hold.
 const NODE_BYTES_MAX: usize = 4 << 20;
 /// The memory for all nodes, which get equal shares.
 pub(in crate::publish) const REPLAY_BYTES_MAX: usize = 32 << 20;
 /// How long held messages wait for a returning node to report what it has.
 const REPORT_WAIT: Duration = Duration::from_secs(1);
+/// A subscriber repeats its report within this time if congestion delays the response.
+const RETRIED_WITHIN: Duration = Duration::from_secs(8);
 
 /// The part of a tick that is the same for all nodes.
 #[derive(Clone, Debug, Default)]
@@ -94,15 +97,16 @@ pub(super) struct ReplayBuffer {
     sent: TickQueue,
     held: TickQueue,
     resumes_at: Time,
-    /// Whether links have changed since the last rewind. If not, the missing ticks are in transit.
-    pub(super) may_have_lost: bool,
+    /// When the node last reported what it has, unless links have changed since.
+    pub(super) reported: Option<Time>,
 }
 
 impl ReplayBuffer {
     /// Queues the sent ticks again that the subscriber `lacks`; see [`TickQueue::retain`].
-    pub(super) fn rewind(&mut self, lacks: impl Fn(u64, u64) -> bool) {
+    pub(super) fn rewind(&mut self, now: Time, lacks: impl Fn(u64, u64) -> bool) {
         self.resumes_at = Time::ZERO;
-        if !std::mem::take(&mut self.may_have_lost) {
+        if self.reported.replace(now).is_some_and(|last| now < last + RETRIED_WITHIN) {
+            // The missing ticks are still in transit.
             return;
         }
         self.sent.retain(lacks);
@@ -117,8 +121,9 @@ impl ReplayBuffer {
     }
 
     /// Drops the oldest sent ticks, which have most likely arrived.
-    pub(super) fn trim(&mut self, bytes_max: usize) {
-        while self.sent.bytes + self.held.bytes > bytes_max && self.sent.pop().is_some() {}
+    pub(super) fn trim(&mut self, share: usize) {
+        let bytes_max = share.min((2 * share).saturating_sub(self.held.bytes));
+        while self.sent.bytes > bytes_max && self.sent.pop().is_some() {}
     }
 }
 
@@ -143,11 +148,13 @@ impl SubscribedNode {
 
     /// Whether a message of `bytes` can be held for a subscription of this node.
     pub(super) fn can_hold(&self, of: &RemoteSubscription, bytes: usize, share: usize) -> bool {
+        // After a rewind, the held ticks include the sent ones.
+        let bytes_max = if self.disconnected.is_some() { share } else { 2 * share };
         // The clients without bursts may not expect duplicates either.
         self.supports_bursts
             && (self.disconnected.is_none() || of.group.is_empty())
             && of.credit.as_ref().is_none_or(|it| it.has_capacity(bytes))
-            && self.replay.held.bytes + bytes < share
+            && self.replay.held.bytes + bytes < bytes_max
     }
 
     /// Keeps a tick that was sent, or that the node [is holding](Self::is_holding).
@@ -168,9 +175,9 @@ impl SubscribedNode {
 }
 
 impl Publisher {
-    /// The bytes that each node's buffer may take.
+    /// The bytes that each of a node's two queues may take.
     pub(super) fn replay_share(&self) -> usize {
-        (self.replay_bytes_max / self.peers.len().max(1)).min(NODE_BYTES_MAX)
+        (self.replay_bytes_max / 2 / self.peers.len().max(1)).min(NODE_BYTES_MAX)
     }
 
     pub(super) fn is_replaying(&self) -> bool {

@@ -336,7 +336,7 @@ fn replayed(publisher: &mut Publisher, seen: u64) -> Vec<u64> {
 }
 
 #[test]
-fn message_is_repeated_once_and_only_after_links_have_changed() {
+fn message_is_repeated_once_and_not_for_a_retried_report() {
     let mut publisher = Publisher { replay_bytes_max: 1 << 20, ..Publisher::default() };
     replayed(&mut publisher, 0);
     (1..=3).for_each(|_| drop(publish(&mut publisher, secs(0), "a")));
@@ -352,9 +352,12 @@ fn message_is_repeated_once_and_only_after_links_have_changed() {
 fn messages_beyond_the_replay_buffer_count_as_dropped() {
     let mut publisher = Publisher { replay_bytes_max: 2_000, ..Publisher::default() };
     replayed(&mut publisher, 0);
+    publish(&mut publisher, secs(0), "a");
     publisher.linked(secs(0), &BTreeMap::new());
-    (0..100).for_each(|_| drop(publish(&mut publisher, secs(0), "a")));
-    let held = replayed(&mut publisher, 0).len() as u64;
+    (1..100).for_each(|_| drop(publish(&mut publisher, secs(0), "a")));
+    let numbers = replayed(&mut publisher, 0);
+    let held = numbers.len() as u64;
+    assert_eq!(numbers, Vec::from_iter(1..=held), "the newest are dropped");
     assert!((1..20).contains(&held), "{held}");
     assert_eq!((publisher.totals.sent, publisher.totals.dropped), (held, 100 - held));
 }
