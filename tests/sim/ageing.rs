@@ -404,5 +404,14 @@ async fn age(jobs: u32) -> BTreeMap<&'static str, String> {
     if kept.next - kept.first > 15 {
         faults.insert("jobs", format!("has records of more than five days: {kept:?}"));
     }
+    // A leader removes expired tokens after a real day, which is longer than this year.
+    if Feature::TokenUpkeep.is_enabled_at(year.kv().client().agreed_level()) {
+        sleep(Duration::from_secs(25 * 3_600)).await;
+        year.measure();
+        let sizes = &year.sizes["policy"];
+        if sizes[days as usize] <= sizes[COMPARED_DAYS as usize] {
+            faults.remove("policy");
+        }
+    }
     faults
 }
