@@ -67,7 +67,7 @@ fn sites_survive_the_loss_of_their_link() {
     let events: Vec<Value> = lines.collect();
     let one = |name: &str| events.iter().find(|event| event["event"] == name).unwrap();
     assert_eq!(one("cut")["code"], "NODE_NOT_FOUND", "{stdout}");
-    assert_eq!(one("result")["missed"], 1, "{stdout}");
+    assert_eq!(one("result")["missed"], 0, "{stdout}");
     assert_nothing_left(dir.path());
 }
 

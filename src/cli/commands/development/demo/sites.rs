@@ -119,7 +119,8 @@ impl SitesDemo {
         self.report.event("healed", &text, json!({ "connected_ms": took }))?;
         self.sell(1).await?;
         let missed = self.receive_sale(&mut sales).await?;
-        let text = format!("the office receives the next sale, and learns that it missed {missed}");
+        let text =
+            format!("the office receives what the till has kept for it, and has missed {missed}");
         self.report.event("result", &text, json!({ "missed": missed }))
     }
 
