@@ -101,10 +101,10 @@ async fn ticks(caller: &Node, server: &Node) -> (String, String) {
 
 async fn publications(publisher: &Node, subscriber: &Node) -> (String, String) {
     let mut events = subscriber.subscribe("event").await.unwrap();
-    let (mut sent, mut got, mut losses) = (Vec::new(), Vec::new(), 0);
+    let (sent, mut got, mut losses) = (Vec::from_iter(0..STEPS), Vec::new(), 0);
     for number in 0..STEPS {
         sleep(STEP).await;
-        sent.extend((publisher.publish("event", &number).await.unwrap() == 1).then_some(number));
+        publisher.publish("event", &number).await.unwrap();
     }
     while let Ok(next) = timeout(Duration::from_secs(5), events.next()).await {
         match next {

@@ -72,6 +72,15 @@ async fn publish(node: &Node, count: u32) -> Duration {
     longest
 }
 
+async fn publish_bursts(node: &Node, rounds: u32, burst: u32) {
+    for number in 0..rounds * burst {
+        node.publish("event", &number).await.unwrap();
+        if number % burst == 0 {
+            sleep(SECOND / 10).await;
+        }
+    }
+}
+
 #[test]
 fn script_that_publishes_once_is_heard() {
     for (subscriber, publisher) in PAIRS {
@@ -99,27 +108,44 @@ fn short_pause_loses_nothing_and_delays_nobody() {
     }
 }
 
+/// Unlike a hung machine, which still sends, it is as silent as a stopped process.
+async fn cut_off_subscriber(world: &World, time: Duration) {
+    for other in ["n1", "n2", "n3", "publisher", "other"] {
+        world.machine("subscriber").partition(&world.machine(other), &world.network);
+    }
+    sleep(time).await;
+    world.network.heal();
+}
+
 /// The links end, so the publisher replays. It may be idle by then, or have sent bursts.
 #[test]
 fn long_pause_loses_nothing_of_a_running_publisher() {
     for (subscriber, publisher) in PAIRS {
-        for (pause, rounds, burst) in [(14, 1, 1), (14, 200, 1), (14, 200, 30), (120, 1_400, 1)] {
+        for (is_hung, pause, rounds, burst) in [
+            (true, 14, 1, 1),
+            (true, 14, 200, 1),
+            (false, 14, 1, 1),
+            (false, 14, 200, 30),
+            (false, 120, 1_400, 1),
+        ] {
             simulate(async {
                 let (world, events) = paused_subscriber(subscriber, Duration::ZERO).await;
                 let node = start(&world, "publisher", 11, publisher).await;
                 let _healthy =
                     start(&world, "other", 12, subscriber).await.subscribe("event").await;
                 sleep(SECOND * 3).await;
-                world.machine("subscriber").hang(SECOND * pause);
-                for number in 0..rounds * burst {
-                    node.publish("event", &number).await.unwrap();
-                    if number % burst == 0 {
-                        sleep(SECOND / 10).await;
+                let outage = async {
+                    if is_hung {
+                        world.machine("subscriber").hang(SECOND * pause);
+                    } else {
+                        cut_off_subscriber(&world, SECOND * pause).await;
                     }
-                }
+                };
+                tokio::join!(outage, publish_bursts(&node, rounds, burst));
                 let (numbers, losses) = read(events).await;
-                let case =
-                    format!("{subscriber:?}, {publisher:?}, {pause} s, {rounds}: {losses:?}");
+                let case = format!(
+                    "{subscriber:?}, {publisher:?}, {is_hung}, {pause} s, {rounds}: {losses:?}"
+                );
                 assert!(numbers.into_iter().eq(0..rounds * burst), "{case}");
             });
         }
