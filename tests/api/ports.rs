@@ -109,7 +109,7 @@ async fn client_that_has_closed_its_sending_side_gets_its_reply() {
 }
 
 #[tokio::test]
-#[ignore = "full tier: waits for two long polls to fail"]
+#[ignore = "full tier: a command waits through an outage for a minute"]
 async fn blocked_pop_fails_when_no_replica_is_left() {
     let mut served = Served::start(64 * MIB, None).await;
     let (mut worker, mut other) = (served.client().await, served.client().await);
@@ -117,6 +117,7 @@ async fn blocked_pop_fails_when_no_replica_is_left() {
     // The worker is blocked long before another client has timed out.
     assert_eq!(other.ask(&["BLPOP", "other", "2"]).await, "*-1");
     served.cluster.kill(0);
+    timeout(2 * DEADLINE, worker.0.fill_buf()).await.unwrap().unwrap();
     let refusal = worker.line().await;
     assert!(refusal.starts_with("-LOADING NO_QUORUM"), "{refusal}");
 }

@@ -211,6 +211,7 @@ async fn full_disks_refuse_writes_until_space_is_freed() {
     let kv = Kv::new(&scenario.load.nodes[0]).with_timeout(ms(3_000));
     let large = vec![7; 256 << 10];
     kv.set("large", large.clone()).await.unwrap();
+    scenario.load.oracle.disk_is_full();
     scenario.disks.iter().for_each(SmallDisk::fill);
     scenario.load.record("all disks are full");
     let mut refused = None;
