@@ -15,7 +15,7 @@ use super::rows::WholeKeys;
 use super::{Counts, DumpError, Progress, Reader, TYPED_VERSION, VERSION};
 use crate::error::ErrorCode;
 use crate::kv::whole::{Staged, Writer, expire_step, string_steps};
-use crate::kv::{self, Kv};
+use crate::kv::{self, Kind, Kv};
 use crate::log::position::HOLD;
 use crate::log::{self, Log};
 use crate::node::Node;
@@ -273,7 +273,8 @@ impl Import {
             match piece {
                 Piece::Collection { key, shape, expires_at } => {
                     // Only a stream exists without elements.
-                    let staged: Option<Staged> = staged.take();
+                    let empty = || (shape.kind == Kind::Stream).then(|| self.keys.new_collection());
+                    let staged: Option<Staged> = staged.take().or_else(empty);
                     let steps = if present.has_collection(&key, shape, expires_at).await? {
                         staged.map(|staged| self.keys.discard(&staged))
                     } else {
