@@ -183,6 +183,7 @@ def test_writes_wait_for_as_many_copies_as_asked_for(cluster: Cluster) -> None:
     """With too few members in sync, nothing is written."""
     with cluster.node(copies=3, timeout=20) as node:
         revision = node.store.set("copies", "3")
+        node.log.create("copies", zmesh.TopicOptions())  # A new cluster may still be electing its leader.
     with cluster.node(copies=4, timeout=1) as node:
         with pytest.raises(zmesh.Error) as caught:
             node.store.set("copies", "4")
