@@ -114,14 +114,14 @@ impl Story {
     }
 
     /// Submits random commands to the source until the task is aborted.
-    fn traffic(&mut self, node: &Node) -> JoinHandle<()> {
+    fn traffic(&mut self, node: &Node, omitted: &'static [&'static str]) -> JoinHandle<()> {
         let (mut rng, trace) = (self.rng.fork(), self.trace.clone());
         let (node, groups) = (node.clone(), self.sites[0].groups);
         tokio::spawn(async move {
             let store = Client::new(&node, kv::SERVICE);
             let logs = Vec::from_iter((0..groups).map(|it| Client::new(&node, log::service(it))));
-            let mut keys = Traffic::<KvMachine>::without(UPKEEP);
-            let mut topics = Traffic::<LogMachine>::without(UPKEEP);
+            let mut keys = Traffic::<KvMachine>::without(omitted);
+            let mut topics = Traffic::<LogMachine>::without(omitted);
             for text in ["second_command"].into_iter().chain(std::iter::repeat("command")) {
                 let topic = ["t", "t", "u", "v"][rng.usize(..4)];
                 let log = &logs[usize::from(log::group_of(topic, groups))];
@@ -198,7 +198,7 @@ impl Story {
         if let Some(mirror) = &mut mirror {
             self.compare(mirror).await?;
         }
-        let traffic = self.traffic(&node);
+        let traffic = self.traffic(&node, UPKEEP);
         sleep(ms(self.rng.u64(..2_000))).await;
         let mut mirror = mirror.unwrap_or_else(|| self.mirror(false));
         for _ in 0..self.rng.u8(1..4) {

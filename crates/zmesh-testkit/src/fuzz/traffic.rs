@@ -62,8 +62,9 @@ impl<M: Fuzzed> Traffic<M> {
     ) -> Option<(Vec<Symbol>, Bytes)> {
         let (mut answers, now) = (BTreeMap::new(), client.node().wall().unix_ms());
         let topic = [&[u8::try_from(topic.len()).ok()?], topic.as_bytes()].concat();
-        let fixed =
-            [("index", self.index), ("now", now)].map(|(name, it)| (name, it.to_string().into()));
+        // Collections take their ids from the seed of a batch, which a port never repeats.
+        let fixed = [("index", self.index), ("now", now), ("seed", seed)]
+            .map(|(name, it)| (name, it.to_string().into()));
         let fixed = BTreeMap::from_iter(fixed.into_iter().chain([("topic", topic.into())]));
         for _ in 0..QUERIES_MAX {
             let (rows, command, missing) = self.expand(text, seed, &fixed, &answers);
@@ -102,6 +103,8 @@ impl<M: Fuzzed> Traffic<M> {
             rows: Vec::new(),
         };
         let command = expansion.generate(text);
+        // A `$rule` is omitted like a row.
+        expansion.rows.extend(self.omitted.iter().filter(|it| expansion.fixed.contains_key(*it)));
         (expansion.rows, command, missing.take())
     }
 }

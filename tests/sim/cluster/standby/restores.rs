@@ -5,6 +5,7 @@
 //! what the restore has lost.
 
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 
 use zmesh::jobs::Jobs;
 use zmesh::log::Topic;
@@ -12,6 +13,11 @@ use zmesh::log::Topic;
 use super::*;
 
 const SIMULATION: Simulation<usize> = Simulation { module: "cluster::standby::restores", run };
+
+/// A standby copies any state, but a dump interprets it. Forged, these give a collection a length that
+/// its elements do not have, a topic records of a future revision, and a restore's own cursor.
+static OMITTED: LazyLock<Vec<&str>> =
+    LazyLock::new(|| [UPKEEP, &["shape", "RelayedAppend", "_restoring"]].concat());
 
 type Parts = BTreeMap<String, String>;
 
@@ -109,14 +115,18 @@ fn key_lines(dump: &str) -> Vec<&str> {
 async fn restore(mut story: Story) -> Result<usize, Failure> {
     let [source, target] = story.sites.each_ref().map(|site| site.client(&mut story.rng));
     Kv::new(&source).with_timeout(TIMEOUT).require_level().await?;
-    let traffic = story.traffic(&source);
+    let traffic = story.traffic(&source, &OMITTED);
     sleep(ms(story.rng.u64(2_000..8_000))).await;
     traffic.abort();
     settle(&source).await?;
     let (dumped, mut import) = (dump(&source).await?, Import::new(&target));
     import.check(|| Reader::new(dumped.as_bytes())).await?;
     import.run(Reader::new(dumped.as_bytes())?, Default::default(), &mut |_, _, _| {}).await?;
-    let (original, copy) = (parts(&source).await?, parts(&target).await?);
+    let (original, mut copy) = (parts(&source).await?, parts(&target).await?);
+    // A dump omits leased keys, so their feeds report them as expired.
+    copy.retain(|part, it| {
+        original.contains_key(part) || !it.contains(r#""zmesh-change": "expire""#)
+    });
     if let Some(part) =
         original.keys().chain(copy.keys()).find(|it| original.get(*it) != copy.get(*it))
     {
