@@ -34,6 +34,10 @@ pub(super) async fn promote(target: &Node, is_undo: bool) -> Result<PromotedStan
     }
     let groups = StandbyGroups::of(target).await?;
     let (state, verdicts) = seal(&groups).await?;
+    if state.phase == StandbyPhase::Independent {
+        // Another call has just finished, and has dropped the note from which the verdict is made.
+        return Ok(PromotedStandby::default());
+    }
     let (note, topics) = (StandbyNote::of(&state.note), groups.positions().await?);
     if is_undo {
         super::standby_policy::undo(target, &state.memo).await?;
