@@ -29,7 +29,7 @@ pub struct Restriction {
     pub writable: Ranges,
     pub topics: Ranges,
     pub quotas: Vec<ByteAllowance>,
-    /// The names of the identities whose rules apply to the [messages](crate::kv::messages) of a batch.
+    /// The names of the identities whose rules apply to the messages of a batch.
     pub publishers: Option<Vec<Bytes>>,
 }
 
