@@ -23,15 +23,15 @@ use crate::policy_copy::{self, RestoredCredentials, RevivedCredentials};
 use crate::replica::Client;
 use crate::replica::session::NUMBER_MAX;
 
-mod check;
 mod documents;
 mod error;
+mod preflight;
 mod topic;
 mod unchanged;
 
-use check::DumpPreview;
 use documents::OpenDocuments;
 pub use error::ImportError;
+use preflight::DumpPreview;
 use topic::Restored;
 use unchanged::Present;
 
@@ -176,7 +176,7 @@ impl Import {
         &mut self,
         open: impl FnMut() -> Result<Reader<R>, DumpError>,
     ) -> Result<(), ImportError> {
-        self.ahead = check::check(&self.kv, &self.log, self.is_merge, open).await?;
+        self.ahead = preflight::check(&self.kv, &self.log, self.is_merge, open).await?;
         Ok(())
     }
 
