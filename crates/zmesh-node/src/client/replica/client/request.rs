@@ -270,8 +270,7 @@ impl TimeBudget<'_> {
         F: Future<Output = Result<T, ClientError>>,
     {
         loop {
-            let left = self.deadline.saturating_since(self.clock.now());
-            let error = match ask(attempts.limit(left)).await {
+            let error = match ask(attempts.limit(self.left())).await {
                 Ok(answer) => return Ok(answer),
                 Err(error) => error,
             };
@@ -283,23 +282,53 @@ impl TimeBudget<'_> {
                 let effect = if attempts.is_uncertain() { Effect::Unknown } else { Effect::None };
                 return Err(ClientError::Stopped { effect });
             }
-            if !repeats || !attempts.is_awaited(caller_presence()) {
+            // A late attempt would only replace the cause of the failure with a timeout.
+            let is_late = self.left() < self.attempt_min() / 2;
+            if !repeats || is_late || !attempts.is_awaited(caller_presence()) {
                 return Err(attempts.conclude(error));
             }
         }
     }
 
-    /// Whether there is time for another attempt. With less time, the response might arrive too
-    /// late and turn a definite failure into an unknown outcome.
+    fn left(self) -> Duration {
+        self.deadline.saturating_since(self.clock.now())
+    }
+
+    /// The time that another attempt needs. With less, the response might arrive too late and turn a
+    /// definite failure into an unknown outcome.
+    fn attempt_min(self) -> Duration {
+        (self.timeout / ATTEMPT_SHARE).min(ATTEMPT_MIN_MAX).max(BACKOFF.first)
+    }
+
     fn has_time(self) -> bool {
-        let least = (self.timeout / ATTEMPT_SHARE).min(ATTEMPT_MIN_MAX).max(BACKOFF.first);
-        self.deadline.saturating_since(self.clock.now()) >= least
+        self.left() > self.attempt_min()
     }
 
     /// Sleeps with jitter, so that clients that failed together do not retry together.
     async fn pause(self, attempts: &mut RetryState) {
-        let left = self.deadline.saturating_since(self.clock.now());
-        let pause = attempts.pause(fastrand::f64(), left);
+        let spare = self.left().saturating_sub(self.attempt_min()).max(self.attempt_min() / 4);
+        let pause = attempts.pause(fastrand::f64(), spare);
         let _elapsed = tokio::time::timeout(pause, self.node.stopped()).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn last_attempt_has_time_for_a_response() {
+        let (node, clock) = (Node::builder("client").start().unwrap(), Clock::start());
+        for timeout in (1_000..1_200).map(Duration::from_millis) {
+            let budget =
+                TimeBudget { node: &node, clock, deadline: clock.now() + timeout, timeout };
+            let mut least = timeout;
+            let refuse = |limit| {
+                least = least.min(limit);
+                std::future::ready(Err::<(), _>(ClientError::NoReplica))
+            };
+            budget.repeat(&mut RetryState::read_only(), refuse).await.unwrap_err();
+            assert!(least >= ATTEMPT_MIN_MAX / 2, "{least:?} of {timeout:?}");
+        }
     }
 }
