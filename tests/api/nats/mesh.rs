@@ -210,6 +210,29 @@ async fn subscribers_that_have_missed_messages_are_disconnected_and_no_others() 
 }
 
 #[tokio::test]
+async fn absent_subscribers_get_all_that_the_sender_was_not_refused() {
+    let port = Port::start();
+    let far = port.neighbor("far").await;
+    let mut absent = far.client("SUB a g 1|SUB b g 2|SUB c 3|").await;
+    let mut present = port.client("SUB b g 2|SUB c 3|").await;
+    let mut sender = port.client("SUB _INBOX.r 1|").await;
+    far.node.disconnect(port.node.address().unwrap());
+    port.node.disconnect(far.node.address().unwrap());
+    let is_gone = || port.node.subscribers().iter().any(|it| !it.linked);
+    until("the outage", async || is_gone().then_some(())).await;
+    let messages = "PUB a 1|1|PUB b 1|2|PUB c _INBOX.r 1|3|PUB a _INBOX.r 1|4|PUB a 1|5|";
+    assert!(sender.run(messages).await[0].contains("NATS/1.0 503"));
+    port.after_info().await.run("CONNECT {\"verbose\":false}|PUB a _INBOX.r 1|6|").await;
+    let mut nearby = [present.receive().await, present.receive().await];
+    nearby.sort();
+    assert_eq!(nearby, ["MSG b 2 1|2", "MSG c 3 _INBOX.r 1|3"]);
+    far.node.connect(port.node.address().unwrap().clone()).unwrap();
+    for expected in ["MSG a 1 1|1", "MSG c 3 _INBOX.r 1|3", "MSG a 1 1|5", "MSG a 1 _INBOX.r 1|6"] {
+        assert_eq!(absent.receive().await, expected);
+    }
+}
+
+#[tokio::test]
 async fn a_subscription_that_is_added_early_gets_no_earlier_message_of_its_client() {
     let port = Port::start();
     let other = port.neighbor("other").await;

@@ -23,6 +23,7 @@ use zmesh_protocol::access::Verb;
 use super::error::{PublishError, SubscribeError};
 use super::inbox::OnSlow;
 use super::message::{Loss, Message, PatternId};
+use super::publisher::HoldFor;
 use super::sending::publish_except;
 use super::service::Service;
 use super::subscriber::Options;
@@ -53,9 +54,6 @@ pub struct Bridge {
     /// The ids of all patterns, and whether each is a queue group member that has not left.
     patterns: Mutex<BTreeMap<u64, bool>>,
 }
-
-/// The header with which the NATS port passes on the reply subject.
-const REPLY_HEADER: &str = "zmesh-nats-reply";
 
 /// A state of a node's subscriptions. The default precedes all others.
 #[derive(Clone, Copy, Debug, Default, Eq, Ord, PartialEq, PartialOrd)]
@@ -182,7 +180,24 @@ impl Bridge {
         excluded: &[PatternId],
     ) -> Result<usize, PublishError> {
         self.node.admit_publication(subject, &payload)?;
-        self.emit(subject, payload, headers, excluded).await
+        self.emit(subject, payload, headers, excluded, HoldFor::All).await
+    }
+
+    /// Like [`publish`](Self::publish), for a sender that learns if nobody gets the message. In that
+    /// case, it is not kept for absent subscribers.
+    ///
+    /// # Errors
+    ///
+    /// [`PublishError`]: the message is invalid, or the node has stopped.
+    pub async fn request(
+        &self,
+        subject: &str,
+        payload: Bytes,
+        headers: Headers,
+        excluded: &[PatternId],
+    ) -> Result<usize, PublishError> {
+        self.node.admit_publication(subject, &payload)?;
+        self.emit(subject, payload, headers, excluded, HoldFor::AllIfHeard).await
     }
 
     /// Gives a message to another member of the queue group for which this bridge has received it.
@@ -191,7 +206,8 @@ impl Bridge {
         let Message { format, subject, payload, headers, .. } = message;
         let content = Publication { format, subject, payload, headers };
         let is_skipped = |own: Option<u64>, other: &str| own.is_some() || other != group;
-        let sent = publish_except(&self.node, self.node.id(), &content, false, is_skipped).await;
+        let sent =
+            publish_except(&self.node, self.node.id(), &content, HoldFor::Nobody, is_skipped).await;
         sent.is_ok_and(|sent| sent > 0)
     }
 
@@ -202,7 +218,8 @@ impl Bridge {
     ///
     /// [`PublishError`]: the message is too large, or the node has stopped.
     pub async fn send(&self, node: Option<&NodeId>, payload: Bytes) -> Result<usize, PublishError> {
-        self.emit(&mailbox(self.protocol, node), payload, Headers::new(), &[]).await
+        self.emit(&mailbox(self.protocol, node), payload, Headers::new(), &[], HoldFor::Nobody)
+            .await
     }
 
     /// Takes the next message or loss, or wakes the task of `cx` when there is one. `None` means
@@ -227,6 +244,7 @@ impl Bridge {
         payload: Bytes,
         headers: Headers,
         excluded: &[PatternId],
+        hold_for: HoldFor,
     ) -> Result<usize, PublishError> {
         let subject =
             Subject::new(subject).map_err(|_| InvalidMessage::Subject(subject.to_owned()))?;
@@ -239,11 +257,7 @@ impl Bridge {
             let is_member = self.patterns.lock().get(&id).copied();
             is_member.is_some_and(|it| !it || excluded.contains(&PatternId::new(id - self.id)))
         };
-        // A request, whose reply subject is a header, must not arrive after the port has reported that
-        // nobody got it. Nor must a message for a mailbox, which the port then sends elsewhere.
-        let is_request = content.headers.get(REPLY_HEADER).is_some();
-        let may_hold = !is_request && !Self::is_mailbox(content.subject.as_str());
-        Box::pin(publish_except(&self.node, self.node.id(), &content, may_hold, is_skipped)).await
+        Box::pin(publish_except(&self.node, self.node.id(), &content, hold_for, is_skipped)).await
     }
 }
 

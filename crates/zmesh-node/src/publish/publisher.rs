@@ -36,7 +36,7 @@ mod rights;
 pub(super) use bursts::BurstAudience;
 use expected::ExpectedInterest;
 use replay::ReplayBuffer;
-pub(super) use replay::{REPLAY_BYTES_MAX, RecentTick, TickContent};
+pub(super) use replay::{HoldFor, RecentTick, TickContent, replay_bytes};
 
 /// The maximum number of subscriptions of one node. Their list must also fit into one message.
 pub const SUBSCRIPTIONS_MAX: usize = 200_000;
@@ -132,8 +132,7 @@ struct Credit {
 #[derive(Debug)]
 pub(super) struct OfferedMessage {
     began: Time,
-    /// Whether it may wait for a subscriber that has lost its link.
-    may_hold: bool,
+    hold_for: HoldFor,
     bytes: usize,
     open: Vec<OpenRecipient>,
     /// Nodes whose send queues are currently full.
@@ -408,7 +407,7 @@ impl Publisher {
         subject: &str,
         bytes: usize,
     ) -> OfferedMessage {
-        self.offer_except(now, from, subject, bytes, true, |_, _| false)
+        self.offer_except(now, from, subject, bytes, HoldFor::Subscribers, |_, _| false)
     }
 
     /// Finds the recipients of a message of `bytes` bytes that `from` has published, without those that
@@ -419,38 +418,35 @@ impl Publisher {
         from: &NodeId,
         subject: &str,
         bytes: usize,
-        may_hold: bool,
+        hold_for: HoldFor,
         is_skipped: impl Fn(Option<u64>, &str) -> bool,
     ) -> OfferedMessage {
         self.totals.published += 1;
         self.last_published = Some(now);
         let mut open = Vec::new();
         let mut groups: BTreeMap<Box<str>, Vec<Key>> = BTreeMap::new();
-        let share = self.replay_share();
         for key in self.index.matching(subject) {
-            let Some(peer) = self.peers.get_mut(&key.0) else { continue };
-            let Some(subscription) = peer.subscriptions.get(&key.1) else { continue };
+            let Some(subscription) = self.subscription(key) else { continue };
             let own = (key.0 == *from).then_some(key.1);
             let is_echo = own.is_some() && !subscription.echo;
             if is_echo || is_skipped(own, &subscription.group) || !subscription.wants(subject) {
                 continue;
             }
-            if !subscription.group.is_empty() {
-                groups.entry(subscription.group.clone()).or_default().push(key.clone());
-            } else if peer.disconnected.is_none()
-                || may_hold && peer.can_hold(subscription, bytes, share)
-            {
+            if subscription.group.is_empty() {
                 open.push(OpenRecipient(vec![key.clone()]));
-            } else if let Some(subscription) = peer.subscriptions.get_mut(&key.1) {
-                subscription.counts.dropped += 1;
-                self.totals.dropped += 1;
+            } else {
+                groups.entry(subscription.group.clone()).or_default().push(key.clone());
             }
         }
         for mut members in groups.into_values() {
             members.sort_unstable_by(|one, other| self.compare_members(one, other));
             open.push(OpenRecipient(members));
         }
-        OfferedMessage { began: now, may_hold, bytes, open, full: BTreeSet::new(), sent: 0 }
+        let is_heard = || open.iter().flat_map(|it| &it.0).any(|key| self.is_present(key));
+        if hold_for == HoldFor::AllIfHeard && !is_heard() {
+            open.clear();
+        }
+        OfferedMessage { began: now, hold_for, bytes, open, full: BTreeSet::new(), sent: 0 }
     }
 
     /// Removes from an offer the recipients that have capacity now, and returns them grouped by
@@ -460,7 +456,7 @@ impl Publisher {
         let mut open = Vec::new();
         for one in std::mem::take(&mut offer.open) {
             let found = one.0.iter().find_map(|key| {
-                let counts = self.next_counts(key, offer)?;
+                let counts = self.next_counts(key, &one.0, offer)?;
                 Some((key.clone(), counts))
             });
             let Some(((node, id), counts)) = found else {
@@ -483,9 +479,15 @@ impl Publisher {
     }
 
     /// The counts of a subscription after this message, if it can be sent.
-    fn next_counts(&self, key: &Key, offer: &OfferedMessage) -> Option<SentCounts> {
+    fn next_counts(
+        &self,
+        key: &Key,
+        candidates: &[Key],
+        offer: &OfferedMessage,
+    ) -> Option<SentCounts> {
         let (node, id) = key;
-        let peer = self.peers.get(node).filter(|it| it.disconnected.is_none() || offer.may_hold)?;
+        let may_hold = || self.may_hold(offer.hold_for, candidates);
+        let peer = self.peers.get(node).filter(|it| it.disconnected.is_none() || may_hold())?;
         let subscription = peer.subscriptions.get(id).filter(|it| it.is_allowed)?;
         let has_capacity = if peer.is_holding() {
             peer.can_hold(subscription, offer.bytes, self.replay_share())

@@ -10,7 +10,7 @@ use bytes::Buf;
 use super::error::PublishError;
 use super::kept;
 use super::legacy::PublishPath;
-use super::publisher::OfferedMessage;
+use super::publisher::{HoldFor, OfferedMessage};
 use super::service::Service;
 use super::wire::{Publication, RELAY};
 use crate::id::NodeId;
@@ -115,7 +115,7 @@ pub(super) async fn publish(
     path: PublishPath,
 ) -> Result<usize, PublishError> {
     let service = Service::of(node);
-    let direct = || publish_except(node, from, content, true, |_, _| false);
+    let direct = || publish_except(node, from, content, HoldFor::Subscribers, |_, _| false);
     if matches!(path, PublishPath::Direct) && service.turns.is_free() && service.is_ready(node) {
         return direct().await;
     }
@@ -138,7 +138,7 @@ pub(super) async fn publish_except(
     node: &Node,
     from: &NodeId,
     content: &Publication,
-    may_hold: bool,
+    hold_for: HoldFor,
     is_skipped: impl Fn(Option<u64>, &str) -> bool,
 ) -> Result<usize, PublishError> {
     if node.is_stopped() {
@@ -150,7 +150,7 @@ pub(super) async fn publish_except(
     let itself = node.acts_for().map(|_| node.itself());
     let node = itself.as_ref().unwrap_or(node);
     let service = Service::of(node);
-    let try_offer = || service.offer(node, from, content, may_hold, &is_skipped);
+    let try_offer = || service.offer(node, from, content, hold_for, &is_skipped);
     let offer = match try_offer() {
         Ok(offer) => offer,
         Err(_until) => service.wait(try_offer).await,

@@ -18,8 +18,8 @@ use zmesh_protocol::access::Verb;
 use super::counters::{Publications, ReceivedTotals};
 use super::legacy::{self, PublishPath};
 use super::publisher::{
-    BurstAudience, LinkedNode, NodeBatch, OfferedMessage, Publisher, REPLAY_BYTES_MAX, SentBatch,
-    SubscriberView, TickContent,
+    BurstAudience, HoldFor, LinkedNode, NodeBatch, OfferedMessage, Publisher, SentBatch,
+    SubscriberView, TickContent, replay_bytes,
 };
 use super::screening::Screening;
 use super::turns::Turns;
@@ -135,7 +135,7 @@ impl Service {
         node: &Node,
         from: &NodeId,
         content: &Publication,
-        may_hold: bool,
+        hold_for: HoldFor,
         is_skipped: impl Fn(Option<u64>, &str) -> bool,
     ) -> Result<OfferedMessage, Time> {
         let mut publishing = self.publishing.lock();
@@ -143,7 +143,7 @@ impl Service {
         self.refresh(node, now, &mut publishing);
         publishing.check_ready(node, now)?;
         let (subject, bytes) = (content.subject.as_str(), content.payload.len());
-        Ok(publishing.table.offer_except(now, from, subject, bytes, may_hold, is_skipped))
+        Ok(publishing.table.offer_except(now, from, subject, bytes, hold_for, is_skipped))
     }
 
     /// Retries `attempt` until it succeeds. Each retry follows a notification on `changed`, or the
@@ -395,7 +395,7 @@ impl Service {
         let (mut found, restricted) = LinkedNodes::of(node, now);
         let (incarnation, distance) = (self.incarnation, Distance::default());
         found.nodes.insert(self.own.clone(), LinkedNode { incarnation, subscribes: 0, distance });
-        table.replay_bytes_max = Self::blocking_window(node, REPLAY_BYTES_MAX);
+        table.replay_bytes_max = Self::blocking_window(node, replay_bytes(node.queue_total()));
         table.linked(now, &found.nodes);
         table.restrict(restricted);
         table.take_denials().iter().for_each(|denied| node.guard().denied(denied));

@@ -216,13 +216,26 @@ impl Router {
         reach: Destinations,
     ) -> Result<HubOutcome, Problem> {
         if reach == Destinations::Mesh {
-            return self.publish_to_mesh(message, audience).await;
+            return self.publish_to_mesh(message, audience, false).await;
         }
         let mut delivered = self.with(|hub| hub.publish(message, audience, QueueChooser::Hub));
         if reach == Destinations::Inbox && !delivered.is_owned {
             delivered.count += self.mail(message).await?;
         }
         Ok(delivered)
+    }
+
+    /// Like [`publish`](Self::publish), for a sender that learns if nobody gets its request.
+    pub(super) async fn request(
+        &self,
+        message: &Message<'_>,
+        audience: Audience,
+        reach: Destinations,
+    ) -> Result<HubOutcome, Problem> {
+        if reach == Destinations::Mesh && !message.reply.is_empty() {
+            return self.publish_to_mesh(message, audience, true).await;
+        }
+        self.publish(message, audience, reach).await
     }
 
     /// Exchanges a client's outbox for `empty`. Returns whether the client was evicted.
@@ -426,6 +439,7 @@ impl Router {
         &self,
         message: &Message<'_>,
         audience: Audience,
+        wants_status: bool,
     ) -> Result<HubOutcome, Problem> {
         let headers = headers::of_publication(message);
         let chooser = if headers.is_ok() { QueueChooser::Mesh } else { QueueChooser::Hub };
@@ -438,7 +452,13 @@ impl Router {
             Audience::All | Audience::Except(_) | Audience::Only(_) => Vec::new(),
         };
         let (subject, payload) = (escape(message.subject), Bytes::copy_from_slice(message.payload));
-        delivered.count += self.bridge.publish(&subject, payload, headers, &excluded).await?;
+        let may_be_refused =
+            delivered.count == 0 && wants_status && !self.node.is_served(&subject, None);
+        delivered.count += if may_be_refused {
+            self.bridge.request(&subject, payload, headers, &excluded).await?
+        } else {
+            self.bridge.publish(&subject, payload, headers, &excluded).await?
+        };
         Ok(delivered)
     }
 

@@ -334,6 +334,9 @@ impl<'a> Session<'a> {
             let is_published = matches!(recipients, Ok(AllowedTargets::Subscribers));
             let published = match recipients {
                 Ok(AllowedTargets::OneServer) => Ok(delivered),
+                Ok(AllowedTargets::Subscribers) if self.options.no_responders => {
+                    router.request(message, audience, reach).await
+                }
                 Ok(AllowedTargets::Subscribers) => router.publish(message, audience, reach).await,
                 Err(problem) => Err(problem),
             };

@@ -8,8 +8,8 @@
 //! sent:       | held: 7..10   These are sent in order, and a new message queues behind them.
 //! ```
 //!
-//! The subscriber discards duplicates by their counts, and reports what has not come as lost. Nothing
-//! is held for an absent member of a queue group, because the application may publish it again.
+//! The subscriber discards duplicates by their counts, and reports what has not come as lost. Work must
+//! not be done after its sender has learnt that nobody got it, so [`HoldFor`] depends on the sender.
 //!
 //! Pure. Invariant: a message is repeated at most once, so that a congested link does not collapse.
 
@@ -18,21 +18,43 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{CAPACITY_POLL_INTERVAL, Publisher, RemoteSubscription, SentBatch, SubscribedNode};
+use super::{
+    CAPACITY_POLL_INTERVAL, Key, Publisher, RemoteSubscription, SentBatch, SubscribedNode,
+};
 use crate::id::NodeId;
 use crate::protocol::headers::Headers;
 use crate::publish::wire::SentCounts;
 use crate::time::{Time, earliest};
 
-/// The memory for the sent ticks of one node, and again for the held ones: about what the socket
-/// buffers between a broker and its client hold.
-const NODE_BYTES_MAX: usize = 4 << 20;
-/// The memory for all nodes, which get equal shares.
-pub(in crate::publish) const REPLAY_BYTES_MAX: usize = 32 << 20;
+/// The memory for all nodes, which get equal shares, unless the send queues are larger than by default.
+const REPLAY_BYTES: usize = 32 << 20;
+/// The send queues are this many times as large.
+const QUEUE_FACTOR: usize = 32;
+/// With fewer nodes, each still gets only this share. By default that is 4 MiB of sent and 4 MiB of
+/// held ticks: about what the socket buffers between a broker and its client hold.
+const SHARES_MIN: usize = 4;
 /// How long held messages wait for a returning node to report what it has.
 const REPORT_WAIT: Duration = Duration::from_secs(1);
 /// A subscriber repeats its report within this time if congestion delays the response.
 const RETRIED_WITHIN: Duration = Duration::from_secs(8);
+
+/// The memory for replays at a node whose send queues have `queue_total` bytes.
+pub(in crate::publish) fn replay_bytes(queue_total: usize) -> usize {
+    REPLAY_BYTES.max(queue_total / QUEUE_FACTOR)
+}
+
+/// The absent recipients for which a message is held.
+#[derive(Clone, Copy, Debug, Eq, PartialEq)]
+pub(in crate::publish) enum HoldFor {
+    /// The sender tries another destination.
+    Nobody,
+    /// Not for queue groups: the sender gets the count, and may publish the job again.
+    Subscribers,
+    /// For all if some recipient is present. Otherwise the request is refused, so nobody has lost it.
+    AllIfHeard,
+    /// The sender learns nothing.
+    All,
+}
 
 /// The part of a tick that is the same for all nodes.
 #[derive(Clone, Debug, Default)]
@@ -152,7 +174,6 @@ impl SubscribedNode {
         let bytes_max = if self.disconnected.is_some() { share } else { 2 * share };
         // The clients without bursts may not expect duplicates either.
         self.supports_bursts
-            && (self.disconnected.is_none() || of.group.is_empty())
             && of.credit.as_ref().is_none_or(|it| it.has_capacity(bytes))
             && self.replay.held.bytes + bytes < bytes_max
     }
@@ -177,7 +198,20 @@ impl SubscribedNode {
 impl Publisher {
     /// The bytes that each of a node's two queues may take.
     pub(super) fn replay_share(&self) -> usize {
-        (self.replay_bytes_max / 2 / self.peers.len().max(1)).min(NODE_BYTES_MAX)
+        self.replay_bytes_max / 2 / self.peers.len().max(SHARES_MIN)
+    }
+
+    pub(super) fn is_present(&self, key: &Key) -> bool {
+        self.peers.get(&key.0).is_some_and(|it| it.disconnected.is_none())
+    }
+
+    /// Whether a message may wait for one of a recipient's `candidates` to return.
+    pub(super) fn may_hold(&self, hold_for: HoldFor, candidates: &[Key]) -> bool {
+        candidates.iter().all(|key| match hold_for {
+            HoldFor::Nobody => false,
+            HoldFor::Subscribers => self.subscription(key).is_some_and(|it| it.group.is_empty()),
+            HoldFor::AllIfHeard | HoldFor::All => !self.is_present(key),
+        })
     }
 
     pub(super) fn is_replaying(&self) -> bool {

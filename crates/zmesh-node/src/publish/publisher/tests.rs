@@ -350,7 +350,7 @@ fn message_is_repeated_once_and_not_for_a_retried_report() {
 
 #[test]
 fn messages_beyond_the_replay_buffer_count_as_dropped() {
-    let mut publisher = Publisher { replay_bytes_max: 2_000, ..Publisher::default() };
+    let mut publisher = Publisher { replay_bytes_max: 8_000, ..Publisher::default() };
     replayed(&mut publisher, 0);
     publish(&mut publisher, secs(0), "a");
     publisher.linked(secs(0), &BTreeMap::new());
