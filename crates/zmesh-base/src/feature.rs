@@ -118,6 +118,8 @@ features! {
     ExactRedis = 6,
     /// Periodic and postponed jobs, the errors of dead letters, and fences of moved consumer groups.
     JobControl = 6,
+    /// Topics with a subject index, and consumer groups with filters.
+    Subjects = 6,
 }
 
 impl Feature {

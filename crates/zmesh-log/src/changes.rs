@@ -73,6 +73,12 @@ pub enum TopicChange {
         #[wire(with = List<(Plain, Plain)>)]
         marks: Vec<(u64, u128)>,
     },
+    /// A change of the subject index.
+    #[wire(tag = 8)]
+    Index {
+        #[wire(with = Value)]
+        piece: Bytes,
+    },
 }
 
 /// All state of a topic but its records.

@@ -19,6 +19,7 @@ pub mod mutant;
 pub mod position;
 mod schedule;
 pub mod scope;
+mod subjects;
 mod topic;
 mod upkeep;
 

@@ -24,13 +24,17 @@ use crate::log::command::query::{PAGE_ROWS_MAX, Read};
 use crate::log::command::refusal::Refusal;
 use crate::log::command::{Append, Expected};
 use crate::log::options::TopicOptions;
-use crate::log::table::{AcknowledgeJobs, ListCursors, ListTopics, LogCommand, ReadRecords};
+use crate::log::subjects::{PurgeRange, SubjectFilter};
+use crate::log::table::{
+    AcknowledgeJobs, AppendEach, ListCursors, ListTopics, LogCommand, ReadRecords, peek,
+};
 use crate::replica::{
     Alarm, AppliedLog, DiskUse, Effects, Footprint, Growth, Image, Inspector, InvalidSnapshot,
     Logged, Machine, Stamp,
 };
 use crate::schedule::release;
 use crate::topic::{RecordLocation, TopicState};
+use catalog::SubjectCatalog;
 use copy::standby::LogStandby;
 use legacy::apply_timer_changes;
 use part::RelocationPart;
@@ -39,6 +43,7 @@ use rewrite::Relocation;
 use schedule::Schedules;
 use timers::LogTimers;
 
+mod catalog;
 mod clock;
 pub mod copy;
 mod costs;
@@ -57,6 +62,7 @@ mod rounds;
 pub(crate) mod scan;
 mod schedule;
 mod snapshot;
+mod subjects;
 mod timers;
 
 /// Maximum topics per Raft group.
@@ -86,6 +92,7 @@ pub struct LogMachine {
     key_scans: BTreeSet<Bytes>,
     relayed: RelayState,
     schedules: Schedules,
+    catalog: SubjectCatalog,
     standby: Option<LogStandby>,
     /// Measures record age: seconds elapsed while there was a leader and an age limit to enforce.
     pub(crate) clock: u32,
@@ -195,7 +202,7 @@ impl LogMachine {
     /// The location of the current command's records.
     fn place(&self, index: u64) -> RecordLocation {
         let stamp = self.clock.saturating_add(self.step().unwrap_or(STEP_MAX));
-        RecordLocation { index, position: self.extent.position(), stamp }
+        RecordLocation { index, position: self.extent.position(), stamp, wall: self.wall() }
     }
 
     /// Adds a topic whose options the caller has validated.
@@ -218,7 +225,7 @@ impl LogMachine {
         effects: &mut Effects,
     ) -> Result<TopicView, Refusal> {
         match self.topics.get(name) {
-            Some(topic) if topic.options != options => return Err(Refusal::TopicExists),
+            Some(topic) if topic.shown_options() != options => return Err(Refusal::TopicExists),
             Some(_) => {}
             None => {
                 self.insert(index, name, options)?;
@@ -234,6 +241,9 @@ impl LogMachine {
         options: TopicOptions,
         effects: &mut Effects,
     ) -> Result<TopicView, Refusal> {
+        if self.has_subjects(name) {
+            return self.configure_indexed(name, options);
+        }
         let view = self.with(name, |topic| {
             topic.options = options;
             topic.round = topic.round.filter(|_| options.compaction.is_some());
@@ -261,6 +271,10 @@ impl LogMachine {
     }
 
     fn trim(&mut self, name: &Bytes, before: u64, effects: &mut Effects) -> Result<u64, Refusal> {
+        if self.has_subjects(name) {
+            self.purge(name, SubjectFilter::default(), PurgeRange::Before(before))?;
+            return self.existing(name).map(|it| it.start().max(before.min(it.end())));
+        }
         let mut alarms = Vec::new();
         let first = self.with(name, |topic| {
             topic.trim(before);
@@ -326,7 +340,11 @@ impl LogMachine {
         let (before, bytes) = (topic.floor(), topic.bytes);
         let topic = Arc::make_mut(topic);
         let changed = change(topic);
-        let is_ordered = topic.groups.trim_ordered(topic.first);
+        let is_indexed = topic.subjects.is_some();
+        if is_indexed {
+            topic.settle_index(self.time);
+        }
+        let is_ordered = !is_indexed && topic.groups.trim_ordered(topic.first);
         let after = topic.floor();
         self.bytes = self.bytes.saturating_sub(bytes).saturating_add(topic.bytes);
         let id = topic.id;
@@ -338,8 +356,11 @@ impl LogMachine {
                 self.low_water_marks.insert((floor, id), kept);
             }
         }
-        if is_ordered {
+        if is_ordered || is_indexed {
             self.update_group_timers(name);
+        }
+        if is_indexed {
+            self.update_catalog(name);
         }
         Ok(changed)
     }
@@ -412,6 +433,14 @@ impl LogMachine {
         }
     }
 
+    /// The same for any command that was not applied.
+    fn skip_command(&mut self, command: &Bytes) {
+        let each = || peek::<AppendEach>(command).filter(|it| self.has_subjects(&it.append.topic));
+        if let Some(append) = Append::peek(command).or_else(|| Some(each()?.append)) {
+            self.skip_append(&append);
+        }
+    }
+
     fn existing(&self, name: &Bytes) -> Result<&TopicState, Refusal> {
         self.topics.get(name).map(Arc::as_ref).ok_or(Refusal::TopicUnknown)
     }
@@ -445,7 +474,7 @@ impl LogMachine {
     /// Whether a read must wait for records.
     fn is_ahead(&self, read: &Read) -> bool {
         match self.topics.get(&read.topic) {
-            Some(topic) if read.id == 0 || read.id == topic.id => read.from >= topic.next,
+            Some(topic) if read.id == 0 || read.id == topic.id => read.from >= topic.read_end(),
             // A lagging replica may not have applied the topic's recreation yet.
             Some(topic) => topic.id < read.id,
             // The topic is unknown. A read without a topic id waits for its creation. A read with
@@ -462,9 +491,7 @@ impl Machine for LogMachine {
     }
 
     fn skip(&mut self, index: u64, command: &Bytes) {
-        if let Some(append) = Append::peek(command) {
-            self.skip_append(&append);
-        }
+        self.skip_command(command);
         self.extent.add(index, command.len(), self.log_floor());
     }
 

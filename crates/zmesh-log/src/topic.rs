@@ -5,6 +5,8 @@
 //! applied. Reading those entries in order therefore yields the offset of every record. The last
 //! point is never compacted, so a record exists at or after every offset below `next`.
 
+mod index_edit;
+pub(crate) mod indexed;
 pub(crate) mod queue;
 mod retention;
 
@@ -22,6 +24,7 @@ use crate::log::command::answer::{Dirty, TopicView};
 use crate::log::options::{Compaction, TopicOptions, seconds};
 use crate::log::relayed::Lineage;
 use crate::schedule::pending::TopicSchedule;
+use crate::subjects::SubjectIndex;
 use queue::QueueState;
 
 /// Maximum log entries that one point spans. This bounds the entries of other topics that a read
@@ -66,6 +69,8 @@ pub(crate) struct TopicState {
     pub(crate) origin: Option<TopicSource>,
     /// The lineages of the consumer groups that came from another cluster, by id.
     pub(crate) lineages: BTreeMap<u64, Lineage>,
+    /// With an index, only the records that have a row exist; see [`start`](Self::start).
+    pub(crate) subjects: Option<Box<SubjectIndex>>,
 }
 
 /// The cursors and consumer groups of a mirror that follow those of its source.
@@ -82,6 +87,8 @@ pub(crate) struct RecordLocation {
     pub(crate) index: u64,
     /// The total size of all preceding commands.
     pub(crate) position: u64,
+    /// The wall time of the replicated clock.
+    pub(crate) wall: u64,
     /// An upper bound on its append time, on the replicated clock.
     pub(crate) stamp: u32,
 }
@@ -108,14 +115,26 @@ impl TopicState {
             queue: QueueState::default(),
             origin: None,
             lineages: BTreeMap::new(),
+            subjects: None,
         }
     }
 
     /// Indexes a batch that starts at the next offset.
     pub(crate) fn append(&mut self, place: RecordLocation, batch: &Batch) {
+        match self.subjects {
+            Some(_) => self.add_rows(batch, place.wall, place.wall),
+            None => self.groups.appended(self.end(), batch),
+        }
+        self.store(place, batch);
+    }
+
+    /// Like [`append`](Self::append), for records that the subject index has already.
+    pub(crate) fn store(&mut self, place: RecordLocation, batch: &Batch) {
         self.take_skip();
         let bytes = u32::try_from(batch.records.len()).expect("batch size is bounded");
-        self.timestamp = self.timestamp.max(batch.timestamp);
+        // Readers of a topic with a subject index see the times of its rows.
+        let timestamp = self.subjects.as_ref().map_or(batch.timestamp, |it| it.head.last_time);
+        self.timestamp = self.timestamp.max(timestamp);
         // The stamp includes the clock step, which may shrink. Take the maximum so that stamps
         // never decrease.
         self.stamp = self.stamp.max(place.stamp);
@@ -141,7 +160,6 @@ impl TopicState {
                 self.open = Some(place.position);
             }
         }
-        self.groups.appended(self.next, batch);
         self.next += u64::from(batch.count);
         self.bytes += u64::from(bytes);
         self.trim_to_size();
@@ -179,6 +197,7 @@ impl TopicState {
         });
         let latest = batches.iter().map(|batch| batch.timestamp).max();
         self.timestamp = self.timestamp.max(latest.unwrap_or(0));
+        batches.iter().for_each(|batch| self.add_rows(batch, batch.timestamp, place.wall));
         (self.next, self.open) = (end, None);
         self.bytes += u64::from(bytes);
         self.trim_to_size();
@@ -299,7 +318,7 @@ impl TopicState {
         let until = self.round_down(until)?;
         let is_queue = self.options.compaction.is_none();
         let from = if is_queue { self.first } else { self.cleaned.max(self.first) };
-        let may_begin = !is_queue || self.queue.options.until_consumed;
+        let may_begin = !is_queue || self.queue.options.until_consumed || self.subjects.is_some();
         if !may_begin || self.points.swept() > 0 || until <= from {
             return None;
         }
@@ -384,16 +403,16 @@ impl TopicState {
 
     /// The offset range available to the topic's consumer groups.
     pub(crate) fn bounds(&self) -> Bounds {
-        Bounds { first: self.first, next: self.next }
+        Bounds { first: self.start().min(self.next), next: self.next }
     }
 
     pub(crate) fn view(&self) -> TopicView {
         TopicView {
             id: self.id,
-            options: self.options,
-            first: self.first,
+            options: self.shown_options(),
+            first: self.start(),
             next: self.end(),
-            bytes: self.bytes,
+            bytes: self.subjects.as_ref().map_or(self.bytes, |index| index.rows.bytes),
             timestamp: self.timestamp,
             cursors: u32::try_from(self.cursors.len()).unwrap_or(u32::MAX),
         }

@@ -27,7 +27,7 @@ use crate::machine::LogMachine;
 use crate::node::{Node, RegisterError};
 use crate::replica::{Replica, ReplicaError, ReplicaSettings};
 use crate::wal::{Disk, RealDisk};
-use cleaner::{Cleaner, CleanerStep, RoundError};
+use cleaner::{Cleaner, CleanerStep, RoundError, RoundSurvivors};
 
 /// Maximum consecutive relocation commands, so that other maintenance can run.
 const ROUNDS_MAX: usize = 1_000;
@@ -148,10 +148,15 @@ impl Maintenance {
     /// Runs one round for every queue that is due.
     async fn thin_queues(&mut self, leader: &Leader) -> Result<(), TaskError> {
         for queue in self.queues.due(leader).await? {
-            let groups = queues::positions(leader, &queue.topic).await?;
-            // Without a consumer group, a queue keeps everything.
-            if !groups.is_empty()
-                && clean(leader, &mut Cleaner::of_queue(queue.clone(), groups)).await?.is_ok()
+            let survivors = if let Some(runs) = queues::present(leader, &queue).await? {
+                Some(RoundSurvivors::Present(runs))
+            } else {
+                // Without a consumer group, a queue keeps everything.
+                let groups = queues::positions(leader, &queue.topic).await?;
+                (!groups.is_empty()).then_some(RoundSurvivors::Unfinished(groups))
+            };
+            if let Some(survivors) = survivors
+                && clean(leader, &mut Cleaner::of_queue(queue.clone(), survivors)).await?.is_ok()
             {
                 self.queues.done(queue);
             }

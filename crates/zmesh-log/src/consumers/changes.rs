@@ -41,6 +41,7 @@ impl GroupState {
         (moved.deliveries, moved.counts) = (self.deliveries, self.counts);
         let [before, after] = [self, &moved].map(|it| it.status("", bounds).lag);
         moved.add_skipped(before.saturating_sub(after));
+        moved.selection = self.selection.as_ref().map(|it| it.moved(next));
         moved
     }
 }
@@ -74,6 +75,7 @@ mod tests {
                 now: Some(index),
                 counts_revocations: true,
                 counts_gaps: true,
+                rows: None,
             };
             groups.apply_in(context, command, &mut Vec::new()).unwrap();
         }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::clock::GroupTimer;
 use super::group::{Delayed, DeliveryHistory, GroupState};
 use super::table::{FailRecords, PostponeRecords};
-use super::{Bounds, DeadLetter, Outcome, Verdict};
+use super::{Bounds, DeadLetter, Outcome, PENDING_MAX, Verdict};
 
 impl GroupState {
     /// Schedules a failed delivery for retry, or makes it a dead letter if its attempts are used
@@ -30,8 +30,19 @@ impl GroupState {
     }
 
     pub(super) fn bury(&mut self, offset: u64, tried: DeliveryHistory) {
-        self.dead.insert(offset, DeliveryHistory { is_suspect: false, ..tried });
         self.counts.buried += 1;
+        if let Some(it) = &mut self.selection {
+            let is_reported = it.asked_at > 0 && it.exhausted.len() < PENDING_MAX as usize;
+            if is_reported && tried.tries >= self.options.tries_max {
+                it.exhausted.push(DeadLetter { offset, tries: tried.tries });
+            }
+            if it.terms.forgets_dead {
+                self.counts.dropped += 1;
+                return self.release_key(offset);
+            }
+        }
+        self.dead.insert(offset, DeliveryHistory { is_suspect: false, ..tried });
+        self.advance_finished(offset);
     }
 
     pub(super) fn fail(&mut self, command: &FailRecords, bounds: Bounds) -> Vec<Outcome> {

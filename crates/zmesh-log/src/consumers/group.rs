@@ -20,11 +20,15 @@ use super::order::KeyOrder;
 use super::policy::{GroupPolicy, PolicyStatus};
 use super::refusal::Refusal;
 use super::response::{Counts, Delivered, GroupStatus, MemberStatus, Outcome, Settlement, Verdict};
+use super::selection::GroupSelection;
 use super::wheel::Wheel;
 use crate::codec::Wire;
+use crate::subjects::IndexRows;
 
 /// The id under which the outbox acknowledges. No consumer has it.
 pub(super) const RELAY: u64 = u64::MAX;
+/// The holder of the records that were taken without a session.
+pub(super) const ANYONE: u64 = 0;
 
 /// A topic's consumer groups by name. Each is copy-on-write between clones.
 pub(super) type GroupMap = BTreeMap<String, Arc<GroupState>>;
@@ -62,6 +66,8 @@ pub(super) struct GroupState {
     /// Present once it takes [notes](super::job_notes): how far log time is ahead of the wall clocks.
     pub(super) ahead: Option<u64>,
     pub(super) failures: BTreeMap<u64, Arc<JobFailure>>,
+    /// Set if the topic has a subject index.
+    pub(super) selection: Option<Box<GroupSelection>>,
 }
 
 /// The delivery history of a record.
@@ -144,6 +150,7 @@ impl GroupState {
             revocations: Revocations::default(),
             ahead: None,
             failures: BTreeMap::new(),
+            selection: None,
         }
     }
 
@@ -190,10 +197,12 @@ impl GroupState {
         member: u64,
         max: u32,
         bounds: Bounds,
+        rows: Option<&IndexRows>,
         counts_revocations: bool,
     ) -> Result<Vec<Delivered>, Refusal> {
         self.trim(bounds.first);
         self.keep_alive(member)?;
+        rows.into_iter().for_each(|rows| self.read_keys(rows, bounds.next));
         let limit = usize::try_from(max.min(self.capacity_of(member))).unwrap_or(BATCH_MAX);
         let (mut delivered, mut from) = (Vec::new(), 0);
         while delivered.len() < limit.min(BATCH_MAX) {
@@ -202,7 +211,7 @@ impl GroupState {
             self.revocations
                 .contested
                 .extend(again.filter(|_| counts_revocations && self.order.is_some()));
-            let Some(offset) = again.or_else(|| self.take_new(bounds)) else { break };
+            let Some(offset) = again.or_else(|| self.take_new(bounds, rows)) else { break };
             delivered.push(self.deliver(member, offset));
         }
         self.stop_idle_wheels();
@@ -257,7 +266,8 @@ impl GroupState {
         }
         skipped += cut(&mut self.available, first) + cut(&mut self.dead, first);
         skipped += self.order.as_mut().map_or(0, |order| order.trim(first));
-        self.add_skipped(skipped);
+        // A subject index has reported each of its records.
+        self.add_skipped(if self.selection.is_some() { 0 } else { skipped });
         cut(&mut self.failures, first);
         while self.revocations.contested.first().is_some_and(|offset| *offset < first) {
             self.revocations.contested.pop_first();
@@ -267,13 +277,16 @@ impl GroupState {
 
     /// The status reported to clients.
     pub(super) fn status(&self, name: &str, bounds: Bounds) -> GroupStatus {
-        let pending = self.pending() + self.order.as_ref().map_or(0, KeyOrder::undelivered);
+        let queued = self.order.as_ref().map_or(0, KeyOrder::undelivered);
+        let unread = queued + bounds.next.saturating_sub(self.next);
         GroupStatus {
             name: name.to_owned(),
             options: self.options,
             floor: self.low_water_mark(),
             next: self.next,
-            lag: pending + bounds.next.saturating_sub(self.next),
+            lag: self
+                .pending()
+                .saturating_add(self.selection.as_ref().map_or(unread, |it| it.waiting)),
             in_flight: self.in_flight.len() as u64,
             available: self.available.len() as u64,
             delayed: self.delayed.len() as u64,
@@ -327,16 +340,26 @@ impl GroupState {
         Some(*offset)
     }
 
-    fn has_new(&self, bounds: Bounds) -> bool {
-        let is_there = self.next.max(bounds.first) < bounds.next;
-        self.order.as_ref().map_or(is_there, KeyOrder::has_ready)
-            && self.pending() < u64::from(self.options.pending_max)
+    pub(super) fn has_new(&self, bounds: Bounds) -> bool {
+        let is_there = match (&self.order, &self.selection) {
+            (None, None) => self.next.max(bounds.first) < bounds.next,
+            (None, Some(selection)) => selection.waiting > 0,
+            (Some(order), None) => order.has_ready(),
+            // A fetch reads the keys from the index itself.
+            (Some(order), Some(_)) => {
+                order.has_ready() || order.scans(self.next, bounds.next).next().is_some()
+            }
+        };
+        is_there && self.pending() < u64::from(self.options.pending_max)
     }
 
     /// Takes the next record that was never delivered, if one may be.
-    fn take_new(&mut self, bounds: Bounds) -> Option<u64> {
+    fn take_new(&mut self, bounds: Bounds, rows: Option<&IndexRows>) -> Option<u64> {
         if !self.has_new(bounds) {
             return None;
+        }
+        if let Some(rows) = rows {
+            return self.next_waiting(rows).inspect(|offset| self.take_waiting(*offset));
         }
         if let Some(order) = &mut self.order {
             return order.take_ready();
@@ -352,24 +375,42 @@ impl GroupState {
     }
 
     /// Assigns a record that is available or new.
-    fn deliver(&mut self, member: u64, offset: u64) -> Delivered {
-        let DeliveryHistory { tries, is_suspect, .. } =
+    pub(super) fn deliver(&mut self, member: u64, offset: u64) -> Delivered {
+        let DeliveryHistory { tries, is_suspect, delivery } =
             self.available.remove(&offset).unwrap_or_default();
         self.deliveries += 1;
         if tries > 0 {
             self.counts.redelivered += 1;
+            if let Some(selection) = &mut self.selection {
+                selection.first_deliveries.entry(offset).or_insert(delivery);
+            }
         }
         let tried = DeliveryHistory { tries: tries + 1, delivery: self.deliveries, is_suspect };
-        let time = self.start_timer(GroupTimer::Ack(offset), self.options.ack_timeout);
+        self.assign(member, offset, tried);
+        Delivered { offset, delivery: tried.delivery, tries: tried.tries }
+    }
+
+    pub(super) fn assign(&mut self, member: u64, offset: u64, tried: DeliveryHistory) {
+        let time = self.start_timer(GroupTimer::Ack(offset), self.ack_timeout(tried));
         let since = self.wall().unwrap_or(0);
         self.in_flight.insert(offset, InFlightRecord { member, tried, time, since });
         if let Some(member) = self.members.get_mut(&member) {
             member.in_flight += 1;
         }
-        Delivered { offset, delivery: tried.delivery, tries: tried.tries }
     }
 
-    fn settle_one(&mut self, verdict: Verdict, backs_off: bool, settled: Settlement) -> Outcome {
+    pub(super) fn ack_timeout(&self, tried: DeliveryHistory) -> Duration {
+        let timeouts = self.selection.as_ref().map_or(&[][..], |it| &it.terms.ack_timeouts);
+        let timeout = timeouts.get(tried.tries.saturating_sub(1) as usize).or(timeouts.last());
+        timeout.copied().unwrap_or(self.options.ack_timeout)
+    }
+
+    pub(super) fn settle_one(
+        &mut self,
+        verdict: Verdict,
+        backs_off: bool,
+        settled: Settlement,
+    ) -> Outcome {
         let Settlement { offset, delivery } = settled;
         let Some(&record) = self.in_flight.get(&offset) else {
             return self.settle_late(verdict, settled);
@@ -380,7 +421,7 @@ impl GroupState {
         }
         if verdict == Verdict::Extend {
             self.cancel_timer(GroupTimer::Ack(offset), record.time);
-            let time = self.start_timer(GroupTimer::Ack(offset), self.options.ack_timeout);
+            let time = self.start_timer(GroupTimer::Ack(offset), self.ack_timeout(tried));
             self.in_flight.insert(offset, InFlightRecord { time, ..record });
             return Outcome::Done;
         }
@@ -410,20 +451,33 @@ impl GroupState {
         if verdict != Verdict::Ack || !is_last {
             return Outcome::Stale;
         }
-        self.available.remove(&offset);
-        self.take_delayed(offset);
-        self.take_dead(offset);
+        self.withdraw(offset);
         self.count_acked(offset);
         Outcome::Done
     }
 
-    fn count_acked(&mut self, offset: u64) {
+    /// Removes a record that was delivered, whatever its state.
+    pub(super) fn withdraw(&mut self, offset: u64) -> Option<DeliveryHistory> {
+        self.take_in_flight(offset)
+            .or_else(|| self.available.remove(&offset))
+            .or_else(|| self.take_delayed(offset))
+            .or_else(|| self.take_dead(offset))
+    }
+
+    pub(super) fn count_acked(&mut self, offset: u64) {
         self.counts.acked += 1;
         self.finish(offset);
     }
 
     /// Frees the key of a record that is done.
     pub(super) fn finish(&mut self, offset: u64) {
+        self.selection.iter_mut().for_each(|selection| selection.finished.push(offset));
+        self.release_key(offset);
+    }
+
+    /// Like [`finish`](Self::finish), but the topic's retention does not count the record as processed.
+    pub(super) fn release_key(&mut self, offset: u64) {
+        self.advance_finished(offset);
         if let Some(order) = &mut self.order {
             order.finish(offset);
             self.revocations.contested.remove(&offset);

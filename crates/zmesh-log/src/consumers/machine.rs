@@ -23,7 +23,9 @@ use super::{
 };
 use crate::codec::{Encoding, Row};
 use crate::log::batch::Batch;
+use crate::log::subjects::FILTERED_GROUPS_MAX;
 use crate::replica::InvalidSnapshot;
+use crate::subjects::IndexRows;
 
 /// The consumer groups of one topic. Cheap to clone, so that taking a snapshot does not block
 /// commands.
@@ -39,7 +41,9 @@ pub struct Groups {
 
 /// The circumstances in which a command is applied.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct GroupContext {
+pub(crate) struct GroupContext<'a> {
+    /// The rows of the topic's subject index.
+    pub(crate) rows: Option<&'a IndexRows>,
     pub(crate) index: u64,
     pub(crate) bounds: Bounds,
     /// Log time, if the log has a clock.
@@ -85,6 +89,16 @@ impl Groups {
         self.paused.iter().cloned().collect()
     }
 
+    pub(super) fn is_paused(&self, name: &str) -> bool {
+        let selection = self.groups.get(name).and_then(|group| group.selection.as_ref());
+        self.paused.contains(name) || selection.is_some_and(|it| it.is_paused)
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        let is_indexed = self.groups.values().any(|group| group.selection.is_some());
+        self.len() >= if is_indexed { FILTERED_GROUPS_MAX } else { GROUPS_MAX }
+    }
+
     /// The number of consumers, and of the records that the consumer groups keep track of.
     pub(crate) fn population(&self) -> (u64, u64) {
         let groups = || self.groups.values();
@@ -114,8 +128,14 @@ impl Groups {
         command: &GroupCommand,
         alarms: &mut Vec<AlarmChange>,
     ) -> GroupResponse {
-        let context =
-            GroupContext { index, bounds, now: None, counts_revocations: false, counts_gaps: true };
+        let context = GroupContext {
+            index,
+            bounds,
+            now: None,
+            counts_revocations: false,
+            counts_gaps: true,
+            rows: None,
+        };
         let response = self.apply_in(context, &row_of(command.clone()), alarms);
         response.and_then(|it| GroupResponse::decode(&it).map_err(|_| Refusal::Malformed)).into()
     }
@@ -123,7 +143,7 @@ impl Groups {
     /// Like [`apply`](Self::apply), for any row of the table. Returns the encoded response.
     pub(crate) fn apply_in(
         &mut self,
-        context: GroupContext,
+        context: GroupContext<'_>,
         command: &ConsumerCommand,
         alarms: &mut Vec<AlarmChange>,
     ) -> Result<Bytes, Refusal> {
@@ -303,7 +323,7 @@ impl Groups {
         member: u64,
         bounds: Bounds,
     ) -> Result<bool, Refusal> {
-        Ok(self.find(name)?.is_ready(member, bounds)? && !self.paused.contains(name))
+        Ok(self.find(name)?.is_ready(member, bounds)? && !self.is_paused(name))
     }
 
     /// Whether a consumer group has a timer, on the clock or on a wheel.
@@ -342,9 +362,12 @@ impl Groups {
 
     /// Encodes all consumer groups. Equal states produce equal bytes.
     pub fn encode(&self) -> Bytes {
-        snapshot::with_notes(
+        snapshot::with_selections(
             &self.groups,
-            snapshot::encode_all(&self.groups, &[self.paused(), self.deleted.clone()]),
+            snapshot::with_notes(
+                &self.groups,
+                snapshot::encode_all(&self.groups, &[self.paused(), self.deleted.clone()]),
+            ),
         )
     }
 
@@ -354,14 +377,14 @@ impl Groups {
     ///
     /// [`InvalidSnapshot`]: the input is malformed or describes an inconsistent state.
     pub fn decode(bytes: &[u8]) -> Result<Self, InvalidSnapshot> {
-        let (groups, [paused, deleted]) = snapshot::decode_noted(bytes)?;
+        let (groups, [paused, deleted]) = snapshot::decode_selected(bytes)?;
         Ok(Self { groups, paused: paused.into_iter().collect(), deleted })
     }
 
     #[expect(clippy::too_many_lines, reason = "a table with one row for each command")]
     fn change(
         &mut self,
-        context: GroupContext,
+        context: GroupContext<'_>,
         command: &ConsumerCommand,
     ) -> Result<Bytes, Refusal> {
         let (GroupContext { bounds, now, .. }, name) = (context, command.group());
@@ -431,8 +454,12 @@ impl Groups {
             ConsumerCommand::SkipRecords(it) => respond(it, || {
                 let group = self.group(name, now)?;
                 group.trim(bounds.first);
-                // A gap ends at a record.
-                let gap = if it.gap.end < bounds.next { it.gap.clone() } else { 0..0 };
+                // A gap ends at a record. A subject index knows its gaps.
+                let gap = if it.gap.end < bounds.next && context.rows.is_none() {
+                    it.gap.clone()
+                } else {
+                    0..0
+                };
                 Ok(group.pass_gaps(context.counts_gaps, |group| group.skip(&it.deliveries, gap)))
             }),
             ConsumerCommand::TurnWheel(it) => respond(it, || {
@@ -454,19 +481,24 @@ impl Groups {
     /// Returns the deliveries and the revocations.
     fn fetch(
         &mut self,
-        context: GroupContext,
+        context: GroupContext<'_>,
         fetch: &FetchRecords,
     ) -> Result<(Vec<Delivered>, Option<u64>), Refusal> {
-        let max = if self.paused.contains(&fetch.group) { 0 } else { fetch.max };
+        let max = if self.is_paused(&fetch.group) { 0 } else { fetch.max };
         let group = self.group(&fetch.group, context.now)?;
-        let delivered =
-            group.fetch(fetch.member, max, context.bounds, context.counts_revocations)?;
+        let delivered = group.fetch(
+            fetch.member,
+            max,
+            context.bounds,
+            context.rows,
+            context.counts_revocations,
+        )?;
         Ok((delivered, group.count_revocations()))
     }
 
     fn join(
         &mut self,
-        context: GroupContext,
+        context: GroupContext<'_>,
         name: &str,
         consumer: &str,
     ) -> Result<(u64, GroupOptions), Refusal> {
@@ -483,7 +515,12 @@ impl Groups {
         group.join(context.index, consumer).map(|()| (context.index, group.options))
     }
 
-    fn move_to(&mut self, context: GroupContext, name: &str, start: Start) -> Result<(), Refusal> {
+    fn move_to(
+        &mut self,
+        context: GroupContext<'_>,
+        name: &str,
+        start: Start,
+    ) -> Result<(), Refusal> {
         let GroupContext { index, bounds, now, .. } = context;
         let group = self.group(name, now)?;
         group.trim(bounds.first);
@@ -500,7 +537,7 @@ impl Groups {
 
     fn create(
         &mut self,
-        context: GroupContext,
+        context: GroupContext<'_>,
         name: &str,
         start: Start,
         options: GroupOptions,
@@ -509,7 +546,7 @@ impl Groups {
         match self.groups.get(name) {
             Some(group) if (group.options, group.policy) == (options, policy) => Ok(()),
             Some(_) => Err(Refusal::Differs),
-            None if self.groups.len() >= GROUPS_MAX => Err(Refusal::TooManyGroups),
+            None if self.is_full() => Err(Refusal::TooManyGroups),
             None => {
                 let group =
                     GroupState::new(context.index, options, policy, start.resolve(context.bounds));

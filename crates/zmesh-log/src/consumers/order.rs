@@ -157,6 +157,19 @@ impl KeyOrder {
         self.ready.pop_first()
     }
 
+    pub(super) fn next_ready(&self) -> Option<u64> {
+        self.ready.first().copied()
+    }
+
+    /// Whether a record with this key was read, and waits for its first delivery.
+    pub(super) fn queues(&self, offset: u64, key: u64) -> bool {
+        self.ready.contains(&offset)
+            || self.subqueues.get(&key).is_some_and(|it| {
+                it.queue.binary_search(&offset).is_ok()
+                    || it.overflow.is_some_and(|it| (it.from..=it.last).contains(&offset))
+            })
+    }
+
     /// Records that a delivered record is done, which makes the next one of its key ready.
     pub(super) fn finish(&mut self, offset: u64) {
         self.unknown.remove(&offset);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::group::{DeliveryHistory, GroupState};
 use super::order::KeyOrder;
-use super::{Bounds, GROUPS_MAX, Groups};
+use super::{Bounds, Groups};
 use crate::position::GroupPosition;
 
 impl Groups {
@@ -25,6 +25,9 @@ impl Groups {
             None => (alive.copied().collect(), Vec::new()),
         };
         open.sort_unstable();
+        // A position has no backlog, so the copy delivers all from its start.
+        let next =
+            group.selection.as_ref().and_then(|it| it.backlog.first()).map_or(next, |it| *it);
         let (name, dead) = (name.clone(), group.dead_letters(0, usize::MAX));
         Some(GroupPosition { name, options, policy, next, open, dead, keys, finished })
     }
@@ -33,7 +36,7 @@ impl Groups {
     /// from another cluster. A replaced one keeps its id, and thereby what the store knows about it.
     /// Returns false if the topic has too many.
     pub(crate) fn place(&mut self, index: u64, bounds: Bounds, at: &GroupPosition) -> bool {
-        if self.groups.len() >= GROUPS_MAX && !self.contains(&at.name) {
+        if self.is_full() && !self.contains(&at.name) {
             return false;
         }
         let GroupPosition { name, options, policy, next, open, dead, keys, finished } =
@@ -50,6 +53,8 @@ impl Groups {
             group.available.extend(open.into_iter().map(|offset| (offset, tried(0))));
         }
         group.deliveries = u64::from(!group.dead.is_empty() || !group.available.is_empty());
+        group.selection =
+            self.groups.get(&name).and_then(|it| Some(it.selection.as_ref()?.moved(next)));
         self.groups.insert(name, Arc::new(group));
         true
     }

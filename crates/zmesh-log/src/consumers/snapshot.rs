@@ -1,6 +1,7 @@
 //! The snapshot format of a topic's consumer groups.
 //!
 //! ```text
+//! selected   5 u8 | selection list, by name | noted, marked or groups              with a subject index
 //! noted      4 u8 | notes list | marked or groups                                  if the list has items
 //! notes      name text | ahead u64 | list of each delivery's start u64 | list of offset u64 and failure
 //! marked     3 u8 | paused name list | deleted name list | revoked list | groups   if a list has items
@@ -33,12 +34,14 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::failure::JobFailure;
 use super::fields::GroupText;
 use super::group::Revocations;
-use super::group::{GroupMap, GroupState};
+use super::group::{ANYONE, GroupMap, GroupState};
 use super::options::{GROUPS_MAX, MEMBERS_MAX, PENDING_MAX, check_name};
 use super::order::KeyOrder;
 use super::policy::GroupPolicy;
+use super::selection::GroupSelection;
 use super::wheel::Wheel;
 use crate::codec::{Encoding, Malformed, Reader, Wire, Writer};
+use crate::log::subjects::FILTERED_GROUPS_MAX;
 use crate::replica::InvalidSnapshot;
 
 /// The version of the format.
@@ -49,9 +52,39 @@ const POLICY_VERSION: u8 = 2;
 /// The version that wraps one of the others, with the names of paused and deleted consumer groups.
 const MARKED_VERSION: u8 = 3;
 const NOTED_VERSION: u8 = 4;
+const SELECTED_VERSION: u8 = 5;
 
 /// The names of the paused consumer groups, and of the deleted ones.
 type MarkedNames = [Vec<String>; 2];
+
+pub(super) fn with_selections(groups: &GroupMap, rest: Bytes) -> Bytes {
+    let selected =
+        Vec::from_iter(groups.iter().filter_map(|(name, it)| Some((name, it.selection.as_ref()?))));
+    if selected.is_empty() {
+        return rest;
+    }
+    let mut out = BytesMut::from(&[SELECTED_VERSION][..]);
+    out.put_list(&selected, |out, (name, selection)| {
+        GroupText::write(name, out);
+        selection.put(out);
+    });
+    out.extend_from_slice(&rest);
+    out.freeze()
+}
+
+pub(super) fn decode_selected(bytes: &[u8]) -> Result<(GroupMap, MarkedNames), InvalidSnapshot> {
+    let Some(rest) = bytes.strip_prefix(&[SELECTED_VERSION]) else { return decode_noted(bytes) };
+    let invalid = || InvalidSnapshot::new("the filter of a consumer group is invalid");
+    let mut input = Bytes::copy_from_slice(rest);
+    let selected = input.list(|it| Ok((GroupText::read(it)?, GroupSelection::take(it)?)));
+    let selected = selected.ok().filter(|it| !it.is_empty()).ok_or_else(invalid)?;
+    let (mut groups, marked) = decode_noted(&input)?;
+    for (name, selection) in selected {
+        Arc::make_mut(groups.get_mut(&name).ok_or_else(invalid)?).selection =
+            Some(selection.into());
+    }
+    Ok((groups, marked))
+}
 
 /// Puts the [notes](super::job_notes) before the rest of a snapshot.
 pub(super) fn with_notes(groups: &GroupMap, rest: Bytes) -> Bytes {
@@ -73,7 +106,7 @@ pub(super) fn with_notes(groups: &GroupMap, rest: Bytes) -> Bytes {
     out.freeze()
 }
 
-pub(super) fn decode_noted(bytes: &[u8]) -> Result<(GroupMap, MarkedNames), InvalidSnapshot> {
+fn decode_noted(bytes: &[u8]) -> Result<(GroupMap, MarkedNames), InvalidSnapshot> {
     let Some(rest) = bytes.strip_prefix(&[NOTED_VERSION]) else { return decode_all(bytes) };
     let invalid = || InvalidSnapshot::new("the notes of a consumer group are invalid");
     let mut input = Bytes::copy_from_slice(rest);
@@ -163,7 +196,7 @@ fn decode(bytes: &[u8]) -> Result<GroupMap, InvalidSnapshot> {
     let groups =
         groups.map_err(|Malformed| InvalidSnapshot::new("consumer groups are malformed"))?;
     let in_order = groups.windows(2).all(|pair| pair[0].0 < pair[1].0);
-    if !in_order || groups.len() > GROUPS_MAX {
+    if !in_order || groups.len() > FILTERED_GROUPS_MAX {
         return Err(InvalidSnapshot::new("consumer groups are out of order or too many"));
     }
     if !groups.iter().all(|(name, group)| check_name(name).is_ok() && is_consistent(group)) {
@@ -260,7 +293,7 @@ fn read_group(input: &mut Bytes, version: u8) -> Result<(String, GroupState), Ma
     group.counts = Wire::read(input)?;
     group.members = read_map(input)?;
     group.in_flight = read_map(input)?;
-    for record in group.in_flight.values() {
+    for record in group.in_flight.values().filter(|record| record.member != ANYONE) {
         group.members.get_mut(&record.member).ok_or(Malformed)?.in_flight += 1;
     }
     group.available = read_map(input)?;

@@ -39,7 +39,14 @@ impl Topic {
         self.index += 1;
         let Self { index, bounds, now, .. } = *self;
         let (context, command) = (
-            GroupContext { index, bounds, now, counts_revocations: true, counts_gaps: true },
+            GroupContext {
+                index,
+                bounds,
+                now,
+                counts_revocations: true,
+                counts_gaps: true,
+                rows: None,
+            },
             command::row_of(command),
         );
         let response = self.groups.apply_in(context, &command, &mut self.changes);
@@ -229,6 +236,7 @@ fn gap_is_skipped_in_one_step_and_spares_other_deliveries() {
         now: Some(1),
         counts_revocations: true,
         counts_gaps: true,
+        rows: None,
     };
     topic.groups.apply_in(context, &command, &mut topic.changes).unwrap();
     assert_eq!(topic.settle(b, Verdict::Ack, other), Outcome::Done);

@@ -76,8 +76,10 @@ impl GroupState {
     }
 
     fn restart_on_clock(&mut self, now: u64) {
-        let ack = due(now, self.options.ack_timeout);
-        self.in_flight.values_mut().for_each(|record| record.time = ack);
+        let mut in_flight = std::mem::take(&mut self.in_flight);
+        in_flight.values_mut().for_each(|it| it.time = due(now, self.ack_timeout(it.tried)));
+        self.in_flight = in_flight;
+        self.selection.iter_mut().for_each(|selection| selection.active_at = now);
         let session = due(now, self.options.session_timeout);
         self.members.values_mut().for_each(|member| member.time = session);
         self.queue_timers(now);

@@ -31,6 +31,11 @@ impl LogMachine {
         self.time.time > 0
     }
 
+    /// The time of the wall clocks at the last stamp.
+    pub(super) fn wall(&self) -> u64 {
+        self.time.time - self.time.ahead
+    }
+
     pub(super) fn advance_clock(&mut self, stamp: Stamp, effects: &mut Effects) {
         let is_first = !self.has_clock();
         let counted = self.uncounted_age(self.step(), effects).filter(|_| stamp.step.is_some());
@@ -57,6 +62,7 @@ impl LogMachine {
                 LogTimer::Age => self.age_by(self.step().unwrap_or(0), effects),
                 LogTimer::Groups(topic) => self.run_group_timers(&topic),
                 LogTimer::Scheduled(topic) => self.mark_due(&topic),
+                LogTimer::Subjects(topic) => self.run_index_timers(&topic),
             }
         }
     }
@@ -66,6 +72,7 @@ impl LogMachine {
     pub(super) fn update_timers(&mut self, name: &Bytes) {
         self.update_group_timers(name);
         self.update_schedule_timer(name);
+        self.update_catalog(name);
     }
 
     /// Updates a topic's age limit, and the age timer if its step changes.

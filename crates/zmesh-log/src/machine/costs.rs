@@ -11,6 +11,7 @@ use super::LogMachine;
 use crate::changes;
 use crate::consumers::table::ConsumerCommand;
 use crate::index::points::ENCODED_BYTES;
+use crate::log::Append;
 use crate::log::table::{DiskReport, LogCommand};
 use crate::replica::{DiskUse, Footprint, Growth, Machine, StatePart};
 use crate::topic::TopicState;
@@ -26,6 +27,8 @@ const CONSUMER_BYTES: u64 = 400;
 const TRACKED_BYTES: u64 = 100;
 /// A dead letter's failure with the longest error.
 const FAILURE_BYTES: u64 = 700;
+/// A row of a subject index, which may bring an id or a subject.
+const ROW_BYTES: u64 = 64;
 /// The number of topics that a [`DiskReport`] names.
 const REPORTED_MAX: usize = 3;
 
@@ -34,6 +37,10 @@ impl LogMachine {
         let mut footprint = Footprint::default();
         for topic in self.topics.values() {
             footprint.add(StatePart::Topics, (topic.points.len() * ENCODED_BYTES) as u64);
+            if let Some(index) = &topic.subjects {
+                footprint.add(StatePart::Topics, index.memory());
+                footprint.add(StatePart::ConsumerGroups, topic.groups.selection_memory());
+            }
             let (consumers, tracked) = topic.groups.population();
             let bytes = consumers * CONSUMER_BYTES
                 + tracked * TRACKED_BYTES
@@ -54,13 +61,25 @@ impl LogMachine {
         let new_topic = |name: &[u8]| {
             (!self.topics.contains_key(name)).then(|| Growth::new(StatePart::Topics, TOPIC_BYTES))
         };
+        let append = |it: &Append| match self.topics.get(&it.topic) {
+            Some(topic) => topic
+                .subjects
+                .as_ref()
+                .map(|_| Growth::new(StatePart::Topics, u64::from(it.count) * ROW_BYTES)),
+            None => new_topic(&it.topic).filter(|_| !it.must_exist),
+        };
         match LogCommand::parse(command, LEVEL_MAX, |_| true).map(|(command, _)| command) {
-            Ok(LogCommand::Append(it)) if !it.must_exist => new_topic(&it.topic),
+            Ok(LogCommand::Append(it)) => append(&it),
+            Ok(LogCommand::AppendEach(it)) => append(&it.append),
+            Ok(LogCommand::DefineGroup(it)) => {
+                let groups = &self.topics.get(&*it.topic)?.groups;
+                let is_new = !groups.contains(&String::from_utf8_lossy(&it.group));
+                is_new.then(|| Growth::new(StatePart::ConsumerGroups, GROUP_BYTES))
+            }
+            Ok(LogCommand::DefineSubjects(it)) => new_topic(&it.topic),
             Ok(LogCommand::ConfigureQueue(it)) if !it.must_exist => new_topic(&it.topic),
             Ok(LogCommand::CreateTopic(it)) => new_topic(&it.topic),
-            Ok(LogCommand::RelayedAppend(it)) if !it.append.must_exist => {
-                new_topic(&it.append.topic)
-            }
+            Ok(LogCommand::RelayedAppend(it)) => append(&it.append),
             Ok(LogCommand::ScheduleRecords(it)) => Some(scheduled(it.count.into())),
             Ok(LogCommand::SetCursor(it)) => {
                 let is_new = !self.topics.get(&*it.topic)?.cursors.contains_key(&*it.cursor);
@@ -84,7 +103,7 @@ impl LogMachine {
 
     pub(super) fn disk_report(&self) -> DiskReport {
         let is_unlimited = |topic: &TopicState| {
-            let options = &topic.options;
+            let options = topic.shown_options();
             options.age.is_none() && options.bytes.is_none() && options.records.is_none()
         };
         let growing =
@@ -111,6 +130,7 @@ pub(super) fn disk_use(command: &Bytes) -> DiskUse {
     };
     match command {
         C::Append(_)
+        | C::AppendEach(_)
         | C::CopyRecords(_)
         | C::CopyScheduled(_)
         | C::RelayedAppend(_)
@@ -119,14 +139,20 @@ pub(super) fn disk_use(command: &Bytes) -> DiskUse {
         C::CancelScheduled(_)
         | C::ConfigureQueue(_)
         | C::ConfigureTopic(_)
+        | C::DefineSubjects(_)
         | C::DeleteTopic(_)
+        | C::PurgeRecords(_)
         | C::TrimTopic(_) => DiskUse::Frees,
         C::AcknowledgeJobs(_)
         | C::AdvanceAge(_)
         | C::ChangeGroups(_)
         | C::ClearCursor(_)
         | C::ControlMirror(_)
+        | C::ClaimSubjects(_)
         | C::CreateTopic(_)
+        | C::DefineGroup(_)
+        | C::ExchangeRecords(_)
+        | C::RemoveGroup(_)
         | C::HoldRecords(_)
         | C::LearnKeys(_)
         | C::MoveIndexPage(_)

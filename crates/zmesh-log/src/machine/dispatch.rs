@@ -10,10 +10,10 @@ use zmesh_node::restriction::Restriction;
 use super::paging::Paging;
 use super::{LogMachine, scan};
 use crate::codec::{Encoding, Row};
+use crate::log::Refusal;
 use crate::log::relayed::RelayedOffset;
-use crate::log::table::NextKeyScan;
 use crate::log::table::{AcknowledgeJobs, AsRefusal, AsRelayedNumber, LogCommand, LogQuery};
-use crate::log::{Append, Refusal};
+use crate::log::table::{ListCatalog, NextKeyScan};
 use crate::replica::{AppliedLog, Effects, Machine};
 
 impl LogMachine {
@@ -24,7 +24,8 @@ impl LogMachine {
             return self.has_clock();
         }
         feature.is_enabled_at(effects.level())
-            && (!matches!(feature, Feature::GroupChanges | Feature::Queues) || self.has_clock())
+            && (!matches!(feature, Feature::GroupChanges | Feature::Queues | Feature::Subjects)
+                || self.has_clock())
     }
 
     pub(super) fn apply_command(
@@ -45,9 +46,7 @@ impl LogMachine {
             self.handle_command(index, command, effects)
         });
         let response = response.unwrap_or_else(|refusal| {
-            if let Some(append) = Append::peek(bytes) {
-                self.skip_append(&append);
-            }
+            self.skip_command(bytes);
             AsRefusal::encode(&refusal)
         });
         if !is_outside_extent {
@@ -64,6 +63,11 @@ impl LogMachine {
     pub(super) fn must_wait(&self, bytes: &Bytes) -> bool {
         match LogQuery::parse(bytes) {
             Ok(LogQuery::FindRelayed(it)) => self.find_relayed(&it) == RelayedOffset::Pending,
+            Ok(LogQuery::CanExchange(it)) => self.can_exchange(&it) == Some(false),
+            Ok(LogQuery::ListCatalog(it)) => it.known == Some(self.catalog.version),
+            Ok(LogQuery::ListPermitted(_)) => Restriction::detach(bytes)
+                .is_some_and(|(_, query)| ListCatalog::matches(&query) && self.must_wait(&query)),
+            Ok(LogQuery::ReadOffsets(it)) => self.lacks_offsets(&it),
             Ok(LogQuery::NextRelease(_)) => self.due_topics().next().is_none(),
             Ok(LogQuery::QueryGroups(it)) => self.is_early(&it.topic, &it.query),
             Ok(LogQuery::ReadRecords(it)) => self.is_ahead(&it.read),
@@ -71,6 +75,7 @@ impl LogMachine {
         }
     }
 
+    #[expect(clippy::too_many_lines, reason = "a table with one row for each command")]
     fn handle_command(
         &mut self,
         index: u64,
@@ -90,6 +95,19 @@ impl LogMachine {
                 Ok(())
             }),
             LogCommand::Append(it) => it.answer(|it| self.append(index, it, level)),
+            LogCommand::AppendEach(it) => it.answer(|it| self.append_each(index, it, level)),
+            LogCommand::ClaimSubjects(it) => it.answer(|it| Ok(self.claim_subjects(it))),
+            LogCommand::DefineGroup(it) => {
+                it.answer(|it| self.define_group(effects.number(index), &it))
+            }
+            LogCommand::DefineSubjects(it) => {
+                it.answer(|it| self.define_subjects(index, &it, effects))
+            }
+            LogCommand::ExchangeRecords(it) => it.answer(|it| self.exchange(it)),
+            LogCommand::PurgeRecords(it) => {
+                it.answer(|it| self.purge(&it.topic, it.filter, it.range))
+            }
+            LogCommand::RemoveGroup(it) => it.answer(|it| self.remove_group(&it)),
             LogCommand::CancelScheduled(it) => it.answer(|it| self.cancel(&it)),
             LogCommand::ChangeGroups(it) => {
                 it.answer(|it| self.group(index, &it.topic, &it.command, effects))
@@ -143,6 +161,17 @@ impl LogMachine {
     fn handle_query(&self, bytes: &Bytes, past: &dyn AppliedLog) -> Result<Bytes, Refusal> {
         match LogQuery::parse(bytes)? {
             LogQuery::CountScheduled(it) => it.answer(|it| Ok(self.count_scheduled(&it, |_| true))),
+            LogQuery::CanExchange(it) => it.answer(|it| Ok(self.can_exchange(&it))),
+            LogQuery::CountSubjects(it) => it.answer(|it| self.count_subjects(&it)),
+            LogQuery::FindOverlap(it) => it.answer(|it| Ok(self.has_overlap(&it))),
+            LogQuery::FindRecords(it) => it.answer(|it| self.find_records(&it, past)),
+            LogQuery::GetCatalogEntry(it) => it.answer(|it| self.catalog_entry(&it.topic)),
+            LogQuery::GetDueWork(it) => it.answer(|it| self.due_work(&it.topic)),
+            LogQuery::GetSubjects(it) => it.answer(|it| self.subject_status(&it.topic)),
+            LogQuery::ListCatalog(it) => it.answer(|it| Ok(self.list_catalog(&it, |_| true))),
+            LogQuery::ListFiltered(it) => it.answer(|it| self.list_filtered(&it)),
+            LogQuery::ListPresent(it) => it.answer(|it| self.list_present(&it)),
+            LogQuery::ReadOffsets(it) => it.answer(|it| self.read_offsets(it, past)),
             LogQuery::FindGroup(it) => it.answer(|it| Ok(self.find_group(&it))),
             LogQuery::FindOffset(it) => {
                 it.answer(|it| scan::find(self.existing(&it.topic)?, it.timestamp, past))
@@ -188,6 +217,7 @@ impl LogMachine {
             Ok(LogQuery::CountScheduled(it)) => {
                 it.answer(|it| Ok(self.count_scheduled(&it, is_listed)))
             }
+            Ok(LogQuery::ListCatalog(it)) => it.answer(|it| Ok(self.list_catalog(&it, is_listed))),
             Ok(LogQuery::ListTopics(it)) => it.answer(|it| Ok(self.list_topics(&it, is_listed))),
             Ok(_) | Err(_) => Err(Refusal::Invalid),
         }

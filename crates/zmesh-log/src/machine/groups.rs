@@ -63,6 +63,7 @@ impl LogMachine {
         }
         let (mut alarms, before) = (Vec::new(), topic.groups.len());
         let context = GroupContext {
+            rows: topic.subjects.as_ref().map(|index| &index.rows),
             index: number,
             bounds: topic.bounds(),
             now,
@@ -146,8 +147,9 @@ impl LogMachine {
 
     /// Restarts all ack and session timeouts on the clock, after its start or a step.
     pub(super) fn restart_group_timeouts(&mut self, effects: &mut Effects) {
-        let timed =
-            self.topics.iter().filter(|(_, it)| it.groups.has_timers() && it.origin.is_none());
+        let timed = self.topics.iter().filter(|(_, it)| {
+            (it.groups.has_timers() || it.subjects.is_some()) && it.origin.is_none()
+        });
         for name in Vec::from_iter(timed.map(|(name, _)| name.clone())) {
             if let Some(topic) = self.topics.get_mut(&name).map(Arc::make_mut) {
                 topic.groups.alarms().for_each(|alarm| effects.clear_alarm(alarm.id));

@@ -96,8 +96,10 @@ impl TopicState {
     /// a mirror's source needs none, because it is replaced whenever the source's changes.
     fn key_scans(&self) -> impl Iterator<Item = (u64, impl Iterator<Item = u64>)> {
         let scans = self.groups.scans(self.next);
+        // A subject index has the keys in memory.
+        let is_scanned = self.origin.is_none() && self.subjects.is_none();
         let local =
-            scans.filter(|(name, ..)| self.origin.is_none() && !self.copied.groups.contains(*name));
+            scans.filter(move |(name, ..)| is_scanned && !self.copied.groups.contains(*name));
         local.map(|(_, id, from)| (id, from))
     }
 }

@@ -26,9 +26,15 @@ use crate::topic::{Copied, TopicState};
 impl LogMachine {
     /// Rejects an ordinary append to a mirror.
     pub(super) fn check_writable(&self, name: &Bytes, level: u32) -> Result<(), Refusal> {
-        let is_refused = Feature::Mirrors.is_enabled_at(level)
-            && self.topics.get(name).is_some_and(|topic| topic.is_mirror());
-        if is_refused { Err(Refusal::Mirror) } else { Ok(()) }
+        match self.topics.get(name) {
+            Some(topic) if Feature::Mirrors.is_enabled_at(level) && topic.is_mirror() => {
+                Err(Refusal::Mirror)
+            }
+            Some(topic) if topic.subjects.as_ref().is_some_and(|it| it.head.options.is_sealed) => {
+                Err(Refusal::Sealed)
+            }
+            Some(_) | None => Ok(()),
+        }
     }
 
     /// Rejects an ordinary command that would take records from a guarded mirror: outright, or by
@@ -191,6 +197,11 @@ impl LogMachine {
         self.delete(from, effects);
         // The appends of one index point all have the same name.
         Arc::make_mut(&mut topic).close();
+        // The topic that takes its place captures the subjects.
+        Arc::make_mut(&mut topic)
+            .subjects
+            .iter_mut()
+            .for_each(|it| it.head.options.captures.clear());
         let to = Bytes::copy_from_slice(to);
         if let Some(floor) = topic.floor() {
             self.low_water_marks.insert((floor, topic.id), to.clone());

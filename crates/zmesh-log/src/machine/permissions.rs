@@ -33,9 +33,19 @@ impl Inspector for LogInspector {
     fn query(&self, inspection: &mut Inspection<'_>, bytes: &Bytes) -> Checked {
         let Ok(query) = LogQuery::parse(bytes) else { return upkeep(inspection).map(|()| None) };
         let checked = match query {
-            LogQuery::CountScheduled(_) | LogQuery::ListTopics(_) => {
+            LogQuery::CountScheduled(_) | LogQuery::ListCatalog(_) | LogQuery::ListTopics(_) => {
                 return Ok(Some(filtered(inspection, bytes)));
             }
+            LogQuery::CanExchange(it) => inspection.require(Consume, &it.topic),
+            LogQuery::CountSubjects(it) => inspection.require(Consume, &it.topic),
+            LogQuery::FindOverlap(it) => inspection.require(Manage, &it.topic),
+            LogQuery::FindRecords(it) => inspection.require(Consume, &it.topic),
+            LogQuery::GetCatalogEntry(it) => require_any(inspection, &it.topic),
+            LogQuery::GetDueWork(it) => inspection.require(Consume, &it.topic),
+            LogQuery::GetSubjects(it) => require_any(inspection, &it.topic),
+            LogQuery::ListFiltered(it) => inspection.require(Consume, &it.topic),
+            LogQuery::ListPresent(it) => require_any(inspection, &it.topic),
+            LogQuery::ReadOffsets(it) => inspection.require(Consume, &it.topic),
             LogQuery::FindGroup(it) => inspection.require(Consume, &it.topic),
             LogQuery::FindOffset(it) => inspection.require(Consume, &it.topic),
             LogQuery::FindRelayed(it) => inspection.require(Append, &it.topic),
@@ -77,6 +87,23 @@ fn check_command(inspection: &mut Inspection<'_>, command: &LogCommand) -> Resul
     match command {
         LogCommand::AcknowledgeJobs(_) => relay(inspection),
         LogCommand::Append(it) => inspection.require(Append, &it.topic),
+        LogCommand::AppendEach(it) => inspection.require(Append, &it.append.topic),
+        LogCommand::ClaimSubjects(it) => check_captures(inspection, &it.topic, &it.patterns, &[]),
+        LogCommand::DefineGroup(it) => {
+            inspection.require(Consume, &it.topic)?;
+            let subject = &it.definition.terms.pushes_to;
+            let is_private = subject.is_empty() || subject.starts_with(b"_INBOX.");
+            if is_private { Ok(()) } else { inspection.require(Verb::Publish, subject) }
+        }
+        LogCommand::DefineSubjects(it) => {
+            let old = it.replaces.as_ref().map_or(&[][..], |it| &it.captures);
+            check_captures(inspection, &it.topic, &it.options.captures, old)
+        }
+        LogCommand::ExchangeRecords(it) => inspection.require(Consume, &it.topic),
+        LogCommand::PurgeRecords(it) => inspection.require(Manage, &it.topic),
+        LogCommand::RemoveGroup(it) => {
+            inspection.require(if it.if_idles { Consume } else { Manage }, &it.topic)
+        }
         LogCommand::CancelScheduled(it) if it.mirror == 0 => inspection.require(Append, &it.topic),
         LogCommand::CancelScheduled(it) => require_all(inspection, &it.topic),
         LogCommand::ChangeGroups(it) => check_group_command(inspection, &it.topic, &it.command),
@@ -186,4 +213,16 @@ fn upkeep(inspection: &Inspection<'_>) -> Result<(), Denied> {
 fn filtered(inspection: &Inspection<'_>, query: &[u8]) -> Bytes {
     let topics = restriction::topics(inspection.rights(), &ALL);
     Restriction { topics, ..Restriction::default() }.attach(query)
+}
+
+/// A topic that captures subjects is a way to read them.
+fn check_captures(
+    inspection: &mut Inspection<'_>,
+    topic: &[u8],
+    patterns: &[Bytes],
+    old: &[Bytes],
+) -> Result<(), Denied> {
+    inspection.require(Manage, topic)?;
+    let mut new = patterns.iter().filter(|pattern| !old.contains(pattern));
+    new.try_for_each(|pattern| inspection.require(Verb::Subscribe, pattern))
 }

@@ -21,6 +21,9 @@ impl LogMachine {
         effects: &mut Effects,
     ) -> Result<QueueStatus, Refusal> {
         let ConfigureQueue { topic: ref name, must_exist, options } = *command;
+        if self.has_subjects(name) && options != Default::default() {
+            return Err(Refusal::Options);
+        }
         if !must_exist && !self.topics.contains_key(&**name) {
             self.insert(index, name, TopicOptions::default())?;
         }
@@ -57,7 +60,11 @@ impl LogMachine {
 
     /// Trims a queue after a command that may have finished its oldest records.
     pub(super) fn discard_consumed(&mut self, name: &Bytes, effects: &mut Effects) {
-        if let Some(offset) = self.topics.get(name).and_then(|it| it.consumed(self.time.time)) {
+        let Some(topic) = self.topics.get(name) else { return };
+        if topic.subjects.is_some() {
+            // Any change settles the index.
+            self.with(name, |_| ()).ok();
+        } else if let Some(offset) = topic.consumed(self.time.time) {
             self.trim(name, offset, effects).ok();
         }
     }

@@ -19,10 +19,11 @@ use crate::log::command::Append;
 use crate::log::command::answer::Page;
 use crate::log::command::query::Read;
 use crate::log::command::refusal::Refusal;
-use crate::log::table::{RelayedAppend, peek};
+use crate::log::table::{AppendEach, RelayedAppend, peek};
 use crate::replica::{AppliedLog, AppliedLogError};
 use crate::schedule::release;
 use crate::topic::TopicState;
+use crate::topic::indexed::record_spans;
 
 /// Bytes per log read.
 const FETCH_BYTES: u64 = 64 * 1024;
@@ -63,13 +64,18 @@ pub(crate) fn read(
     read: &Read,
     past: &dyn AppliedLog,
 ) -> Result<Page, Refusal> {
-    if read.from < topic.first {
-        return Err(Refusal::OffsetTooOld { first: topic.first });
+    let (id, first, next) = (topic.id, topic.start(), topic.read_end());
+    if read.from < first {
+        return Err(Refusal::OffsetTooOld { first });
     }
-    let gaps = topic.cleaned > 0 || topic.round.is_some();
-    let (id, first, next) = (topic.id, topic.first, topic.next);
+    let gaps = topic.cleaned > 0 || topic.round.is_some() || topic.subjects.is_some();
     let mut page = Page { id, first, next, gaps, batches: Vec::new() };
-    if read.from >= topic.next {
+    if read.from >= next {
+        return Ok(page);
+    }
+    if let Some(index) = &topic.subjects {
+        let rows = index.rows.keys(read.from..next).take(read.records_max.max(1) as usize);
+        (_, page.batches) = pick(topic, rows.map(|(offset, _)| offset), read.bytes_max, past)?;
         return Ok(page);
     }
     let bytes_max = read.bytes_max.min(PAGE_BYTES_MAX) as usize;
@@ -107,6 +113,101 @@ pub(crate) fn read(
     Ok(page)
 }
 
+/// Reads the records with some rising offsets, with the times of their rows. Returns how many of the
+/// offsets it has handled; the bytes of a removed record may be gone.
+pub(crate) fn pick(
+    topic: &TopicState,
+    offsets: impl Iterator<Item = u64>,
+    bytes_max: u32,
+    past: &dyn AppliedLog,
+) -> Result<(u64, Vec<Batch>), Refusal> {
+    let left = bytes_max.min(PAGE_BYTES_MAX) as usize;
+    let mut picker = RecordPicker {
+        offsets: offsets.peekable(),
+        handled: 0,
+        batches: Vec::new(),
+        left,
+        is_full: false,
+    };
+    let (mut scan, mut page) = (LogScan::new(past), None);
+    picker.pass(topic.points.front().map_or(u64::MAX, |point| point.offset));
+    while let Some(&offset) =
+        picker.offsets.peek().filter(|it| !picker.is_full && **it < topic.next)
+    {
+        let position = topic.points.partition(|point| point.offset <= offset).saturating_sub(1);
+        let points = match page.take() {
+            Some((at, points)) if at == position => points,
+            Some(_) | None => points_at(topic, position, past)?,
+        };
+        let later = points.partition_point(|point| point.offset <= offset);
+        let end = points.get(later).map_or_else(|| topic.end_of(position), |next| next.offset);
+        match scan.point(topic, &points[later.saturating_sub(1)], end, |it| picker.take(topic, &it))
+        {
+            Ok(()) => picker.pass(end),
+            Err(ScanEnd::ReadLimit) if picker.handled > 0 => picker.is_full = true,
+            Err(ScanEnd::ReadLimit) => return Err(Refusal::Damaged),
+            Err(ScanEnd::Refused(refusal)) => return Err(refusal),
+        }
+        page = Some((position, points));
+    }
+    picker.pass(u64::MAX);
+    Ok((picker.handled, picker.batches))
+}
+
+/// Cuts the wanted records out of batches.
+struct RecordPicker<I: Iterator> {
+    offsets: std::iter::Peekable<I>,
+    handled: u64,
+    batches: Vec<Batch>,
+    /// The bytes that still fit.
+    left: usize,
+    is_full: bool,
+}
+
+impl<I: Iterator<Item = u64>> RecordPicker<I> {
+    /// Gives up the offsets before `end`.
+    fn pass(&mut self, end: u64) {
+        while !self.is_full && self.offsets.next_if(|offset| *offset < end).is_some() {
+            self.handled += 1;
+        }
+    }
+
+    fn take(&mut self, topic: &TopicState, batch: &Batch) {
+        self.pass(batch.base);
+        // Where the last of `batches` starts in this one.
+        let mut run = None;
+        for (base, span) in (batch.base..).zip(record_spans(&batch.records)) {
+            let Some(&wanted) = self.offsets.peek().filter(|_| !self.is_full) else { return };
+            if wanted != base {
+                run = None;
+                continue;
+            }
+            let bytes = span.len() + batch.encoded_bytes() - batch.records.len();
+            self.is_full = bytes > self.left && !self.batches.is_empty();
+            if self.is_full {
+                return;
+            }
+            self.left = self.left.saturating_sub(bytes);
+            self.pass(base + 1);
+            let row = topic.subjects.as_ref().and_then(|index| index.rows.get(base));
+            let timestamp = row.map_or(batch.timestamp, |row| row.time);
+            if let Some((start, last)) = run.zip(self.batches.last_mut())
+                && last.timestamp == timestamp
+            {
+                (last.count, last.records) = (last.count + 1, batch.records.slice(start..span.end));
+            } else {
+                run = Some(span.start);
+                self.batches.push(Batch {
+                    base,
+                    timestamp,
+                    count: 1,
+                    records: batch.records.slice(span),
+                });
+            }
+        }
+    }
+}
+
 /// The point at `position`, or the points of the page that it stands for.
 fn points_at<'a>(
     topic: &'a TopicState,
@@ -139,6 +240,9 @@ pub(crate) fn find(
     timestamp: u64,
     past: &dyn AppliedLog,
 ) -> Result<u64, Refusal> {
+    if let Some(index) = &topic.subjects {
+        return Ok(index.rows.offset_at(timestamp, topic.end()));
+    }
     let later = topic.points.partition(|point| point.timestamp < timestamp);
     let Some(position) = later.checked_sub(1) else { return Ok(topic.first) };
     let points = points_at(topic, position, past)?;
@@ -255,7 +359,10 @@ impl<'a> LogScan<'a> {
                 let Some((index, command)) = self.commands.pop_front() else { break };
                 self.begin = index + 1;
                 let relayed = || peek::<RelayedAppend>(&command).filter(|_| index == place.index);
-                let append = Append::peek(&command).or_else(|| Some(relayed()?.append));
+                let each = || topic.subjects.as_ref().and_then(|_| peek::<AppendEach>(&command));
+                let append = Append::peek(&command)
+                    .or_else(|| Some(relayed()?.append))
+                    .or_else(|| Some(each()?.append));
                 if index == place.index {
                     name = append.as_ref().map(|first| first.topic.clone());
                 }
@@ -264,6 +371,7 @@ impl<'a> LogScan<'a> {
                     // are valid and can be parsed at the feature level that supports headers.
                     append.take_id(LEVEL_MAX);
                     let Append { timestamp, count, records, .. } = append;
+                    let (count, records) = topic.accepted(index, count, records);
                     bytes += records.len();
                     visit(Batch { base, timestamp, count, records });
                     base = base.saturating_add(u64::from(count));

@@ -21,6 +21,7 @@
 
 mod schedule;
 mod sections;
+mod subjects;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufWriter, Read, Write};
@@ -69,6 +70,7 @@ pub(crate) fn write(machine: &LogMachine, out: &mut dyn Write) -> io::Result<()>
         if version == SECTIONS_VERSION {
             sections::write(OF_TOPIC, &**topic, &mut out)?;
             schedule::write_pending(topic, &mut out)?;
+            subjects::write_index(topic, &mut out)?;
         }
     }
     if version == SECTIONS_VERSION {
@@ -134,6 +136,7 @@ pub(crate) fn read(input: &mut dyn Read) -> Result<LogMachine, InvalidSnapshot> 
         if version == SECTIONS_VERSION {
             sections::read(OF_TOPIC, &mut input, &mut topic)?;
             schedule::read_pending(&mut input, &mut topic)?;
+            subjects::read_index(&mut input, &mut topic)?;
         }
         cursors += topic.cursors.len();
         topics.insert(name, Arc::new(topic));

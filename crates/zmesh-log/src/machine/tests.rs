@@ -526,6 +526,7 @@ mod compacted;
 mod consumers;
 mod controlled;
 mod copied;
+mod indexed;
 mod model;
 mod ordered;
 mod paged;

@@ -13,6 +13,8 @@ pub(super) enum LogTimer {
     Groups(bytes::Bytes),
     /// Finds that the first scheduled record of this topic is due.
     Scheduled(bytes::Bytes),
+    /// The next expiry, trim or step of a purge in a topic's subject index.
+    Subjects(bytes::Bytes),
 }
 
 /// The timers, each with the first log time at which it is due.

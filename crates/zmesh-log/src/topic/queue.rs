@@ -13,6 +13,10 @@ use super::TopicState;
 use crate::codec::{Name, Wire};
 use crate::control::MARK;
 use crate::log::{HolderKind, QueueHolder, QueueOptions, QueueStatus};
+use crate::subjects::SubjectIndex;
+
+/// A topic with a subject index is not compacted for less garbage than this.
+const GARBAGE_BYTES_MIN: u64 = 256 << 10;
 
 /// The state of a topic as a queue.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -50,6 +54,12 @@ pub(crate) struct PinnedQueue {
 impl TopicState {
     /// Whether the topic rejects appends.
     pub(crate) fn is_full(&self) -> bool {
+        if let Some(SubjectIndex { head, rows, .. }) = self.subjects.as_deref() {
+            let is_at = |limit: Option<u64>, used| limit.is_some_and(|limit| used >= limit);
+            let is_at_limit =
+                is_at(head.options.records, rows.count) || is_at(head.options.bytes, rows.bytes);
+            return head.options.is_sealed || head.options.rejects_when_full && is_at_limit;
+        }
         self.is_full_of_bytes()
             || (self.queue.options.rejects_when_full
                 && self.options.records.is_some_and(|limit| self.needed_records() >= limit))
@@ -105,6 +115,9 @@ impl TopicState {
 
     /// Describes the topic if a round might discard something. Key compaction has rounds of its own.
     pub(crate) fn pinned(&self, name: &Bytes, now: u64) -> Option<PinnedQueue> {
+        if let Some(index) = &self.subjects {
+            return self.pinned_by_rows(name, index);
+        }
         if !self.queue.options.until_consumed || self.options.compaction.is_some() {
             return None;
         }
@@ -123,6 +136,27 @@ impl TopicState {
             is_full: self.is_full_of_bytes(),
             progress: finished.saturating_add(until),
             survivors: behind + (self.next - until),
+        })
+    }
+
+    /// A round pays once the gaps of a subject index are larger than its records. Progress and survivors
+    /// are bytes here.
+    fn pinned_by_rows(&self, name: &Bytes, index: &SubjectIndex) -> Option<PinnedQueue> {
+        let (first, survivors) = (self.start(), index.rows.bytes + GARBAGE_BYTES_MIN);
+        let until = self.round_down(self.compactable_end().min(self.points.last()?.offset))?;
+        let has_garbage =
+            self.bytes > index.rows.bytes + survivors && index.head.gap_bytes > survivors;
+        (until > first && has_garbage && index.rows.count < self.next - first).then(|| {
+            PinnedQueue {
+                topic: name.clone(),
+                id: self.id,
+                first,
+                until,
+                unfinished: 0,
+                is_full: false,
+                progress: index.head.gap_bytes,
+                survivors,
+            }
         })
     }
 

@@ -56,7 +56,9 @@ pub(crate) struct Cleaner<S> {
 }
 
 /// The records that a round keeps.
-enum RoundSurvivors<S> {
+pub(crate) enum RoundSurvivors<S> {
+    /// These runs of offsets, which have rows in a subject index.
+    Present(Vec<std::ops::Range<u64>>),
     Latest(Latest<S>),
     /// In a queue, those that any of these consumer groups needs.
     Unfinished(Vec<GroupPosition>),
@@ -102,10 +104,10 @@ impl<S: BuildHasher> Cleaner<S> {
     }
 
     /// Prepares a round that discards what all consumer groups of a queue have finished.
-    pub(crate) fn of_queue(queue: PinnedQueue, groups: Vec<GroupPosition>) -> Self {
+    pub(crate) fn of_queue(queue: PinnedQueue, survivors: RoundSurvivors<S>) -> Self {
         let PinnedQueue { topic, id, until, .. } = queue;
         let dirty = Dirty { topic, id, from: until, until, tombstones: 0 };
-        Self::keeping(dirty, RoundSurvivors::Unfinished(groups))
+        Self::keeping(dirty, survivors)
     }
 
     fn keeping(dirty: Dirty, survivors: RoundSurvivors<S>) -> Self {
@@ -141,7 +143,7 @@ impl<S: BuildHasher> Cleaner<S> {
                     (false, is_before) => RoundPhase::Carry { is_before, parts },
                     (true, true) => match self.survivors {
                         RoundSurvivors::Latest(_) => RoundPhase::Scan { from: self.dirty.from },
-                        RoundSurvivors::Unfinished(_) => {
+                        RoundSurvivors::Present(_) | RoundSurvivors::Unfinished(_) => {
                             RoundPhase::Begin { until: self.dirty.until }
                         }
                     },
@@ -207,6 +209,13 @@ impl<S: BuildHasher> Cleaner<S> {
                 let put = match &self.survivors {
                     RoundSurvivors::Latest(latest) => {
                         latest.put_survivors(batch, self.dirty.tombstones, &mut left)
+                    }
+                    RoundSurvivors::Present(runs) => {
+                        let is_present = |_: &Record, offset| {
+                            let run = runs.get(runs.partition_point(|run| run.end <= offset));
+                            run.is_some_and(|run| run.start <= offset)
+                        };
+                        put_survivors(batch, is_present, &mut left)
                     }
                     RoundSurvivors::Unfinished(groups) => {
                         let is_needed = |record: &Record, offset| {

@@ -5,6 +5,7 @@
 //! queue accepts nothing until then, so it settles for a quarter as many each time that it is found stuck.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use bytes::Bytes;
 use zmesh_node::__private::{Leader, TaskError};
@@ -12,7 +13,7 @@ use zmesh_node::__private::{Leader, TaskError};
 use crate::codec::{Encoding, Row, Wire};
 use crate::consumers::table::NextPosition;
 use crate::log::relayed::Lineage;
-use crate::log::table::{NextPinnedQueue, QueryGroups};
+use crate::log::table::{ListPresent, NextPinnedQueue, QueryGroups};
 use crate::position::{AsPosition, GroupPosition};
 use crate::topic::queue::PinnedQueue;
 
@@ -84,5 +85,22 @@ pub(super) async fn positions(
             AsPosition::decode(position).map_err(|_| "a position is malformed")?;
         let Some((_, position)) = found else { return Ok(all) };
         all.push(position);
+    }
+}
+
+/// The runs of offsets that have rows in a subject index, or `None` if the topic has none.
+pub(super) async fn present(
+    leader: &Leader,
+    queue: &PinnedQueue,
+) -> Result<Option<Vec<Range<u64>>>, TaskError> {
+    let mut all = Vec::<Range<u64>>::new();
+    loop {
+        let from = all.last().map_or(0, |run| run.end);
+        let query = ListPresent { topic: queue.topic.clone().try_into()?, id: queue.id, from };
+        match ListPresent::response(&leader.query(query.request()?).await?) {
+            Some(runs) if runs.is_empty() || from >= queue.until => return Ok(Some(all)),
+            Some(runs) => all.extend(runs),
+            None => return Ok(None),
+        }
     }
 }

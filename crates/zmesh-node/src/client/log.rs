@@ -16,6 +16,7 @@ pub mod relayed;
 pub mod request;
 #[allow(missing_docs, reason = "not exported by `zmesh`")]
 pub mod schedule;
+pub mod subjects;
 pub mod table;
 
 pub use batch::Batch;
@@ -43,7 +44,7 @@ pub mod groups {
 }
 
 pub use bookmark::{Bookmark, InvalidBookmark};
-pub use client::ScheduleCommand;
+pub use client::{ScheduleCommand, define_subjects, log_clients};
 #[doc(hidden)]
 pub use client::consumers::claim::{Claim, ClaimedJob, GroupId};
 pub(crate) use client::typed;

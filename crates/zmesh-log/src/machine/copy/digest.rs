@@ -51,6 +51,7 @@ impl LogMachine {
             schedules: _,
             standby: _,
             // Derived from the topics.
+            catalog: _,
             timers: _,
             key_scans: _,
             low_water_marks: _,
@@ -62,7 +63,7 @@ impl LogMachine {
         let topic = &**topics.get(name)?;
         let TopicState {
             options,
-            first,
+            subjects,
             timestamp,
             cursors,
             groups,
@@ -70,6 +71,7 @@ impl LogMachine {
             // Holds belong to the mirrors and dumps of one cluster.
             queue: QueueState { options: queue, holds: _ },
             // With the end and the consumer groups, below.
+            first: _,
             next: _,
             skip: _,
             lineages: _,
@@ -87,7 +89,10 @@ impl LogMachine {
         } = topic;
         let part = |what: &str| format!("topic {}: {what}", String::from_utf8_lossy(name));
         digests.part(&part("options")).value(options).value(queue);
-        digests.part(&part("records")).numbers(&[*first, topic.end(), *timestamp]);
+        digests.part(&part("records")).numbers(&[topic.start(), topic.end(), *timestamp]);
+        for piece in subjects.iter().flat_map(|index| index.pieces(None)) {
+            digests.part(&part("subject index")).value(&piece);
+        }
         for (source, through) in relayed.marks_of(name) {
             digests.part(&part("progress of the outbox")).numbers(&[source]).value(&through);
         }
@@ -110,7 +115,7 @@ impl LogMachine {
             name,
             topic,
             part: part("records"),
-            next: *first,
+            next: topic.start(),
             latest: HashMap::new(),
         })
     }
@@ -121,7 +126,7 @@ impl RecordDigest<'_> {
     pub fn next_read(&self) -> Option<Read> {
         let (topic, id, from) = (self.name.clone(), self.topic.id, self.next);
         let read = Read { topic, id, from, bytes_max: PAGE_BYTES_MAX, records_max: u32::MAX };
-        (from < self.topic.next).then_some(read)
+        (from < self.topic.read_end()).then_some(read)
     }
 
     /// Takes the batches that the read has found. Returns `None` if there are none, or they are damaged.

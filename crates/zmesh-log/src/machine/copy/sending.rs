@@ -112,15 +112,18 @@ impl LogMachine {
             is_last: piece.as_ptr_range().end == head.as_ptr_range().end,
             piece: head.slice_ref(piece),
         });
+        let known_index = before.and_then(|it| it.subjects.as_deref());
+        let index = topic.subjects.iter().flat_map(|index| index.pieces(known_index));
+        let pieces = index.map(|it| TopicChange::Index { piece: it.to_bytes() }).chain(pieces);
         TopicPlan {
             topic: name.clone(),
             opening,
-            offsets: from.max(topic.first)..topic.next,
+            offsets: from.max(topic.start())..topic.read_end(),
             scheduled_after: scheduled_after
                 .filter(|it| topic.schedule.after(*it).next().is_some()),
             closing: topic.no_longer_scheduled(known, before).into_iter().chain(pieces).collect(),
             id: topic.id,
-            first: topic.first,
+            first: topic.start(),
             ahead: self.time.ahead,
         }
     }
@@ -129,7 +132,7 @@ impl LogMachine {
         TopicHead {
             options: topic.options,
             queue: topic.queue.options,
-            first: topic.first,
+            first: topic.start(),
             end: topic.end(),
             timestamp: topic.timestamp,
             cleaned: topic.thinned_below(),
@@ -177,11 +180,13 @@ impl TopicState {
         let has_old = |clock| {
             compaction.is_some_and(|it| self.older_than(it.tombstones_for, clock) > copy.next)
         };
-        let may_miss_tombstones =
-            thinned > copy.next && copy.next > self.first && clock.is_none_or(has_old);
+        let may_miss_tombstones = self.subjects.is_none()
+            && thinned > copy.next
+            && copy.next > self.first
+            && clock.is_none_or(has_old);
         let keeps_too_much = thinned > self.first && copy.thinning != self.thinning();
         copy.origin == self.id
-            && copy.first <= self.first
+            && copy.first <= self.start()
             && copy.next <= self.next
             && !(may_miss_tombstones || keeps_too_much)
     }

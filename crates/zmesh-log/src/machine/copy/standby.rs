@@ -27,6 +27,7 @@ use crate::replica::{AppliedLog, Effects, Machine};
 use crate::schedule::pending::{ScheduleEntry, TopicSchedule};
 use crate::schedule::release;
 use crate::scope::is_of_cluster;
+use crate::subjects::IndexPiece;
 use crate::topic::TopicState;
 
 /// Ids and times are below this, so that a snapshot can hold them.
@@ -164,6 +165,12 @@ impl LogMachine {
             }
             C::AcknowledgeJobs(it) => it.jobs.as_ref().map_or(&[], |jobs| &jobs.topic),
             C::Append(it) => &it.topic,
+            C::AppendEach(it) => &it.append.topic,
+            C::ExchangeRecords(it) => &it.topic,
+            C::PurgeRecords(it) => &it.topic,
+            C::RemoveGroup(it) => &it.topic,
+            // Their handlers accept a definition that changes nothing.
+            C::ClaimSubjects(_) | C::DefineGroup(_) | C::DefineSubjects(_) => return Ok(()),
             C::CancelScheduled(it) => &it.topic,
             C::ClearCursor(it) => &it.topic,
             C::ConfigureQueue(it) => &it.topic,
@@ -280,6 +287,12 @@ impl LogMachine {
                 }
                 self.take_head(name, TopicHead::from_bytes(head.split().freeze())?, effects)
             }
+            TopicChange::Index { piece } => {
+                let piece = IndexPiece::from_bytes(piece).map_err(|_| Refusal::Invalid)?;
+                let taken =
+                    self.with(name, |topic| topic.subjects.get_or_insert_default().take(piece))?;
+                taken.map_err(|_| Refusal::Invalid)
+            }
             TopicChange::Delete { marks } => {
                 self.delete(name, effects);
                 self.relayed.set_marks(name, marks, &self.topics);
@@ -309,9 +322,11 @@ impl LogMachine {
             let (cleaned, ahead) = (head.cleaned, head.ahead.min(NUMBER_MAX));
             topic.origin = topic.origin.map(|origin| TopicSource { cleaned, ahead, ..origin });
             (topic.options, topic.queue.options) = (head.options, head.queue);
-            topic.round = topic
-                .round
-                .filter(|_| head.options.compaction.is_some() || head.queue.until_consumed);
+            topic.round = topic.round.filter(|_| {
+                head.options.compaction.is_some()
+                    || head.queue.until_consumed
+                    || topic.subjects.is_some()
+            });
             topic.move_first(head.first);
             topic.skip_to(head.end);
             topic.timestamp = topic.timestamp.max(head.timestamp);

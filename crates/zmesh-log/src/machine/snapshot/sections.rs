@@ -10,6 +10,8 @@
 //! 8 queue   options | holds u32 | (name | offset u64 | until ms u64)...              of a topic
 //! 9 copy    origin, optional | lineages u32 | lineage...                             of a topic
 //! 10 standby  first staged entry, optional                                           of the machine
+//! 11        see `subjects.rs`
+//! 12 claims   count u32 | (topic | token u64 | until ms u64 | patterns)...           of the machine
 //! ```
 //!
 //! Pure. A section is a row in [`OF_TOPIC`] or [`OF_MACHINE`].
@@ -19,7 +21,7 @@ use std::io::{self, Read, Write};
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::{SnapshotInput, require, schedule};
+use super::{SnapshotInput, require, schedule, subjects};
 use crate::codec::{Encoding, List, Name, Plain};
 use crate::log::name::put_name;
 use crate::log::relayed::Lineage;
@@ -54,6 +56,8 @@ pub(super) const OF_TOPIC: &[Section<TopicState>] = &[
     Section { tag: 8, put: put_queue, read: read_queue },
     // What came from the source of a standby.
     Section { tag: 9, put: put_copy, read: read_copy },
+    // The subject index.
+    Section { tag: 11, put: subjects::put_version, read: subjects::read_version },
 ];
 
 /// The sections that follow the last topic, sorted by tag.
@@ -66,6 +70,8 @@ pub(super) const OF_MACHINE: &[Section<LogMachine>] = &[
     Section { tag: 5, put: |out, machine| machine.relayed.write(out), read: read_relayed },
     // Whether the log is a standby.
     Section { tag: 10, put: put_standby, read: read_standby },
+    // The subjects that topics are about to capture.
+    Section { tag: 12, put: put_claims, read: read_claims },
 ];
 
 /// Whether `state` has nothing to store in any section.
@@ -235,4 +241,18 @@ fn read_clock(
     machine.time = Logged { time, ahead };
     machine.timers.set(LogTimer::Age, age_step);
     Ok(())
+}
+
+fn put_claims(out: &mut BytesMut, machine: &LogMachine) {
+    if !machine.catalog.claims.is_empty() {
+        Plain::write(&machine.catalog.claims, out);
+    }
+}
+
+fn read_claims(
+    input: &mut SnapshotInput<'_>,
+    machine: &mut LogMachine,
+) -> Result<(), InvalidSnapshot> {
+    machine.catalog.claims = Plain::decode(input.rest()?).unwrap_or_default();
+    require(!machine.catalog.claims.is_empty(), "invalid claims section")
 }

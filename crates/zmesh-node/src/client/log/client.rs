@@ -29,6 +29,7 @@ mod lookup;
 mod queue;
 mod relayed;
 mod schedule;
+mod subjects;
 mod tail;
 mod topic;
 pub(crate) mod typed;
@@ -38,6 +39,7 @@ pub use appending::Appending;
 pub use cursor::Cursor;
 pub use lag::{Lag, OnLag};
 pub use schedule::{ScheduleCommand, Scheduled, ScheduledRecord, Scheduling};
+pub use subjects::{define_subjects, log_clients};
 pub use tail::Tail;
 pub use topic::{ReadLimits, Records, Stored, Topic};
 

@@ -7,6 +7,8 @@
 //! The bytes are specified in `docs/internals/wire-store.md`. Pure; decoding never panics and
 //! copies no record.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 
 use super::batch::{Batch, Batches};
@@ -19,6 +21,11 @@ use super::options::TopicOptions;
 use super::queue::{QueueOptions, QueueStatus};
 use super::relayed::{Intake, Lineage, OrUnknown, Placements, ProcessedJobs, RelayedOffset, Run};
 use super::schedule::{Due, FirstScheduled, IDS_MAX, Listing, are_items};
+use super::subjects::{
+    AppendOutcome, AppendTerms, CatalogEntry, CatalogPage, DueWork, FilteredGroup, FoundPage,
+    GroupDefinition, GroupStart, GroupVerdict, OffsetVerdict, PurgeRange, RecordDemand,
+    RecordSearch, SubjectCounts, SubjectFilter, SubjectOptions, SubjectStatus, TakenRecords,
+};
 use crate::codec::{Feature, List, Name, Padded, Plain, Reader, Repeated, Rest};
 use crate::codec::{Row, Tagged, Trailing, Value, Wire};
 
@@ -34,6 +41,7 @@ pub type AsRefusal = Tagged<255>;
 pub type AsRelayedNumber = Tagged<21, Tagged<0>>;
 /// The encoding of a command, or its body, that the leader should propose. Empty if there is none.
 type AsProposal = Tagged<9, Rest>;
+type AsSubjects<E = Plain> = Tagged<33, E>;
 
 zmesh_protocol::table! {
     /// A command that changes the log. See also [`Command`](super::Command).
@@ -125,6 +133,44 @@ zmesh_protocol::table! {
     /// of 0 ends that.
     [27] Queues => HoldRecords { topic: ValidName, name: ValidName, offset: u64, duration_ms: u64 }
         -> () as AsDone;
+    /// Appends each record whose terms hold to a topic with a subject index. `terms` is empty or has an
+    /// item for each record. An `id` other than 0 must be the topic's.
+    #[wire(
+        ensure = |it: &Self| it.append.expected.is_none()
+            && (it.terms.is_empty() || it.terms.len() == it.append.count as usize),
+        check = |it: &Self| it.append.check()
+    )]
+    [33, 0] Subjects => AppendEach { id: u64, terms: Vec<AppendTerms>, append: Append }
+        -> Vec<AppendOutcome> as AsSubjects;
+    /// Replaces the options of a subject index. Without `replaces`, gives an index to a new or empty
+    /// topic, which then starts at `first` or later. It is refused after `deadline`, unless that is 0.
+    [33, 1] Subjects => DefineSubjects {
+        topic: ValidName, first: u64, deadline: u64, options: Box<SubjectOptions>,
+        replaces: Option<Box<SubjectOptions>>
+    } -> SubjectStatus as AsSubjects;
+    /// In the first Raft group, keeps other topics from claiming overlapping patterns, and returns until
+    /// when. Without patterns, it ends the claim.
+    [33, 2] Subjects => ClaimSubjects {
+        topic: ValidName, token: u64, patterns: Vec<Bytes> as List<Value>
+    } -> Option<u64> as AsSubjects;
+    /// Removes records, in steps if they are many. Returns their number, and whether steps remain.
+    [33, 3] Subjects => PurgeRecords { topic: ValidName, filter: SubjectFilter, range: PurgeRange }
+        -> (u64, bool) as AsSubjects<(Plain, Plain)>;
+    /// Creates a consumer group at `start`, or replaces its definition.
+    [33, 4] Subjects => DefineGroup {
+        topic: ValidName, group: ValidName, start: GroupStart, definition: Box<GroupDefinition>,
+        replaces: Option<Box<GroupDefinition>>
+    } -> GroupVerdict as AsSubjects;
+    /// Settles offsets, and then takes records. `None` if the consumer group is gone, or has another id
+    /// than a nonzero `id`.
+    [33, 5] Subjects => ExchangeRecords {
+        topic: ValidName, group: ValidName, id: u64,
+        verdicts: Vec<(u64, OffsetVerdict)> as List<(Plain, Plain)>, demand: Option<RecordDemand>
+    } -> Option<TakenRecords> as AsSubjects;
+    /// Deletes a consumer group, and returns whether it has. With `if_idles`, that needs only the right
+    /// to consume, and spares one without an idle timeout.
+    [33, 6] Subjects => RemoveGroup { topic: ValidName, group: ValidName, if_idles: bool }
+        -> bool as AsSubjects;
 }
 
 zmesh_protocol::table! {
@@ -214,6 +260,42 @@ zmesh_protocol::table! {
     [30] Permissions => ListPermitted { restricted: Bytes as Rest } -> Bytes as Rest;
     /// How much of the next topics after a name a standby has.
     [32] ClusterCopies => ListCopies { after: Bytes as Name } -> Bytes as Tagged<32, Rest>;
+    /// The state of a topic's subject index.
+    [33, 0] Subjects => GetSubjects { topic: ValidName } -> SubjectStatus as AsSubjects;
+    /// Searches records. It returns at least one if there is one, whatever the limits.
+    [33, 1] Subjects => FindRecords {
+        topic: ValidName, filter: SubjectFilter, search: RecordSearch, records_max: u32,
+        bytes_max: u32, counts: bool
+    } -> FoundPage as AsSubjects;
+    /// Reads records that were taken, even if they were removed since, with the producers' times.
+    /// `offsets` must rise. Returns how many of them it has handled, at least one. Waits for a replica
+    /// that lacks them.
+    #[wire(ensure = |it: &Self| it.offsets.is_sorted_by(|one, other| one < other))]
+    [33, 2] Subjects => ReadOffsets { topic: ValidName, id: u64, bytes_max: u32, offsets: Vec<u64> }
+        -> (u64, Vec<Batch>) as AsSubjects<(Plain, Plain)>;
+    /// Counts the records of each subject, for at most a page of bytes.
+    [33, 3] Subjects => CountSubjects { topic: ValidName, filter: SubjectFilter, skip: u64, limit: u32 }
+        -> SubjectCounts as AsSubjects;
+    /// The runs of offsets from `from` on that have records, or the first 65,536 of those runs.
+    [33, 4] Subjects => ListPresent { topic: ValidName, id: u64, from: u64 }
+        -> Vec<Range<u64>> as AsSubjects;
+    /// The consumer groups from the name `from` on, for at most a page of bytes.
+    [33, 5] Subjects => ListFiltered { topic: ValidName, from: NamePrefix, limit: u16 }
+        -> Vec<FilteredGroup> as AsSubjects;
+    /// Whether an exchange would find something, or `None` if this replica lacks the consumer group.
+    /// Waits while it would not.
+    [33, 6] Subjects => CanExchange { topic: ValidName, group: ValidName, id: u64 }
+        -> Option<bool> as AsSubjects;
+    /// Lists the topics with a subject index. Waits while the version is `known`.
+    [33, 7] Subjects => ListCatalog { after: NamePrefix, known: Option<u64> }
+        -> CatalogPage as AsSubjects;
+    /// What a NATS port must know of a topic.
+    [33, 8] Subjects => GetCatalogEntry { topic: ValidName } -> CatalogEntry as AsSubjects;
+    /// Whether another topic of this Raft group captures a subject of these patterns.
+    [33, 9] Subjects => FindOverlap { topic: ValidName, patterns: Vec<Bytes> as List<Value> }
+        -> bool as AsSubjects;
+    /// What waits for an append.
+    [33, 10] Subjects => GetDueWork { topic: ValidName } -> DueWork as AsSubjects;
 }
 
 /// What the records of a Raft group take on disk, in bytes.

@@ -126,6 +126,18 @@ pub enum Refusal {
     /// A member runs a release without this operation.
     #[error("a member runs a release without this operation: upgrade it")]
     Outdated,
+    /// The operation needs a topic with a subject index.
+    #[error("the topic has no subject index: give it one while it is empty")]
+    NoSubjects,
+    /// Another topic captures some of the subjects.
+    #[error("the subjects overlap with those of another topic")]
+    SubjectsOverlap,
+    /// The options are no longer those that the change was based on.
+    #[error("the topic's options have changed meanwhile: read them, and try again")]
+    OptionsChanged,
+    /// The topic is sealed.
+    #[error("the topic is sealed, so its records cannot change")]
+    Sealed,
 }
 
 impl Refusal {
@@ -149,7 +161,11 @@ impl Refusal {
             Self::OffsetMismatch { .. } => ErrorCode::OffsetMismatch,
             Self::OffsetTooOld { .. } => ErrorCode::OffsetTooOld,
             Self::ScheduleFull { .. } | Self::TopicFull => ErrorCode::LogLimit,
-            Self::Outdated => ErrorCode::Refused,
+            Self::NoSubjects
+            | Self::OptionsChanged
+            | Self::Outdated
+            | Self::Sealed
+            | Self::SubjectsOverlap => ErrorCode::Refused,
             Self::TopicExists => ErrorCode::TopicExists,
             Self::TopicRemade { .. } => ErrorCode::TopicRemade,
             Self::TopicUnknown => ErrorCode::TopicUnknown,
@@ -187,6 +203,10 @@ impl Refusal {
             // Clients that predate queues decode this as `TopicsFull`, which has the same code.
             Self::TopicFull => (8, 0),
             Self::Outdated => (23, 0),
+            Self::NoSubjects => (24, 0),
+            Self::SubjectsOverlap => (25, 0),
+            Self::OptionsChanged => (26, 0),
+            Self::Sealed => (27, 0),
         }
     }
 
@@ -217,6 +237,10 @@ impl Refusal {
             20 => Self::ScheduleFull { limit: detail },
             21 => Self::ScheduleTooFar,
             22 => Self::HeadersFull,
+            24 => Self::NoSubjects,
+            25 => Self::SubjectsOverlap,
+            26 => Self::OptionsChanged,
+            27 => Self::Sealed,
             _ => return None,
         };
         Some(refusal)

@@ -1,0 +1,139 @@
+//! Defines and describes the consumer groups of a topic with a subject index.
+//!
+//! Pure and deterministic.
+
+use std::ops::Bound;
+use std::sync::Arc;
+
+use super::Groups;
+use super::group::GroupState;
+use crate::codec::Wire;
+use crate::log::Refusal;
+use crate::log::subjects::{
+    FILTERED_GROUPS_MAX, FilteredGroup, GroupDefinition, GroupStart, GroupVerdict, PushedGroup,
+    SubjectRetention,
+};
+use crate::log::table::DefineGroup;
+use crate::replica::Logged;
+use crate::subjects::{SubjectIndex, detached};
+
+/// The memory of an offset in a backlog.
+const BACKLOG_BYTES: usize = 24;
+
+impl Groups {
+    /// Why a definition must not take effect, if there is a reason.
+    pub(crate) fn objection(
+        &self,
+        command: &DefineGroup,
+        index: &SubjectIndex,
+    ) -> Option<GroupVerdict> {
+        let (name, options) = (String::from_utf8_lossy(&command.group), &index.head.options);
+        let current = self.describe(&name).map(|it| Box::new(it.definition));
+        if current != command.replaces && current.as_ref() != Some(&command.definition) {
+            return Some(GroupVerdict::Changed);
+        }
+        let limit = options.groups.map_or(usize::MAX, |it| it as usize).min(FILTERED_GROUPS_MAX);
+        if current.is_none() && self.len() >= limit {
+            return Some(GroupVerdict::TooMany);
+        }
+        let filter = &command.definition.terms.filter;
+        let others = self.groups.iter().filter(|(other, _)| **other != name);
+        let overlaps = options.retention == SubjectRetention::WorkQueue
+            && current.is_none_or(|it| it.terms.filter != *filter)
+            && others.flat_map(|(_, it)| &it.selection).any(|it| it.terms.filter.overlaps(filter));
+        overlaps.then_some(GroupVerdict::Overlaps)
+    }
+
+    /// Creates a consumer group with this `id` in a topic that ends at `end`, or changes it. Returns
+    /// whether an existing one has got another filter.
+    pub(crate) fn define(
+        &mut self,
+        command: &DefineGroup,
+        index: &SubjectIndex,
+        id: u64,
+        end: u64,
+        now: Logged,
+    ) -> Result<bool, Refusal> {
+        let GroupDefinition { options, policy, terms } = detached(&*command.definition);
+        options.check().and_then(|()| policy.check()).map_err(|_| Refusal::Options)?;
+        if policy.ordered_by_key && command.start == GroupStart::LastOfEach {
+            return Err(Refusal::Options);
+        }
+        let (name, rows) = (String::from_utf8_lossy(&command.group).into_owned(), &index.rows);
+        let group = Arc::make_mut(self.groups.entry(name).or_insert_with(|| {
+            let next = match command.start {
+                GroupStart::End | GroupStart::LastOfEach => end,
+                GroupStart::Last => rows.last_matching(&terms.filter).unwrap_or(end),
+                GroupStart::Offset(offset) => {
+                    offset.min(u64::MAX / 8).max(rows.first.unwrap_or(end))
+                }
+                GroupStart::Time(time) => rows.offset_at(time, end),
+            };
+            let mut group = GroupState::new(id, options, policy, next);
+            let it = group.selection_mut();
+            if command.start == GroupStart::LastOfEach {
+                it.backlog = rows.last_of_each(&terms.filter, end).into_iter().collect();
+            }
+            it.created = now.time - now.ahead;
+            it.delivered_end = it.backlog.first().copied().unwrap_or(next);
+            Arc::new(group)
+        }));
+        group.configure(options, policy).map_err(|_| Refusal::Options)?;
+        group.set_time(now.time);
+        let it = group.selection_mut();
+        let has_other_filter = it.is_counted && it.terms.filter != terms.filter;
+        it.is_counted &= !has_other_filter;
+        (it.terms, it.active_at) = (terms, now.time);
+        Ok(has_other_filter)
+    }
+
+    pub(crate) fn describe(&self, name: &str) -> Option<FilteredGroup> {
+        let group = self.groups.get(name)?;
+        let (it, GroupState { options, policy, .. }) = (group.selection.as_ref()?, &**group);
+        Some(FilteredGroup {
+            name: name.to_owned(),
+            id: group.id,
+            definition: GroupDefinition {
+                options: *options,
+                policy: *policy,
+                terms: it.terms.clone(),
+            },
+            created: it.created,
+            asked_at: it.asked_at,
+            delivered_at: it.delivered_at,
+            acked_at: it.acked_at,
+            deliveries: group.deliveries,
+            delivered_end: it.delivered_end,
+            finished_deliveries: it.finished_deliveries,
+            finished_end: it.finished_end,
+            waiting: it.waiting,
+            unfinished: (group.in_flight.len() + group.available.len() + group.delayed.len())
+                as u64,
+            redelivered: it.first_deliveries.len() as u64,
+            is_paused: self.is_paused(name),
+        })
+    }
+
+    pub(crate) fn describe_from(&self, from: &str) -> impl Iterator<Item = FilteredGroup> {
+        let groups = self.groups.range::<str, _>((Bound::Included(from), Bound::Unbounded));
+        groups.filter_map(|(name, _)| self.describe(name))
+    }
+
+    pub(crate) fn pushed(&self) -> Vec<PushedGroup> {
+        let all = self.groups.iter().filter_map(|(name, group)| {
+            let pushes_to = group.selection.as_ref()?.terms.pushes_to.clone();
+            (!pushes_to.is_empty()).then(|| PushedGroup {
+                name: name.clone(),
+                id: group.id,
+                pushes_to,
+            })
+        });
+        all.collect()
+    }
+
+    /// The memory that the subject index adds to the consumer groups.
+    pub(crate) fn selection_memory(&self) -> u64 {
+        let all = self.groups.values().flat_map(|group| &group.selection);
+        all.map(|it| it.size() + it.backlog.len() * BACKLOG_BYTES).sum::<usize>() as u64
+    }
+}

@@ -1,0 +1,132 @@
+//! Deliveries without a session: any caller takes records, and any other settles them by offset.
+//!
+//! Pure and deterministic.
+
+use std::sync::Arc;
+
+use super::group::{ANYONE, GroupState};
+use super::{BATCH_MAX, Bounds, Groups, Settlement, Verdict};
+use crate::log::subjects::{AckMode, OffsetVerdict, RecordDemand, TakenRecord, TakenRecords};
+use crate::log::table::ExchangeRecords;
+use crate::replica::Logged;
+use crate::subjects::SubjectIndex;
+
+impl Groups {
+    pub(crate) fn exchange(
+        &mut self,
+        command: &ExchangeRecords,
+        index: &SubjectIndex,
+        bounds: Bounds,
+        now: Logged,
+    ) -> Option<TakenRecords> {
+        let name = str::from_utf8(&command.group).ok()?;
+        let (is_paused, wall) = (self.is_paused(name), now.time - now.ahead);
+        let group = self.groups.get_mut(name).filter(|it| [0, it.id].contains(&command.id))?;
+        let (group, mut taken) = (Arc::make_mut(group), TakenRecords::default());
+        group.set_time(now.time);
+        group.ahead = Some(now.ahead);
+        command.verdicts.iter().for_each(|(offset, verdict)| group.judge(*offset, *verdict));
+        if let Some(demand) = command.demand.filter(|it| it.records > 0 && !is_paused) {
+            group.hand_out(demand, index, bounds, &mut taken);
+        }
+        (taken.has_more, taken.deliveries) =
+            (!is_paused && group.has_any(bounds), group.deliveries);
+        let it = group.selection_mut();
+        it.active_at = now.time;
+        for (time, is_now) in [
+            (&mut it.asked_at, command.demand.is_some()),
+            (&mut it.acked_at, !command.verdicts.is_empty()),
+            (&mut it.delivered_at, !taken.records.is_empty()),
+        ] {
+            *time = if is_now { wall } else { *time };
+        }
+        let exhausted = std::mem::take(&mut it.exhausted);
+        Some(TakenRecords {
+            exhausted,
+            delivered_end: it.delivered_end,
+            waiting: it.waiting,
+            ..taken
+        })
+    }
+
+    pub(crate) fn can_exchange(&self, name: &str, id: u64, bounds: Bounds) -> Option<bool> {
+        let group = self.groups.get(name).filter(|it| [0, it.id].contains(&id))?;
+        let has_news = group.selection.as_ref().is_some_and(|it| !it.exhausted.is_empty());
+        Some(has_news || !self.is_paused(name) && group.has_any(bounds))
+    }
+}
+
+impl GroupState {
+    fn has_any(&self, bounds: Bounds) -> bool {
+        !self.available.is_empty() || self.has_new(bounds)
+    }
+
+    fn hand_out(
+        &mut self,
+        mut demand: RecordDemand,
+        index: &SubjectIndex,
+        bounds: Bounds,
+        taken: &mut TakenRecords,
+    ) {
+        self.read_keys(&index.rows, bounds.next);
+        while taken.records.len() < BATCH_MAX.min(demand.records as usize) {
+            let again = self.available.keys().next().copied();
+            let next =
+                again.or_else(|| self.has_new(bounds).then(|| self.next_waiting(&index.rows))?);
+            let Some(row) = next.and_then(|offset| index.rows.get(offset)) else { break };
+            let bytes = (row.bytes + u64::from(demand.record_overhead))
+                .saturating_sub(index.head.options.record_overhead.into());
+            taken.is_cut = bytes > demand.bytes && !demand.takes_one;
+            if taken.is_cut {
+                break;
+            }
+            (demand.bytes, demand.takes_one) = (demand.bytes.saturating_sub(bytes), false);
+            if again.is_none() {
+                self.take_waiting(row.offset);
+            }
+            self.revocations.contested.extend(again.filter(|_| self.order.is_some()));
+            let super::Delivered { offset, delivery, tries } = self.deliver(ANYONE, row.offset);
+            let waiting = self.selection_mut().waiting;
+            taken.records.push(TakenRecord { offset, time: row.time, delivery, tries, waiting });
+            if self.selection_mut().terms.acks == AckMode::None {
+                self.acknowledge(offset);
+            }
+        }
+    }
+
+    fn judge(&mut self, offset: u64, verdict: OffsetVerdict) {
+        let terms = &self.selection_mut().terms;
+        let verdict = match verdict {
+            OffsetVerdict::GiveUp if !terms.forgets_dead => Verdict::Bury,
+            OffsetVerdict::Ack | OffsetVerdict::GiveUp => {
+                if terms.acks == AckMode::Cumulative {
+                    let earlier = (self.in_flight.range(..offset).map(|it| *it.0))
+                        .chain(self.available.range(..offset).map(|it| *it.0))
+                        .chain(self.delayed.range(..offset).map(|it| *it.0));
+                    Vec::from_iter(earlier).into_iter().for_each(|it| self.acknowledge(it));
+                }
+                return self.acknowledge(offset);
+            }
+            OffsetVerdict::Extend => Verdict::Extend,
+            OffsetVerdict::Release => Verdict::Release,
+            OffsetVerdict::Retry(after) => Verdict::Again { after },
+        };
+        let Some(delivery) = self.last_delivery(offset) else { return };
+        // A verdict still counts after the ack timeout.
+        if verdict != Verdict::Release && self.available.get(&offset).is_some_and(|it| it.tries > 0)
+        {
+            self.available
+                .remove(&offset)
+                .into_iter()
+                .for_each(|it| self.assign(ANYONE, offset, it));
+        }
+        self.settle_one(verdict, false, Settlement { offset, delivery });
+    }
+
+    fn acknowledge(&mut self, offset: u64) {
+        if self.withdraw(offset).is_some() {
+            self.revocations.acked += u64::from(self.revocations.contested.contains(&offset));
+            self.count_acked(offset);
+        }
+    }
+}

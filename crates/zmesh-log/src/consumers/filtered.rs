@@ -1,0 +1,193 @@
+//! How consumer groups follow a subject index: which records they need, and how many wait.
+//!
+//! The topic reports each row that it adds or removes. So the count is exact, and a consumer group with
+//! nothing to do never searches.
+//!
+//! Pure and deterministic. Invariant: a record in flight, available, delayed or dead has a row. The
+//! queues of an ordered consumer group drop a removed record only when its turn comes.
+
+use std::sync::Arc;
+
+use super::Groups;
+use super::group::GroupState;
+use super::keys::{SCAN_RECORDS_MAX, ScannedKeys};
+use super::order::KeyOrder;
+use super::selection::GroupSelection;
+use crate::position::hash;
+use crate::replica::Logged;
+use crate::subjects::{IndexRows, millis};
+
+impl Groups {
+    /// Counts a new row, and returns whether some consumer group needs it.
+    pub(crate) fn row_added(&mut self, offset: u64, subject: &[u8]) -> bool {
+        let mut is_needed = false;
+        for group in self.groups.values_mut().filter(|it| it.awaits(offset, subject)) {
+            let selection = Arc::make_mut(group).selection_mut();
+            (selection.waiting, is_needed) = (selection.waiting.saturating_add(1), true);
+        }
+        is_needed
+    }
+
+    pub(crate) fn row_removed(&mut self, offset: u64, subject: &[u8]) {
+        for group in self.groups.values_mut().filter(|it| it.needs(offset, subject)) {
+            let group = Arc::make_mut(group);
+            group.add_skipped(1);
+            if group.withdraw(offset).is_some() {
+                group.release_key(offset);
+            } else {
+                let selection = group.selection_mut();
+                selection.waiting = selection.waiting.saturating_sub(1);
+                selection.backlog.remove(&offset);
+            }
+        }
+    }
+
+    pub(crate) fn need(&self, offset: u64, subject: &[u8]) -> bool {
+        self.groups.values().any(|group| group.needs(offset, subject))
+    }
+
+    /// Ends a command on a topic that ends at `end`, and returns the offsets that it has finished.
+    pub(crate) fn follow(&mut self, rows: &IndexRows, end: u64, now: Logged) -> Vec<u64> {
+        let (mut finished, wall) = (Vec::new(), now.time - now.ahead);
+        for group in self.groups.values_mut().map(Arc::make_mut) {
+            if group.selection.is_none() {
+                let new = GroupSelection { created: wall, ..GroupSelection::default() };
+                group.selection = Some(new.moved(group.next));
+            }
+            if !group.selection_mut().is_counted {
+                group.recount(rows);
+            }
+            let (is_used, selection) = (!group.members.is_empty(), group.selection_mut());
+            if is_used || selection.is_paused {
+                selection.active_at = now.time;
+            }
+            selection.is_paused = selection.terms.paused_until > wall;
+            finished.append(&mut selection.finished);
+            if selection.waiting == 0 {
+                group.next = group.next.max(end);
+            }
+        }
+        finished
+    }
+
+    /// The log time at which a pause or an idle timeout ends next.
+    pub(crate) fn next_change(&self, ahead: u64) -> Option<u64> {
+        let changes = self.groups.values().filter_map(|group| {
+            let paused = group.selection.as_ref().filter(|it| it.is_paused);
+            paused.map(|it| it.terms.paused_until.saturating_add(ahead)).or_else(|| group.idle_at())
+        });
+        changes.min()
+    }
+
+    /// Deletes the consumer groups whose idle timeout has passed, and returns their number.
+    pub(crate) fn forget_idle(&mut self, now: u64) -> usize {
+        let idle = self.groups.iter().filter(|(_, it)| it.idle_at().is_some_and(|at| at <= now));
+        let names = Vec::from_iter(idle.map(|(name, _)| name.clone()));
+        names.iter().for_each(|name| self.forget(name));
+        names.len()
+    }
+}
+
+impl GroupState {
+    pub(super) fn selection_mut(&mut self) -> &mut GroupSelection {
+        self.selection.get_or_insert_default()
+    }
+
+    /// Gives the queues of an ordered consumer group the keys that they ask for.
+    pub(super) fn read_keys(&mut self, rows: &IndexRows, end: u64) {
+        let (Some(order), Some(selection)) = (&self.order, &self.selection) else { return };
+        let scans = Vec::from_iter(order.scans(self.next, end).map(|from| {
+            let found = rows.matching(&selection.terms.filter, from..end).take(SCAN_RECORDS_MAX);
+            let records = Vec::from_iter(found.map(|(offset, id)| (offset, hash(rows.name(id)))));
+            let last = records.get(SCAN_RECORDS_MAX - 1);
+            let until = last.map_or(end.max(self.next), |(offset, _)| offset + 1);
+            ScannedKeys { from, until: until.max(from), records }
+        }));
+        scans.iter().for_each(|keys| self.pass_gaps(false, |group| group.learn(keys)));
+    }
+
+    /// The next record that was never delivered.
+    pub(super) fn next_waiting(&mut self, rows: &IndexRows) -> Option<u64> {
+        let GroupSelection { terms, backlog, .. } = &**self.selection.as_ref()?;
+        let Some(order) = &mut self.order else {
+            let later = || Some(rows.matching(&terms.filter, self.next..u64::MAX).next()?.0);
+            return backlog.first().copied().or_else(later);
+        };
+        loop {
+            let offset = order.next_ready()?;
+            if rows.get(offset).is_some_and(|row| terms.filter.matches(rows.name(row.subject))) {
+                return Some(offset);
+            }
+            order.take_ready();
+            order.finish(offset);
+        }
+    }
+
+    /// Takes the record that [`next_waiting`](Self::next_waiting) has found.
+    pub(super) fn take_waiting(&mut self, offset: u64) {
+        self.order.as_mut().and_then(KeyOrder::take_ready);
+        self.next = self.next.max(offset + 1);
+        let selection = self.selection_mut();
+        selection.backlog.remove(&offset);
+        selection.waiting = selection.waiting.saturating_sub(1);
+        selection.delivered_end = selection.delivered_end.max(offset + 1);
+    }
+
+    /// Advances the part in which all is finished, after a record has left.
+    pub(super) fn advance_finished(&mut self, offset: u64) {
+        if self.selection.is_none() {
+            return;
+        }
+        let firsts = [
+            self.in_flight.keys().next(),
+            self.available.keys().next(),
+            self.delayed.keys().next(),
+        ];
+        let oldest = firsts.into_iter().flatten().min().copied();
+        let oldest = oldest.and_then(|offset| Some((offset, self.last_delivery(offset)?)));
+        let (deliveries, it) = (self.deliveries, self.selection_mut());
+        it.first_deliveries.remove(&offset);
+        let finished = oldest.map_or((deliveries, it.delivered_end), |(offset, last)| {
+            (it.first_deliveries.get(&offset).unwrap_or(&last).saturating_sub(1), offset)
+        });
+        if finished.0 > it.finished_deliveries {
+            (it.finished_deliveries, it.finished_end) = finished;
+        }
+    }
+
+    fn idle_at(&self) -> Option<u64> {
+        let it = self.selection.as_ref().filter(|it| !it.is_paused && self.members.is_empty())?;
+        Some(it.active_at.saturating_add(millis(it.terms.idle_timeout?)))
+    }
+
+    fn needs(&self, offset: u64, subject: &[u8]) -> bool {
+        self.awaits(offset, subject) || self.last_delivery(offset).is_some()
+    }
+
+    /// Whether a record has yet to be delivered for the first time.
+    fn awaits(&self, offset: u64, subject: &[u8]) -> bool {
+        let Some(selection) = &self.selection else { return false };
+        let is_queued = |order: &KeyOrder| order.queues(offset, hash(subject));
+        (offset >= self.next
+            || selection.backlog.contains(&offset)
+            || self.order.as_ref().is_some_and(is_queued))
+            && selection.terms.filter.matches(subject)
+    }
+
+    fn recount(&mut self, rows: &IndexRows) {
+        let placed = self.available.keys().chain(self.dead.keys()).copied();
+        for offset in Vec::from_iter(placed.filter(|offset| rows.get(*offset).is_none())) {
+            self.withdraw(offset);
+            self.release_key(offset);
+        }
+        let filter = self.selection_mut().terms.filter.clone();
+        let from = self.order.as_ref().and_then(KeyOrder::oldest).unwrap_or(self.next);
+        let read = rows.matching(&filter, from..self.next);
+        let queued = read.filter(|(offset, id)| self.awaits(*offset, rows.name(*id))).count();
+        let unread = rows.count_matching(&filter, self.next..u64::MAX);
+        let it = self.selection_mut();
+        it.backlog
+            .retain(|at| rows.get(*at).is_some_and(|row| filter.matches(rows.name(row.subject))));
+        (it.waiting, it.is_counted) = (unread + (queued + it.backlog.len()) as u64, true);
+    }
+}

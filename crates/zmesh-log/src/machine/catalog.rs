@@ -1,0 +1,108 @@
+//! The list of the topics with a subject index, which the NATS ports follow, and the claims on subjects.
+//!
+//! Pure and deterministic.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::timers::LogTimer;
+use super::{LogMachine, page};
+use crate::codec::{List, Name, Value, Wire};
+use crate::log::subjects::filter::any_overlap;
+use crate::log::subjects::{CatalogEntry, CatalogPage};
+use crate::log::table::{ClaimSubjects, FindOverlap, ListCatalog};
+use crate::log::{PAGE_ROWS_MAX, Refusal};
+use crate::subjects::detached;
+
+/// How long a definition may follow its claim.
+const CLAIM_MS: u64 = 8_000;
+/// The claim lasts this much longer, because the Raft groups' clocks differ.
+const SKEW_MS: u64 = 2_000;
+/// Further callers wait.
+const CLAIMS_MAX: usize = 64;
+
+#[derive(Clone, Debug, Default, Eq, PartialEq)]
+pub(super) struct SubjectCatalog {
+    /// Derived from the topics, like their sum.
+    versions: BTreeMap<Bytes, u64>,
+    pub(super) version: u64,
+    pub(super) claims: Vec<SubjectClaim>,
+}
+
+#[derive(Clone, Debug, Eq, PartialEq, Wire)]
+pub(super) struct SubjectClaim {
+    #[wire(with = Name)]
+    topic: Bytes,
+    token: u64,
+    /// In log time.
+    until: u64,
+    #[wire(with = List<Value>)]
+    patterns: Vec<Bytes>,
+}
+
+impl LogMachine {
+    /// Brings the catalog and the timer of a topic's index up to date.
+    pub(super) fn update_catalog(&mut self, name: &Bytes) {
+        let SubjectCatalog { versions, version: sum, .. } = &mut self.catalog;
+        let found = self.topics.get_key_value(name);
+        let Some(((name, topic), index)) = found.zip(found.and_then(|it| it.1.subjects.as_ref()))
+        else {
+            if let Some(old) = versions.remove(name) {
+                *sum = sum.wrapping_sub(old);
+                self.timers.set(LogTimer::Subjects(name.clone()), None);
+            }
+            return;
+        };
+        let new = mix(mix(topic.id) ^ index.head.revision);
+        *sum = sum.wrapping_add(new).wrapping_sub(versions.insert(name.clone(), new).unwrap_or(0));
+        self.timers.set(LogTimer::Subjects(name.clone()), topic.index_timer(self.time.ahead));
+    }
+
+    pub(super) fn list_catalog(
+        &self,
+        query: &ListCatalog,
+        is_listed: impl Fn(&Bytes) -> bool,
+    ) -> CatalogPage {
+        let row = |name: &Bytes, version: &u64| is_listed(name).then_some(*version);
+        let page = page(&self.catalog.versions, &[], &query.after, PAGE_ROWS_MAX, row);
+        CatalogPage { version: self.catalog.version, topics: page.rows, more: page.more }
+    }
+
+    pub(super) fn catalog_entry(&self, name: &Bytes) -> Result<CatalogEntry, Refusal> {
+        let (topic, index) = self.indexed(name, 0)?;
+        Ok(CatalogEntry {
+            id: topic.id,
+            version: self.catalog.versions.get(name).copied().unwrap_or(0),
+            options: index.head.options.clone(),
+            pushed: topic.groups.pushed(),
+            has_work: index.head.has_work,
+        })
+    }
+
+    pub(super) fn has_overlap(&self, query: &FindOverlap) -> bool {
+        let others = self.catalog.versions.keys().filter(|name| **name != *query.topic);
+        let mut indexes = others.filter_map(|name| self.topics.get(name)?.subjects.as_ref());
+        indexes.any(|index| any_overlap(&index.head.options.captures, &query.patterns))
+    }
+
+    pub(super) fn claim_subjects(&mut self, command: ClaimSubjects) -> Option<u64> {
+        let ClaimSubjects { topic, token, patterns } = command;
+        let (now, claims) = (self.time.time, &mut self.catalog.claims);
+        claims.retain(|it| it.until > now && (it.token, &it.topic) != (token, &*topic));
+        let is_taken =
+            |it: &SubjectClaim| it.topic != *topic && any_overlap(&it.patterns, &patterns);
+        if patterns.is_empty() || claims.len() >= CLAIMS_MAX || claims.iter().any(is_taken) {
+            return None;
+        }
+        let (topic, until) = ((*topic).clone(), now + CLAIM_MS + SKEW_MS);
+        claims.push(detached(&SubjectClaim { topic, token, until, patterns }));
+        Some(self.wall() + CLAIM_MS)
+    }
+}
+
+/// Scatters numbers, so that the changes of two versions do not cancel in their sum.
+fn mix(number: u64) -> u64 {
+    let round = |it: u64| (it ^ it >> 31).wrapping_mul(0x9E37_79B9_7F4A_7C15);
+    round(round(number))
+}

@@ -1,0 +1,277 @@
+//! The state machine's handling of the commands for topics with a [subject index](crate::subjects).
+//!
+//! Pure and deterministic.
+
+mod queries;
+
+use bytes::Bytes;
+
+use super::{CONSUMER_GROUPS_MAX, LogMachine};
+use crate::codec::Wire;
+use crate::log::batch::Batch;
+use crate::log::subjects::{
+    AppendOutcome, AppendTerms, GroupVerdict, PurgeRange, SubjectFilter, SubjectStatus,
+    TakenRecords,
+};
+use crate::log::table::{AppendEach, DefineGroup, DefineSubjects, ExchangeRecords, RemoveGroup};
+use crate::log::{Append, RECORD_BYTES_MAX, Refusal, TopicOptions, TopicView, record};
+use crate::replica::Effects;
+use crate::subjects::{PurgeRule, SubjectIndex, detached};
+use crate::topic::TopicState;
+
+/// The largest options, definition or filter. Each must fit into a page, with others.
+const DEFINITION_BYTES_MAX: usize = 512 << 10;
+
+impl LogMachine {
+    /// A topic with its index. An `id` other than 0 must be the topic's.
+    pub(super) fn indexed(
+        &self,
+        name: &Bytes,
+        id: u64,
+    ) -> Result<(&TopicState, &SubjectIndex), Refusal> {
+        let topic = if id == 0 { self.existing(name)? } else { self.identified(name, id)? };
+        Ok((topic, topic.subjects.as_deref().ok_or(Refusal::NoSubjects)?))
+    }
+
+    pub(super) fn has_subjects(&self, name: &[u8]) -> bool {
+        self.topics.get(name).is_some_and(|topic| topic.subjects.is_some())
+    }
+
+    pub(super) fn append_each(
+        &mut self,
+        entry: u64,
+        command: AppendEach,
+        level: u32,
+    ) -> Result<Vec<AppendOutcome>, Refusal> {
+        let AppendEach { id, terms, append } = command;
+        let Append { topic: name, timestamp, count, records, .. } = append;
+        let (topic, index) = self.indexed(&name, id)?;
+        self.check_writable(&name, level)?;
+        if !index.head.options.allows_rollups && terms.iter().any(|it| it.rollup.is_some()) {
+            return Err(Refusal::Options);
+        }
+        let (mut decoded, limit) = (Vec::new(), u64::from(topic.options.record_bytes_max));
+        record::walk(&records, count, level, |record| decoded.push(record))?;
+        if decoded.iter().any(|record| record.bytes() as u64 > limit) {
+            return Err(Refusal::TooLarge { limit });
+        }
+        let (place, base, none) = (self.place(entry), topic.end(), AppendTerms::default());
+        base.checked_add(count.into()).ok_or(Refusal::Records)?;
+        self.with(&name, |topic| {
+            let mut edit = topic.edit(place.wall).ok_or(Refusal::NoSubjects)?;
+            edit.expire();
+            let (mut next, mut outcomes) = (base, Vec::with_capacity(decoded.len()));
+            for (at, record) in decoded.iter().enumerate() {
+                let new = edit.row_of(record, next, place.wall);
+                let outcome = edit.offer(&new, terms.get(at).unwrap_or(&none));
+                next += u64::from(matches!(outcome, AppendOutcome::Stored(_)));
+                outcomes.push(outcome);
+            }
+            if next == base {
+                topic.close();
+                return Ok(outcomes);
+            }
+            let refused =
+                (0..).zip(&outcomes).filter(|it| !matches!(it.1, AppendOutcome::Stored(_)));
+            refused.for_each(|(at, _)| edit.index.refused.insert((entry, at)));
+            let (count, records) = topic.accepted(entry, count, records);
+            topic.store(place, &Batch { base, timestamp, count, records });
+            Ok(outcomes)
+        })?
+    }
+
+    pub(super) fn define_subjects(
+        &mut self,
+        entry: u64,
+        command: &DefineSubjects,
+        effects: &mut Effects,
+    ) -> Result<SubjectStatus, Refusal> {
+        let DefineSubjects { topic: ref name, first, deadline, ref options, ref replaces } =
+            *command;
+        let (mut options, wall) = (detached(&**options), self.wall());
+        if options.default_subject.is_empty() {
+            options.default_subject = Bytes::copy_from_slice(name);
+        }
+        let has_zero = [options.bytes, options.records, options.subject_records].contains(&Some(0));
+        if has_zero || options.size() > DEFINITION_BYTES_MAX || first > u64::MAX / 8 {
+            return Err(Refusal::Options);
+        }
+        let current = self.indexed(name, 0).ok().map(|(_, index)| &index.head.options);
+        if current == Some(&options) {
+            return self.subject_status(name);
+        }
+        if self.is_copied(name) {
+            return Err(Refusal::Mirror);
+        }
+        if current != replaces.as_deref() || (1..wall).contains(&deadline) {
+            return Err(Refusal::OptionsChanged);
+        }
+        if current.is_none() {
+            self.add_index(entry, name, first, effects)?;
+        }
+        self.with(name, |topic| topic.set_subject_options(options, wall))?;
+        self.subject_status(name)
+    }
+
+    /// Takes the limits of a topic's options as those of its index.
+    pub(super) fn configure_indexed(
+        &mut self,
+        name: &Bytes,
+        new: TopicOptions,
+    ) -> Result<TopicView, Refusal> {
+        let ((topic, index), wall) = (self.indexed(name, 0)?, self.wall());
+        let mut options = index.head.options.clone();
+        if new.compaction.is_some() || options.is_sealed {
+            return Err(if options.is_sealed { Refusal::Sealed } else { Refusal::Options });
+        }
+        (options.bytes, options.records) = (new.bytes, new.records);
+        // The shown age is rounded.
+        if new.age != topic.shown_options().age {
+            options.age = new.age;
+        }
+        self.with(name, |topic| {
+            topic.options.record_bytes_max = new.record_bytes_max;
+            topic.set_subject_options(options, wall);
+        })?;
+        Ok(self.existing(name)?.view())
+    }
+
+    /// Returns the number of records that go, and whether some of them are left to ticks.
+    pub(super) fn purge(
+        &mut self,
+        name: &Bytes,
+        filter: SubjectFilter,
+        range: PurgeRange,
+    ) -> Result<(u64, bool), Refusal> {
+        let (topic, SubjectIndex { head, rows, .. }) = self.indexed(name, 0)?;
+        if head.options.is_sealed {
+            return Err(Refusal::Sealed);
+        }
+        if filter.size() > DEFINITION_BYTES_MAX {
+            return Err(Refusal::Options);
+        }
+        let (end, wall) = (topic.end(), self.wall());
+        let offsets = match range {
+            PurgeRange::At(offset) => offset..offset.saturating_add(1),
+            PurgeRange::Before(offset) => 0..offset.min(end),
+            PurgeRange::Keep(kept) => {
+                let removed = rows.count_matching(&filter, 0..end).saturating_sub(kept);
+                let removed = usize::try_from(removed).unwrap_or(usize::MAX);
+                0..rows.matching(&filter, 0..end).nth(removed).map_or(end, |(offset, _)| offset)
+            }
+        };
+        let count = rows.count_matching(&filter, offsets.clone());
+        self.with(name, |topic| {
+            topic
+                .edit(wall)
+                .into_iter()
+                .for_each(|mut it| it.purge(PurgeRule::All, filter.clone(), offsets.clone()));
+            // Whoever purges may be short of disk space.
+            if !matches!(range, PurgeRange::At(_)) {
+                topic.trim(topic.start());
+            }
+        })?;
+        Ok((count, self.indexed(name, 0)?.1.is_purging()))
+    }
+
+    pub(super) fn define_group(
+        &mut self,
+        id: u64,
+        command: &DefineGroup,
+    ) -> Result<GroupVerdict, Refusal> {
+        let (name, group) = (&*command.topic, String::from_utf8_lossy(&command.group));
+        let ((topic, index), now) = (self.indexed(name, 0)?, self.time);
+        if let Some(objection) = topic.groups.objection(command, index) {
+            return Ok(objection);
+        }
+        let (is_new, end) = (!topic.groups.contains(&group), topic.end());
+        if is_new && self.consumer_groups >= CONSUMER_GROUPS_MAX {
+            return Err(Refusal::GroupsFull { limit: CONSUMER_GROUPS_MAX as u64 });
+        }
+        if command.definition.size() > DEFINITION_BYTES_MAX {
+            return Err(Refusal::Options);
+        }
+        if !self.is_copied(name) {
+            self.with(name, |topic| {
+                let index = topic.subjects.as_mut().ok_or(Refusal::NoSubjects)?;
+                let has_other_filter = topic.groups.define(command, index, id, end, now)?;
+                index.head.revision = index.head.revision.wrapping_add(1);
+                if has_other_filter {
+                    topic.drop_unneeded(now.time - now.ahead);
+                }
+                Ok::<_, Refusal>(())
+            })??;
+            self.consumer_groups += usize::from(is_new);
+        }
+        let defined = self.existing(name)?.groups.describe(&group);
+        let defined = defined.filter(|it| it.definition == *command.definition);
+        Ok(GroupVerdict::Defined(defined.ok_or(Refusal::Mirror)?.into()))
+    }
+
+    pub(super) fn exchange(
+        &mut self,
+        mut command: ExchangeRecords,
+    ) -> Result<Option<TakenRecords>, Refusal> {
+        self.indexed(&command.topic, 0)?;
+        let (now, is_held) = (self.time, self.is_held(&command.topic));
+        command.demand.take_if(|_| is_held);
+        let taken = self.with(&command.topic, |topic| {
+            let bounds = topic.bounds();
+            topic.groups.exchange(&command, topic.subjects.as_ref()?, bounds, now)
+        })?;
+        Ok(taken.map(|it| TakenRecords { has_more: it.has_more && !is_held, ..it }))
+    }
+
+    pub(super) fn remove_group(&mut self, command: &RemoveGroup) -> Result<bool, Refusal> {
+        let group = String::from_utf8_lossy(&command.group);
+        let found = self.indexed(&command.topic, 0)?.0.groups.describe(&group);
+        let idles = found.map(|it| it.definition.terms.idle_timeout.is_some());
+        let Some(idles) = idles.filter(|idles| *idles || !command.if_idles) else {
+            return Ok(false);
+        };
+        self.consumer_groups -= 1;
+        self.with(&command.topic, |topic| {
+            topic.groups.forget(&group);
+            topic.copied.groups.remove(&*group);
+            if !idles {
+                topic.groups.note_deleted(&group);
+            }
+            true
+        })
+    }
+
+    pub(super) fn run_index_timers(&mut self, name: &Bytes) {
+        let (now, wall) = (self.time.time, self.wall());
+        let idle = self.with(name, |topic| {
+            topic.edit(wall).iter_mut().for_each(|edit| edit.continue_purges());
+            let idle = topic.groups.forget_idle(now);
+            topic.copied.groups.retain(|group| topic.groups.contains(group));
+            idle
+        });
+        self.consumer_groups -= idle.unwrap_or(0);
+    }
+
+    fn add_index(
+        &mut self,
+        entry: u64,
+        name: &Bytes,
+        first: u64,
+        effects: &mut Effects,
+    ) -> Result<(), Refusal> {
+        let record_bytes_max = u32::try_from(RECORD_BYTES_MAX).unwrap_or(u32::MAX);
+        let options = TopicOptions { record_bytes_max, ..TopicOptions::default() };
+        match self.topics.get(name) {
+            Some(topic) if topic.is_mirror() => return Err(Refusal::Mirror),
+            Some(topic) if topic.points.len() > 0 => return Err(Refusal::NoSubjects),
+            Some(_) => drop(self.configure(name, options, effects)?),
+            None => self.insert(entry, name, options)?,
+        }
+        let mut index = Box::<SubjectIndex>::default();
+        index.head.created = self.wall();
+        self.with(name, |topic| {
+            topic.skip_to(first);
+            topic.groups.trim(topic.first, &mut Vec::new());
+            (topic.subjects, topic.queue) = (Some(index), Default::default());
+        })
+    }
+}

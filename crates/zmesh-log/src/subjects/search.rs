@@ -1,0 +1,130 @@
+//! Finds the rows that pass a filter.
+//!
+//! Comparing each row's subject is cheap if a match is near. Resolving the filter to subjects is cheap if
+//! few have its prefix. A search does the first until it has cost as much as the second.
+//!
+//! Pure.
+
+use std::ops::{Bound, Range};
+
+use super::block::BLOCK_OFFSETS;
+use super::rows::IndexRows;
+use crate::log::subjects::SubjectFilter;
+use crate::log::subjects::filter::{literal_prefix, matches};
+
+impl IndexRows {
+    /// The offset and the subject of each row in a range that passes a filter.
+    pub(crate) fn matching<'a>(
+        &'a self,
+        filter: &'a SubjectFilter,
+        mut offsets: Range<u64>,
+    ) -> impl Iterator<Item = (u64, u64)> {
+        let is_all = filter.patterns().is_empty();
+        let cost = filter.patterns().iter().map(|it| self.candidate_count(it)).sum();
+        let mut near = self.keys(offsets.clone());
+        let (mut left, mut far) = (if is_all { usize::MAX } else { cost }, None);
+        std::iter::from_fn(move || {
+            while left > 0 {
+                let (offset, id) = near.next()?;
+                (left, offsets.start) = (left - 1, offset + 1);
+                if is_all || filter.matches(self.name(id)) {
+                    return Some((offset, id));
+                }
+            }
+            far.get_or_insert_with(|| self.of_subjects(self.resolve(filter), offsets.clone()))
+                .next()
+        })
+    }
+
+    /// The number of those rows.
+    pub(crate) fn count_matching(&self, filter: &SubjectFilter, offsets: Range<u64>) -> u64 {
+        if filter.patterns().is_empty() {
+            let counts = self.parts(offsets).map(|(block, part)| {
+                let is_whole = part.end - part.start == BLOCK_OFFSETS;
+                if is_whole { block.len().into() } else { block.keys(part).count() as u64 }
+            });
+            return counts.sum();
+        }
+        if Some(offsets.start) <= self.first && self.keys(offsets.end..u64::MAX).next().is_none() {
+            return self.resolve(filter).into_iter().map(|id| self.count_of(id)).sum();
+        }
+        self.matching(filter, offsets).count() as u64
+    }
+
+    /// The offset of the last row that passes a filter.
+    pub(crate) fn last_matching(&self, filter: &SubjectFilter) -> Option<u64> {
+        let last = if filter.patterns().is_empty() {
+            self.keys(0..u64::MAX).next_back()
+        } else {
+            self.of_subjects(self.resolve(filter), 0..u64::MAX).next_back()
+        };
+        last.map(|(offset, _)| offset)
+    }
+
+    /// The last offset before `until` of each subject that passes a filter, in order.
+    pub(crate) fn last_of_each(&self, filter: &SubjectFilter, until: u64) -> Vec<u64> {
+        let last = |id| self.offsets(id, until).next_back();
+        let mut offsets = Vec::from_iter(self.resolve(filter).into_iter().filter_map(last));
+        offsets.sort_unstable();
+        offsets
+    }
+
+    /// The offset of the first row from a time on, or `end`.
+    pub(crate) fn offset_at(&self, time: u64, end: u64) -> u64 {
+        let next = |from| self.keys(from..end).next().and_then(|(offset, _)| self.get(offset));
+        let (mut low, mut high) = (0, end);
+        while low < high {
+            let middle = low.midpoint(high);
+            match next(middle).filter(|row| row.time < time) {
+                Some(row) => low = row.offset + 1,
+                None => high = middle,
+            }
+        }
+        next(low).map_or(end, |row| row.offset)
+    }
+
+    /// The ids of the subjects that pass a filter, in the order of their names.
+    pub(crate) fn resolve(&self, filter: &SubjectFilter) -> Vec<u64> {
+        if filter.patterns().is_empty() {
+            return self.names.values().copied().collect();
+        }
+        let mut found = Vec::new();
+        for pattern in filter.patterns() {
+            let from = (Bound::Included(literal_prefix(pattern)), Bound::Unbounded);
+            let candidates = self.names.range::<[u8]>(from).take(self.candidate_count(pattern));
+            found.extend(candidates.filter(|(name, _)| matches(pattern, &name.0)));
+        }
+        found.sort();
+        found.dedup();
+        found.into_iter().map(|(_, id)| *id).collect()
+    }
+
+    /// The number of subjects that a pattern must be compared with.
+    fn candidate_count(&self, pattern: &[u8]) -> usize {
+        let position = |name: &[u8]| self.names.position(name).unwrap_or_else(|at| at);
+        match literal_prefix(pattern) {
+            prefix if prefix == pattern => 1,
+            [] => self.names.len(),
+            prefix @ [words @ .., dot] => {
+                position(&[words, &[dot + 1]].concat()) - position(prefix)
+            }
+        }
+    }
+
+    fn of_subjects(
+        &self,
+        mut ids: Vec<u64>,
+        offsets: Range<u64>,
+    ) -> impl DoubleEndedIterator<Item = (u64, u64)> {
+        ids.sort_unstable();
+        let spans = ids.iter().filter_map(|id| Some(self.subjects.get(id)?.span.clone()));
+        let spans = spans.filter(|span| span.end > offsets.start);
+        let span = spans.reduce(|all, it| all.start.min(it.start)..all.end.max(it.end));
+        let span = span.map_or(0..0, |it| it.start.max(offsets.start)..it.end.min(offsets.end));
+        let [least, most] = [ids.first(), ids.last()].map(|id| id.copied().unwrap_or(0));
+        self.parts(span)
+            .filter(move |(block, _)| block.may_hold(least, most))
+            .flat_map(|(block, part)| block.keys(part))
+            .filter(move |(_, id)| ids.binary_search(id).is_ok())
+    }
+}

@@ -1,0 +1,167 @@
+//! A topic with a [subject index](crate::subjects): how its rows and its stored bytes stay in step.
+//!
+//! Pure and deterministic. Invariant: the topic's own retention options are unset, so bytes go only after
+//! their rows.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use zmesh_base::feature::LEVEL_MAX;
+
+use super::TopicState;
+use super::index_edit::IndexEdit;
+use crate::log::batch::Batch;
+use crate::log::subjects::{SubjectFilter, SubjectOptions, SubjectRetention, SubjectStatus};
+use crate::log::{AGE_MAX, AGE_MIN, TopicOptions, record};
+use crate::replica::Logged;
+use crate::subjects::{DelayedTrim, PurgeRule, SubjectIndex};
+
+/// How long the bytes of removed records stay at least.
+const TRIM_DELAY_MS: u64 = 5_000;
+
+impl TopicState {
+    /// The offset of the oldest record that exists.
+    pub(crate) fn start(&self) -> u64 {
+        self.subjects.as_ref().map_or(self.first, |it| it.rows.first.unwrap_or_else(|| self.end()))
+    }
+
+    /// The offset from which a read finds nothing.
+    pub(crate) fn read_end(&self) -> u64 {
+        let Some(index) = &self.subjects else { return self.next };
+        index.rows.keys(0..self.next).next_back().map_or_else(|| self.end(), |(last, _)| last + 1)
+    }
+
+    pub(crate) fn edit(&mut self, wall: u64) -> Option<IndexEdit<'_>> {
+        Some(IndexEdit::new(self.subjects.as_mut()?, &mut self.groups, wall))
+    }
+
+    /// Adds the rows of valid records, without conditions.
+    pub(super) fn add_rows(&mut self, batch: &Batch, time: u64, wall: u64) {
+        let Some(mut edit) = self.edit(wall) else { return };
+        for (offset, record) in (batch.base..).zip(batch.decode_with_headers().unwrap_or_default())
+        {
+            edit.add(&edit.row_of(&record, offset, time));
+        }
+    }
+
+    /// Changes the options of the index, and removes what they no longer allow.
+    pub(crate) fn set_subject_options(&mut self, options: SubjectOptions, wall: u64) {
+        let Some(mut edit) = self.edit(wall) else { return };
+        let head = &mut edit.index.head;
+        let (old, new) = (std::mem::replace(&mut head.options, options), &head.options);
+        let is_lower = |new: Option<u64>, old: Option<u64>| {
+            new.is_some_and(|it| old.is_none_or(|old| it < old))
+        };
+        head.revision = head.revision.wrapping_add(1);
+        head.has_lower_limits |=
+            is_lower(new.records, old.records) || is_lower(new.bytes, old.bytes);
+        let has_other_retention = new.retention != old.retention;
+        if is_lower(new.subject_records, old.subject_records) {
+            edit.purge(PurgeRule::Excess, SubjectFilter::default(), 0..u64::MAX);
+        }
+        if has_other_retention {
+            self.drop_unneeded(wall);
+        }
+    }
+
+    /// Removes the records in which the consumer groups have lost interest.
+    pub(crate) fn drop_unneeded(&mut self, wall: u64) {
+        let end = self.end();
+        if let Some(mut edit) = self.edit(wall)
+            && edit.index.head.options.retention == SubjectRetention::Interest
+        {
+            edit.purge(PurgeRule::Unneeded, SubjectFilter::default(), 0..end);
+        }
+    }
+
+    /// Draws the consequences of any command. A standby gets them from its source.
+    pub(crate) fn settle_index(&mut self, now: Logged) {
+        let (end, wall) = (self.end(), now.time - now.ahead);
+        let is_own = self.origin.is_none();
+        let Some(mut edit) = self.edit(wall).filter(|_| is_own) else { return };
+        let finished = edit.groups.follow(&edit.index.rows, end, now);
+        finished.into_iter().for_each(|offset| edit.remove_if_unneeded(offset));
+        edit.expire();
+        let group_ids = edit.groups.ids().fold(0, u64::wrapping_add);
+        let has_work = !edit.index.expired.is_empty() || edit.index.due().next().is_some();
+        edit.index.head.has_lower_limits &= edit.index.is_purging();
+        let head = &mut edit.index.head;
+        let has_other_groups = std::mem::replace(&mut head.group_ids, group_ids) != group_ids;
+        if std::mem::replace(&mut head.has_work, has_work) != has_work || has_other_groups {
+            head.revision = head.revision.wrapping_add(1);
+        }
+        if has_other_groups {
+            self.drop_unneeded(wall);
+        }
+        self.reclaim(now.time);
+    }
+
+    /// The log time at which [`settle_index`](Self::settle_index) or a tick has work to do.
+    pub(crate) fn index_timer(&self, ahead: u64) -> Option<u64> {
+        let index = self.subjects.as_ref().filter(|_| self.origin.is_none())?;
+        let edit = index.next_edit().map(|wall| wall.saturating_add(ahead));
+        let times = [edit, index.reclaim.map(|it| it.due), self.groups.next_change(ahead)];
+        times.into_iter().flatten().min().map(|time| time.clamp(1, u64::MAX >> 17))
+    }
+
+    pub(crate) fn subject_status(&self, index: &SubjectIndex) -> SubjectStatus {
+        let (SubjectIndex { head, rows, .. }, mut it) = (index, SubjectStatus::default());
+        (it.id, it.options, it.created) = (self.id, head.options.clone(), head.created);
+        (it.first, it.next, it.last_time) = (self.start(), self.end(), head.last_time);
+        it.first_time = rows.get(it.first).map_or(0, |row| row.time);
+        (it.records, it.bytes, it.subjects) = (rows.count, rows.bytes, rows.subject_count());
+        (it.groups, it.is_purging) = (self.groups.len() as u64, index.is_purging());
+        it
+    }
+
+    /// The topic's options, with the limits of its index as far as they can express them.
+    pub(crate) fn shown_options(&self) -> TopicOptions {
+        let Some(index) = &self.subjects else { return self.options };
+        let SubjectOptions { age, bytes, records, .. } = index.head.options;
+        let age = age.map(|age| Duration::from_secs(age.as_secs()).clamp(AGE_MIN, AGE_MAX));
+        let [bytes, records] = [bytes, records].map(|limit| limit.map(|it| it.max(1)));
+        TopicOptions { age, bytes, records, ..self.options }
+    }
+
+    /// Removes from the `count` records of a log entry those that were refused.
+    pub(crate) fn accepted(&self, entry: u64, count: u32, records: Bytes) -> (u32, Bytes) {
+        let all = self.subjects.iter().flat_map(|it| it.refused.range((entry, 0)..=(entry, count)));
+        let mut refused = all.peekable();
+        if refused.peek().is_none() {
+            return (count, records);
+        }
+        let (mut kept, mut out) = (0, Vec::with_capacity(records.len()));
+        for (place, span) in (0..count).zip(record_spans(&records)) {
+            if refused.next_if(|it| it.1 == place).is_none() {
+                kept += 1;
+                out.extend_from_slice(&records[span]);
+            }
+        }
+        (kept, out.into())
+    }
+
+    fn reclaim(&mut self, now: u64) {
+        let due = self.subjects.as_mut().and_then(|it| it.reclaim.take_if(|it| it.due <= now));
+        due.into_iter().for_each(|it| self.trim(it.before));
+        let (before, floor) = (self.start(), self.points.floor().unwrap_or(u64::MAX));
+        let Some(SubjectIndex { reclaim, refused, .. }) = self.subjects.as_deref_mut() else {
+            return;
+        };
+        if before.min(self.next) > self.first {
+            reclaim.get_or_insert(DelayedTrim { before, due: now + TRIM_DELAY_MS });
+        }
+        Vec::from_iter(refused.range(..(floor, 0)).copied())
+            .iter()
+            .for_each(|it| refused.remove(it));
+    }
+}
+
+/// Where each record lies in the bytes of a batch.
+pub(crate) fn record_spans(records: &[u8]) -> impl Iterator<Item = std::ops::Range<usize>> {
+    let mut end = 0;
+    std::iter::from_fn(move || {
+        let start = end;
+        end += record::skim(&records[start..], 1, LEVEL_MAX, |_| ())?.0;
+        Some(start..end)
+    })
+}

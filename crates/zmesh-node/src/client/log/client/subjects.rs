@@ -1,0 +1,227 @@
+//! Shell: The operations of a topic with a [subject index](crate::log::subjects).
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use zmesh_base::feature::Feature;
+
+use super::consumers::error::GroupError;
+use super::consumers::group::Group;
+use super::{Log, Stored, Topic};
+use crate::log::consumers::{self, GroupOptions, GroupPolicy, Start};
+use crate::log::subjects::{
+    AppendOutcome, AppendTerms, GroupDefinition, GroupStart, GroupTerms, GroupVerdict, PurgeRange,
+    RecordSearch, SubjectFilter, SubjectOptions, SubjectStatus,
+};
+use crate::log::table::{
+    AppendEach, ClaimSubjects, CountSubjects, DefineGroup, DefineSubjects, FindOverlap,
+    FindRecords, GetSubjects, PurgeRecords,
+};
+use crate::log::{Append, Error, Refusal, WithHeaders, request};
+use crate::protocol::headers::Headers;
+use crate::replica::Client;
+
+/// How often a caller checks whether a purge or another's claim has ended.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+impl Topic {
+    /// Gives a new or empty topic a subject index, or changes the options of its index. Lower limits
+    /// remove records.
+    ///
+    /// # Errors
+    ///
+    /// [`Refusal::NoSubjects`] if the topic has records but no index, or [`Refusal::SubjectsOverlap`].
+    pub async fn configure_subjects(
+        &self,
+        options: SubjectOptions,
+    ) -> Result<SubjectStatus, Error> {
+        let replaces = match self.subject_status().await {
+            Err(Error::Refused(Refusal::NoSubjects)) => None,
+            Err(Error::Refused(Refusal::TopicUnknown)) if !self.must_exist => None,
+            status => Some(status?.options),
+        };
+        define_subjects(self, options, replaces, 0).await
+    }
+
+    /// Returns the options and the exact counts of the subject index.
+    ///
+    /// # Errors
+    ///
+    /// [`Refusal::NoSubjects`] if the topic has none.
+    pub async fn subject_status(&self) -> Result<SubjectStatus, Error> {
+        let query = GetSubjects { topic: self.valid_name()? };
+        match request::query(&*self.client().await?, query).await {
+            // A leader of an earlier release does not know the query.
+            Err(Error::Refused(Refusal::Invalid)) => Err(Refusal::NoSubjects.into()),
+            status => status,
+        }
+    }
+
+    /// Appends each record whose terms hold and whose id is new, in order and in one round trip.
+    ///
+    /// # Errors
+    ///
+    /// As for [`append`](Self::append). A condition that fails is an outcome, and no error.
+    pub async fn append_each(
+        &self,
+        records: Vec<(WithHeaders, AppendTerms)>,
+    ) -> Result<Vec<AppendOutcome>, Error> {
+        let (mut records, terms): (Vec<_>, _) = records.into_iter().unzip();
+        self.add_trace(&mut records).await?;
+        let append = Append::with_headers(self.name_bytes(), self.unix_ms(), &records)?;
+        self.command(None, AppendEach { id: 0, terms, append }).await
+    }
+
+    /// Returns the last record whose subject matches a pattern. The read is linearizable.
+    ///
+    /// # Errors
+    ///
+    /// [`Refusal::NoSubjects`] if the topic has no subject index.
+    pub async fn last_of(&self, pattern: &str) -> Result<Option<(Stored, Headers)>, Error> {
+        let query = FindRecords {
+            topic: self.valid_name()?,
+            filter: SubjectFilter::new([pattern]),
+            search: RecordSearch::Last,
+            records_max: 1,
+            bytes_max: 0,
+            counts: false,
+        };
+        let found = request::query(&*self.client().await?, query).await?;
+        let Some(batch) = found.batches.first() else { return Ok(None) };
+        let stored = |record| Stored { offset: batch.base, timestamp: batch.timestamp, record };
+        Ok(batch.decode_with_headers()?.pop().map(|it| (stored(it.record), it.headers)))
+    }
+
+    /// Returns the subjects that pass a filter in order, each with its number of records.
+    ///
+    /// # Errors
+    ///
+    /// [`Refusal::NoSubjects`] if the topic has no subject index.
+    pub async fn subject_counts(&self, filter: SubjectFilter) -> Result<Vec<(Bytes, u64)>, Error> {
+        let mut rows = Vec::new();
+        loop {
+            let (topic, skip) = (self.valid_name()?, rows.len() as u64);
+            let query = CountSubjects { topic, filter: filter.clone(), skip, limit: u32::MAX };
+            let page = request::query(&*self.client().await?, query).await?;
+            rows.extend(page.rows);
+            if rows.len() as u64 >= page.total {
+                return Ok(rows);
+            }
+        }
+    }
+
+    /// Removes the records in a range whose subjects pass a filter, and returns their number. Many
+    /// records go in steps, which continue even if the caller leaves.
+    ///
+    /// # Errors
+    ///
+    /// [`Refusal::NoSubjects`] if the topic has no subject index, or [`Refusal::Sealed`].
+    pub async fn purge(&self, filter: SubjectFilter, range: PurgeRange) -> Result<u64, Error> {
+        let purge = PurgeRecords { topic: self.valid_name()?, filter, range };
+        let (removed, mut is_purging) = self.command(None, purge).await?;
+        while is_purging {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            // The purge has been accepted, so a failed query is not its failure.
+            is_purging = self.subject_status().await.is_ok_and(|it| it.is_purging);
+        }
+        Ok(removed)
+    }
+}
+
+impl Group {
+    /// Like [`create_with`](Self::create_with), for only the records whose subjects pass a filter.
+    ///
+    /// # Errors
+    ///
+    /// Also [`Refusal::NoSubjects`], and [`Refusal::SubjectsOverlap`] if another consumer group of a
+    /// work queue would get the same records.
+    pub async fn create_filtered(
+        &self,
+        filter: SubjectFilter,
+        start: Start,
+        options: GroupOptions,
+        policy: GroupPolicy,
+    ) -> Result<(), GroupError> {
+        let terms = GroupTerms { filter, ..GroupTerms::default() };
+        let command = DefineGroup {
+            topic: self.topic().valid_name().map_err(Error::from)?,
+            group: Bytes::from(self.name().to_owned()).try_into().map_err(Error::from)?,
+            start: match start {
+                Start::End => GroupStart::End,
+                Start::First => GroupStart::Offset(0),
+                Start::Offset(offset) => GroupStart::Offset(offset),
+            },
+            definition: GroupDefinition { options: options.normalized(), policy, terms }.into(),
+            replaces: None,
+        };
+        match self.topic().command(None, command).await? {
+            GroupVerdict::Defined(_) => Ok(()),
+            GroupVerdict::Changed => Err(consumers::Refusal::Differs.into()),
+            GroupVerdict::Overlaps => Err(Error::from(Refusal::SubjectsOverlap).into()),
+            GroupVerdict::TooMany => Err(consumers::Refusal::TooManyGroups.into()),
+        }
+    }
+}
+
+/// Sends [`DefineSubjects`], unless another topic captures some of the subjects.
+///
+/// The topics lie in different Raft groups. So the subjects are first claimed, and the definition
+/// counts only while that claim lasts. The claim of a caller that dies expires.
+///
+/// # Errors
+///
+/// [`Refusal::SubjectsOverlap`], [`Refusal::OptionsChanged`] or [`Refusal::NoSubjects`].
+pub async fn define_subjects(
+    topic: &Topic,
+    options: SubjectOptions,
+    replaces: Option<SubjectOptions>,
+    first: u64,
+) -> Result<SubjectStatus, Error> {
+    if !topic.gains(Feature::Subjects).await? {
+        return Err(Refusal::Outdated.into());
+    }
+    let (name, mut patterns) = (topic.valid_name()?, options.captures.clone());
+    patterns.retain(|pattern| replaces.as_ref().is_none_or(|it| !it.captures.contains(pattern)));
+    let (options, replaces) = (Box::new(options), replaces.map(Box::new));
+    let define = DefineSubjects { topic: name.clone(), first, deadline: 0, options, replaces };
+    if patterns.is_empty() {
+        return topic.command(None, define).await;
+    }
+    let (clients, began) = (log_clients(&topic.log).await?, topic.clock().now());
+    let claim = ClaimSubjects { topic: name, token: fastrand::u64(..), patterns };
+    let deadline = loop {
+        match request::command(&clients[0], claim.clone()).await? {
+            Some(deadline) => break deadline,
+            None if topic.clock().now() < began + topic.log.timeout => {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+            None => return Err(Refusal::SubjectsOverlap.into()),
+        }
+    };
+    let defined = async {
+        for client in &clients {
+            let query =
+                FindOverlap { topic: claim.topic.clone(), patterns: claim.patterns.clone() };
+            if request::query(client, query).await? {
+                return Err(Refusal::SubjectsOverlap.into());
+            }
+        }
+        topic.command(None, DefineSubjects { deadline, ..define }).await
+    };
+    let defined = defined.await;
+    // A definition with an unknown outcome may still take effect.
+    if !matches!(defined, Err(Error::Client(_))) {
+        let end = ClaimSubjects { patterns: Vec::new(), ..claim };
+        let _expires = request::command(&clients[0], end).await;
+    }
+    defined
+}
+
+/// Returns a client for each Raft group of the log.
+///
+/// # Errors
+///
+/// No replica is known.
+pub async fn log_clients(log: &Log) -> Result<Vec<Client>, Error> {
+    Ok((0..log.group_count().await?).map(|group| log.client(group)).collect())
+}
