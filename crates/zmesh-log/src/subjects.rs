@@ -22,7 +22,7 @@ mod search;
 use crate::codec::{Value, Wire};
 use crate::cow;
 use crate::log::subjects::{SubjectFilter, SubjectOptions};
-pub(crate) use block::{IndexRow, Lifetime};
+pub(crate) use block::{IndexRow, RowLifetime};
 use bytes::Bytes;
 pub(crate) use ids::IdHash;
 use ids::RecentIds;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use super::group::{ANYONE, GroupState};
 use super::{BATCH_MAX, Bounds, Groups, Settlement, Verdict};
+use crate::log::AGE_MAX;
 use crate::log::subjects::{AckMode, OffsetVerdict, RecordDemand, TakenRecord, TakenRecords};
 use crate::log::table::ExchangeRecords;
 use crate::replica::Logged;
@@ -109,7 +110,7 @@ impl GroupState {
             }
             OffsetVerdict::Extend => Verdict::Extend,
             OffsetVerdict::Release => Verdict::Release,
-            OffsetVerdict::Retry(after) => Verdict::Again { after },
+            OffsetVerdict::Retry(after) => Verdict::Again { after: after.min(AGE_MAX) },
         };
         let Some(delivery) = self.last_delivery(offset) else { return };
         // A verdict still counts after the ack timeout.

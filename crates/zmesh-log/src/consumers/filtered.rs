@@ -63,7 +63,7 @@ impl Groups {
             }
             selection.is_paused = selection.terms.paused_until > wall;
             finished.append(&mut selection.finished);
-            if selection.waiting == 0 {
+            if selection.waiting == 0 && group.order.is_none() {
                 group.next = group.next.max(end);
             }
         }
@@ -100,7 +100,7 @@ impl GroupState {
             let found = rows.matching(&selection.terms.filter, from..end).take(SCAN_RECORDS_MAX);
             let records = Vec::from_iter(found.map(|(offset, id)| (offset, hash(rows.name(id)))));
             let last = records.get(SCAN_RECORDS_MAX - 1);
-            let until = last.map_or(end.max(self.next), |(offset, _)| offset + 1);
+            let until = last.map_or_else(|| end.max(self.next), |(offset, _)| offset + 1);
             ScannedKeys { from, until: until.max(from), records }
         }));
         scans.iter().for_each(|keys| self.pass_gaps(false, |group| group.learn(keys)));

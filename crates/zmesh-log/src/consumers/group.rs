@@ -318,6 +318,7 @@ impl GroupState {
             self.in_flight.keys().next(),
             self.available.keys().next(),
             self.delayed.keys().next(),
+            self.selection.as_ref().and_then(|it| it.backlog.first()),
         ];
         let undelivered = self.order.as_ref().and_then(KeyOrder::low_water_mark);
         first.into_iter().flatten().copied().chain(undelivered).min().unwrap_or(self.next)
@@ -401,7 +402,8 @@ impl GroupState {
 
     pub(super) fn ack_timeout(&self, tried: DeliveryHistory) -> Duration {
         let timeouts = self.selection.as_ref().map_or(&[][..], |it| &it.terms.ack_timeouts);
-        let timeout = timeouts.get(tried.tries.saturating_sub(1) as usize).or(timeouts.last());
+        let timeout =
+            timeouts.get(tried.tries.saturating_sub(1) as usize).or_else(|| timeouts.last());
         timeout.copied().unwrap_or(self.options.ack_timeout)
     }
 

@@ -13,6 +13,8 @@ use crate::log::subjects::filter::any_overlap;
 use crate::log::subjects::{CatalogEntry, CatalogPage};
 use crate::log::table::{ClaimSubjects, FindOverlap, ListCatalog};
 use crate::log::{PAGE_ROWS_MAX, Refusal};
+use crate::position::hash;
+use crate::scope::is_of_cluster;
 use crate::subjects::detached;
 
 /// How long a definition may follow its claim.
@@ -54,7 +56,7 @@ impl LogMachine {
             }
             return;
         };
-        let new = mix(mix(topic.id) ^ index.head.revision);
+        let new = mix(mix(topic.id) ^ index.head.revision) ^ hash(name);
         *sum = sum.wrapping_add(new).wrapping_sub(versions.insert(name.clone(), new).unwrap_or(0));
         self.timers.set(LogTimer::Subjects(name.clone()), topic.index_timer(self.time.ahead));
     }
@@ -64,7 +66,8 @@ impl LogMachine {
         query: &ListCatalog,
         is_listed: impl Fn(&Bytes) -> bool,
     ) -> CatalogPage {
-        let row = |name: &Bytes, version: &u64| is_listed(name).then_some(*version);
+        let row =
+            |name: &Bytes, version: &u64| (is_served(name) && is_listed(name)).then_some(*version);
         let page = page(&self.catalog.versions, &[], &query.after, PAGE_ROWS_MAX, row);
         CatalogPage { version: self.catalog.version, topics: page.rows, more: page.more }
     }
@@ -81,7 +84,8 @@ impl LogMachine {
     }
 
     pub(super) fn has_overlap(&self, query: &FindOverlap) -> bool {
-        let others = self.catalog.versions.keys().filter(|name| **name != *query.topic);
+        let others =
+            self.catalog.versions.keys().filter(|name| **name != *query.topic && is_served(name));
         let mut indexes = others.filter_map(|name| self.topics.get(name)?.subjects.as_ref());
         indexes.any(|index| any_overlap(&index.head.options.captures, &query.patterns))
     }
@@ -99,6 +103,11 @@ impl LogMachine {
         claims.push(detached(&SubjectClaim { topic, token, until, patterns }));
         Some(self.wall() + CLAIM_MS)
     }
+}
+
+/// A topic that was moved aside leaves its subjects to the one that has taken its place.
+fn is_served(name: &[u8]) -> bool {
+    str::from_utf8(name).is_ok_and(is_of_cluster)
 }
 
 /// Scatters numbers, so that the changes of two versions do not cancel in their sum.

@@ -9,6 +9,7 @@ use zmesh_base::feature::LEVEL_MAX;
 
 use super::LogMachine;
 use crate::changes;
+use crate::codec::Wire;
 use crate::consumers::table::ConsumerCommand;
 use crate::index::points::ENCODED_BYTES;
 use crate::log::Append;
@@ -73,8 +74,10 @@ impl LogMachine {
             Ok(LogCommand::AppendEach(it)) => append(&it.append),
             Ok(LogCommand::DefineGroup(it)) => {
                 let groups = &self.topics.get(&*it.topic)?.groups;
-                let is_new = !groups.contains(&String::from_utf8_lossy(&it.group));
-                is_new.then(|| Growth::new(StatePart::ConsumerGroups, GROUP_BYTES))
+                let old = groups.describe(&String::from_utf8_lossy(&it.group));
+                let old = old.map_or(0, |it| GROUP_BYTES + it.definition.size() as u64);
+                let bytes = (GROUP_BYTES + it.definition.size() as u64).saturating_sub(old);
+                (bytes > 0).then(|| Growth::new(StatePart::ConsumerGroups, bytes))
             }
             Ok(LogCommand::DefineSubjects(it)) => new_topic(&it.topic),
             Ok(LogCommand::ConfigureQueue(it)) if !it.must_exist => new_topic(&it.topic),

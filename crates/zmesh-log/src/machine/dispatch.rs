@@ -8,6 +8,7 @@ use zmesh_base::feature::Feature;
 use zmesh_node::restriction::Restriction;
 
 use super::paging::Paging;
+use super::subjects::check_patterns;
 use super::{LogMachine, scan};
 use crate::codec::{Encoding, Row};
 use crate::log::Refusal;
@@ -67,7 +68,9 @@ impl LogMachine {
             Ok(LogQuery::ListCatalog(it)) => it.known == Some(self.catalog.version),
             Ok(LogQuery::ListPermitted(_)) => Restriction::detach(bytes)
                 .is_some_and(|(_, query)| ListCatalog::matches(&query) && self.must_wait(&query)),
-            Ok(LogQuery::ReadOffsets(it)) => self.lacks_offsets(&it),
+            Ok(LogQuery::ReadOffsets(it)) => {
+                self.lacks_offsets(&it) || !self.topics.contains_key(&*it.topic)
+            }
             Ok(LogQuery::NextRelease(_)) => self.due_topics().next().is_none(),
             Ok(LogQuery::QueryGroups(it)) => self.is_early(&it.topic, &it.query),
             Ok(LogQuery::ReadRecords(it)) => self.is_ahead(&it.read),
@@ -96,7 +99,9 @@ impl LogMachine {
             }),
             LogCommand::Append(it) => it.answer(|it| self.append(index, it, level)),
             LogCommand::AppendEach(it) => it.answer(|it| self.append_each(index, it, level)),
-            LogCommand::ClaimSubjects(it) => it.answer(|it| Ok(self.claim_subjects(it))),
+            LogCommand::ClaimSubjects(it) => {
+                it.answer(|it| check_patterns(&it.patterns).map(|()| self.claim_subjects(it)))
+            }
             LogCommand::DefineGroup(it) => {
                 it.answer(|it| self.define_group(effects.number(index), &it))
             }
@@ -163,7 +168,9 @@ impl LogMachine {
             LogQuery::CountScheduled(it) => it.answer(|it| Ok(self.count_scheduled(&it, |_| true))),
             LogQuery::CanExchange(it) => it.answer(|it| Ok(self.can_exchange(&it))),
             LogQuery::CountSubjects(it) => it.answer(|it| self.count_subjects(&it)),
-            LogQuery::FindOverlap(it) => it.answer(|it| Ok(self.has_overlap(&it))),
+            LogQuery::FindOverlap(it) => {
+                it.answer(|it| check_patterns(&it.patterns).map(|()| self.has_overlap(&it)))
+            }
             LogQuery::FindRecords(it) => it.answer(|it| self.find_records(&it, past)),
             LogQuery::GetCatalogEntry(it) => it.answer(|it| self.catalog_entry(&it.topic)),
             LogQuery::GetDueWork(it) => it.answer(|it| self.due_work(&it.topic)),

@@ -197,11 +197,6 @@ impl LogMachine {
         self.delete(from, effects);
         // The appends of one index point all have the same name.
         Arc::make_mut(&mut topic).close();
-        // The topic that takes its place captures the subjects.
-        Arc::make_mut(&mut topic)
-            .subjects
-            .iter_mut()
-            .for_each(|it| it.head.options.captures.clear());
         let to = Bytes::copy_from_slice(to);
         if let Some(floor) = topic.floor() {
             self.low_water_marks.insert((floor, topic.id), to.clone());

@@ -11,6 +11,7 @@ use zmesh_protocol::access::Verb::{self, Append, Consume, Manage};
 use crate::codec::Row;
 use crate::consumers::table::{ConsumerCommand, GetJobState};
 use crate::control::{MARK, MirrorAction, MirrorControl};
+use crate::log::subjects::GroupDefinition;
 use crate::log::table::{self, LogCommand, LogQuery};
 use crate::position::HOLD;
 use crate::replica::{Checked, FEATURE_LEVEL, Inspection, Inspector};
@@ -91,6 +92,11 @@ fn check_command(inspection: &mut Inspection<'_>, command: &LogCommand) -> Resul
         LogCommand::ClaimSubjects(it) => check_captures(inspection, &it.topic, &it.patterns, &[]),
         LogCommand::DefineGroup(it) => {
             inspection.require(Consume, &it.topic)?;
+            // An idle timeout deletes a consumer group.
+            let control = |it: &GroupDefinition| (it.terms.idle_timeout, it.terms.paused_until);
+            if it.replaces.as_ref().is_some_and(|old| control(old) != control(&it.definition)) {
+                inspection.require(Manage, &it.topic)?;
+            }
             let subject = &it.definition.terms.pushes_to;
             let is_private = subject.is_empty() || subject.starts_with(b"_INBOX.");
             if is_private { Ok(()) } else { inspection.require(Verb::Publish, subject) }

@@ -9,12 +9,15 @@ use bytes::Bytes;
 use super::{CONSUMER_GROUPS_MAX, LogMachine};
 use crate::codec::Wire;
 use crate::log::batch::Batch;
+use crate::log::subjects::filter::PATTERNS_MAX;
 use crate::log::subjects::{
     AppendOutcome, AppendTerms, GroupVerdict, PurgeRange, SubjectFilter, SubjectStatus,
     TakenRecords,
 };
 use crate::log::table::{AppendEach, DefineGroup, DefineSubjects, ExchangeRecords, RemoveGroup};
-use crate::log::{Append, RECORD_BYTES_MAX, Refusal, TopicOptions, TopicView, record};
+use crate::log::{
+    AGE_MAX, Append, KEY_BYTES_MAX, RECORD_BYTES_MAX, Refusal, TopicOptions, TopicView, record,
+};
 use crate::replica::Effects;
 use crate::subjects::{PurgeRule, SubjectIndex, detached};
 use crate::topic::TopicState;
@@ -92,6 +95,7 @@ impl LogMachine {
         if options.default_subject.is_empty() {
             options.default_subject = Bytes::copy_from_slice(name);
         }
+        check_patterns(&options.captures)?;
         let has_zero = [options.bytes, options.records, options.subject_records].contains(&Some(0));
         if has_zero || options.size() > DEFINITION_BYTES_MAX || first > u64::MAX / 8 {
             return Err(Refusal::Options);
@@ -147,9 +151,7 @@ impl LogMachine {
         if head.options.is_sealed {
             return Err(Refusal::Sealed);
         }
-        if filter.size() > DEFINITION_BYTES_MAX {
-            return Err(Refusal::Options);
-        }
+        check_patterns(filter.patterns())?;
         let (end, wall) = (topic.end(), self.wall());
         let offsets = match range {
             PurgeRange::At(offset) => offset..offset.saturating_add(1),
@@ -188,7 +190,11 @@ impl LogMachine {
         if is_new && self.consumer_groups >= CONSUMER_GROUPS_MAX {
             return Err(Refusal::GroupsFull { limit: CONSUMER_GROUPS_MAX as u64 });
         }
-        if command.definition.size() > DEFINITION_BYTES_MAX {
+        let terms = &command.definition.terms;
+        if command.definition.size() > DEFINITION_BYTES_MAX
+            || terms.pushes_to.len() > KEY_BYTES_MAX
+            || terms.ack_timeouts.iter().any(|timeout| *timeout > AGE_MAX)
+        {
             return Err(Refusal::Options);
         }
         if !self.is_copied(name) {
@@ -274,4 +280,11 @@ impl LogMachine {
             (topic.subjects, topic.queue) = (Some(index), Default::default());
         })
     }
+}
+
+pub(super) fn check_patterns(patterns: &[Bytes]) -> Result<(), Refusal> {
+    let bytes: usize = patterns.iter().map(Bytes::len).sum();
+    (patterns.len() <= PATTERNS_MAX && bytes <= DEFINITION_BYTES_MAX)
+        .then_some(())
+        .ok_or(Refusal::Options)
 }

@@ -22,14 +22,14 @@ pub(crate) struct IndexRow {
     pub(crate) subject: u64,
     pub(crate) bytes: u64,
     pub(crate) time: u64,
-    pub(crate) lifetime: Lifetime,
+    pub(crate) lifetime: RowLifetime,
     /// When it is due, or 0.
     pub(crate) due: u64,
 }
 
 /// A record's own TTL, as one number: its milliseconds, and in the lowest bit whether it is a marker.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub(crate) struct Lifetime(u64);
+pub(crate) struct RowLifetime(u64);
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct RowBlock {
@@ -50,7 +50,7 @@ pub(crate) struct PackedBlock {
     columns: Vec<PackedColumn>,
 }
 
-impl Lifetime {
+impl RowLifetime {
     /// Exempt from the topic's age limit.
     pub(crate) const FOREVER: Self = Self(1);
 
@@ -76,7 +76,7 @@ impl IndexRow {
     fn at(offset: u64, columns: &[PackedColumn], position: u32) -> Self {
         let [subject, bytes, time, lifetime, due] =
             std::array::from_fn(|column| columns[column].get(position));
-        Self { offset, subject, bytes, time, lifetime: Lifetime(lifetime), due }
+        Self { offset, subject, bytes, time, lifetime: RowLifetime(lifetime), due }
     }
 }
 
@@ -171,7 +171,7 @@ impl PackedBlock {
     fn is_valid(&self) -> bool {
         let rows = || self.live.iter().map(|word| word.count_ones()).sum::<u32>();
         (self.live.len(), self.columns.len()) == (WORDS, COLUMNS)
-            && self.number < u64::MAX / BLOCK_OFFSETS
+            && self.number <= u64::MAX / BLOCK_OFFSETS
             && self.columns.iter().all(|column| column.len() == rows())
     }
 }

@@ -5,6 +5,7 @@
 //!
 //! Pure.
 
+use std::collections::BTreeSet;
 use std::ops::{Bound, Range};
 
 use super::block::BLOCK_OFFSETS;
@@ -88,14 +89,12 @@ impl IndexRows {
         if filter.patterns().is_empty() {
             return self.names.values().copied().collect();
         }
-        let mut found = Vec::new();
+        let mut found = BTreeSet::new();
         for pattern in filter.patterns() {
             let from = (Bound::Included(literal_prefix(pattern)), Bound::Unbounded);
             let candidates = self.names.range::<[u8]>(from).take(self.candidate_count(pattern));
             found.extend(candidates.filter(|(name, _)| matches(pattern, &name.0)));
         }
-        found.sort();
-        found.dedup();
         found.into_iter().map(|(_, id)| *id).collect()
     }
 

@@ -16,7 +16,7 @@ use crate::log::subjects::{
     RecordCause, Rollup, SubjectFilter, SubjectRetention, TTL_HEADER,
 };
 use crate::subjects::{
-    IdHash, IndexRow, Lifetime, PendingPurge, PurgeRule, StoredSubject, SubjectIndex, millis,
+    IdHash, IndexRow, PendingPurge, PurgeRule, RowLifetime, StoredSubject, SubjectIndex, millis,
 };
 
 /// The rows that one edit visits for purges and limits: a few milliseconds of work.
@@ -25,6 +25,8 @@ const STEP_ROWS: usize = 8_192;
 const UNMARKED_MS: u64 = 600_000;
 /// Ids are forgotten this much later than they end, so that one tick takes many.
 const ID_SLACK_MS: u64 = 1_000;
+/// With more of an id, the outcomes of the largest batch would not fit into a response.
+const SHOWN_ID_BYTES: usize = 100;
 
 pub(crate) struct IndexEdit<'a> {
     pub(crate) index: &'a mut SubjectIndex,
@@ -51,14 +53,16 @@ impl<'a> IndexEdit<'a> {
         let (WithHeaders { record, headers }, head) = (found, &self.index.head);
         let number = |name| headers.get(name).and_then(|it| it.parse::<u64>().ok());
         let subject = record.key.as_ref().unwrap_or(&head.options.default_subject).clone();
+        // A false size must not displace the other records.
+        let stored = headers.as_bytes().len() as u64;
         let bytes = number(HEADER_BYTES_HEADER)
-            .unwrap_or(headers.as_bytes().len() as u64)
+            .map_or(stored, |claimed| claimed.min(2 * stored))
             .saturating_add((subject.len() + record.value.len()) as u64)
             .saturating_add(head.options.record_overhead.into());
         let lifetime = match number(TTL_HEADER) {
-            Some(ttl) => Lifetime::new(ttl, headers.get(MARKER_HEADER).is_some()),
-            None if headers.get(TTL_HEADER) == Some("never") => Lifetime::FOREVER,
-            None => Lifetime::default(),
+            Some(ttl) => RowLifetime::new(ttl, headers.get(MARKER_HEADER).is_some()),
+            None if headers.get(TTL_HEADER) == Some("never") => RowLifetime::FOREVER,
+            None => RowLifetime::default(),
         };
         let row = IndexRow {
             offset,
@@ -106,7 +110,7 @@ impl<'a> IndexEdit<'a> {
         let is_needed = self.groups.row_added(row.offset, subject) || row.due > 0;
         if !is_needed && index.head.options.retention == SubjectRetention::Interest {
             self.remove(row.offset);
-        } else if self.has_excess(subject_id) {
+        } else if !index.head.options.rejects_when_subject_full && self.has_excess(subject_id) {
             self.index.rows.oldest_of(subject_id).and_then(|oldest| self.remove(oldest));
         }
         self.budget += 1;
@@ -161,7 +165,7 @@ impl<'a> IndexEdit<'a> {
         while let Some((_, offset)) = self.index.next_expiry().filter(|it| it.0 <= self.now)
             && self.spend()
         {
-            if self.index.rows.get(offset).is_some_and(|row| row.lifetime == Lifetime::FOREVER) {
+            if self.index.rows.get(offset).is_some_and(|row| row.lifetime == RowLifetime::FOREVER) {
                 self.index.head.aged_from = offset + 1;
             } else if let Some((row, subject)) = self.remove(offset) {
                 self.note_expiry(&row, subject);
@@ -229,7 +233,8 @@ impl<'a> IndexEdit<'a> {
             return Some(AppendOutcome::WrongOffset(new.row.offset));
         }
         if terms.last_id.as_ref().is_some_and(|expected| *expected != head.last_id) {
-            return Some(AppendOutcome::WrongLastId(head.last_id.clone()));
+            let shown = head.last_id.slice(..head.last_id.len().min(SHOWN_ID_BYTES));
+            return Some(AppendOutcome::WrongLastId(shown));
         }
         let is_open = match terms.cause? {
             RecordCause::Due { offset, due, .. } => {
@@ -246,6 +251,9 @@ impl<'a> IndexEdit<'a> {
     /// The limit that refuses a record. One that replaces another of its subject needs less room.
     fn excess(&mut self, new: &NewRow<'_>, terms: &AppendTerms) -> Option<AppendOutcome> {
         let (options, rows) = (&self.index.head.options, &mut self.index.rows);
+        if options.bytes.is_some_and(|limit| new.row.bytes > limit) {
+            return Some(AppendOutcome::TooManyBytes);
+        }
         if !options.rejects_when_full && !options.rejects_when_subject_full {
             return None;
         }

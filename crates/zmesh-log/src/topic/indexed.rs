@@ -60,6 +60,7 @@ impl TopicState {
             edit.purge(PurgeRule::Excess, SubjectFilter::default(), 0..u64::MAX);
         }
         if has_other_retention {
+            edit.index.head.purges.retain(|it| it.rule != PurgeRule::Unneeded);
             self.drop_unneeded(wall);
         }
     }

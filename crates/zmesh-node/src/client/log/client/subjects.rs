@@ -188,7 +188,7 @@ pub async fn define_subjects(
         return topic.command(None, define).await;
     }
     let (clients, began) = (log_clients(&topic.log).await?, topic.clock().now());
-    let claim = ClaimSubjects { topic: name, token: fastrand::u64(..), patterns };
+    let claim = ClaimSubjects { topic: name, token: topic.log.node.random_nonzero(), patterns };
     let deadline = loop {
         match request::command(&clients[0], claim.clone()).await? {
             Some(deadline) => break deadline,

@@ -6,6 +6,9 @@ use bytes::{Bytes, BytesMut};
 
 use crate::codec::{Encoding, List, Malformed, Value, Wire};
 
+/// The most patterns of a filter, or that a topic captures. A command compares them in one turn.
+pub const PATTERNS_MAX: usize = 1_024;
+
 /// Some patterns of subjects. Without any, it matches all subjects.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct SubjectFilter(Vec<Bytes>);
@@ -45,7 +48,8 @@ impl Wire for SubjectFilter {
 
     /// Copies the patterns, which would otherwise keep a whole frame in memory.
     fn read(input: &mut Bytes) -> Result<Self, Malformed> {
-        List::<Value>::read(input).map(|patterns: Vec<Bytes>| Self::new(patterns))
+        let patterns: Vec<Bytes> = List::<Value>::read(input)?;
+        (patterns.len() <= PATTERNS_MAX).then(|| Self::new(patterns)).ok_or(Malformed)
     }
 }
 
