@@ -169,7 +169,7 @@ mod tcp {
         security
     }
 
-    pub(super) fn nats(&PortSetup { node, config, .. }: &PortSetup<'_>) -> Started {
+    pub(super) fn nats(&PortSetup { node, host, config, .. }: &PortSetup<'_>) -> Started {
         let (settings, mut options) = (config.ports().clone(), NatsOptions::default());
         options.requires_token = settings.require_tokens();
         options.token_file = settings.nats_token_file;
@@ -185,7 +185,7 @@ mod tcp {
         if let Some(size) = settings.nats_payload_max {
             options.payload_max = usize::try_from(size.0).unwrap_or(usize::MAX);
         }
-        start("--nats", settings.nats.as_deref(), |at| Server::nats(node, at, options))
+        start("--nats", settings.nats.as_deref(), |at| Server::nats_with(node, host, at, options))
     }
 
     pub(super) fn redis(&PortSetup { node, host, config, .. }: &PortSetup<'_>) -> Started {

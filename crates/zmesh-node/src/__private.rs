@@ -235,3 +235,11 @@ pub async fn submit_copy(
 pub mod copy_request {
     pub use crate::copy_request::{members, send, serve};
 }
+
+/// Returns the payload of the kept publication in a record, if it has one.
+pub fn kept_payload(
+    key: &[u8],
+    value: &bytes::Bytes,
+) -> Option<(crate::protocol::envelope::Format, bytes::Bytes)> {
+    crate::publish::kept_payload(key, value)
+}

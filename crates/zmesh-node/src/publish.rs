@@ -70,6 +70,7 @@ pub use counters::Publications;
 pub use error::{PublishError, SubscribeError};
 pub use inbox::OnSlow;
 pub use kept::History;
+pub(crate) use kept::payload as kept_payload;
 pub use message::{Loss, Message, PatternId};
 pub use publisher::{SUBSCRIPTIONS_MAX, SUBSCRIPTIONS_SERVED_MAX, SubscriberView};
 pub use sending::Publish;

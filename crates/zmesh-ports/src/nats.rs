@@ -4,7 +4,7 @@
 //! A [`session`] decodes the operations of one client. The [`hub`] delivers messages between the
 //! port's clients directly, by its [`subscriptions`] and into their [`outboxes`]. The
 //! [`router`] exchanges messages with the rest of the mesh, and [`calls`] connects NATS requests
-//! with calls in both directions.
+//! with calls in both directions. [`jetstream`] maps streams and consumers to the log.
 
 mod calls;
 mod decoder;
@@ -14,6 +14,7 @@ mod headers;
 mod hub;
 mod inboxes;
 mod info;
+mod jetstream;
 mod options;
 mod outboxes;
 mod permit;

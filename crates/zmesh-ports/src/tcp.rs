@@ -211,10 +211,25 @@ impl Server {
     ///
     /// Returns a [`ServerError`] if the server could not start.
     pub fn nats(node: &Node, address: &Address, options: NatsOptions) -> Result<Self, ServerError> {
-        let security = options.security();
+        Self::nats_with(node, None, address, options)
+    }
+
+    /// Like [`nats`](Self::nats). `host` holds the replicas of `node`, if it runs any, which streams
+    /// then use directly.
+    ///
+    /// # Errors
+    ///
+    /// Returns a [`ServerError`] if the server could not start.
+    pub fn nats_with(
+        node: &Node,
+        host: Option<&Host>,
+        address: &Address,
+        options: NatsOptions,
+    ) -> Result<Self, ServerError> {
+        let (security, (_, log)) = (options.security(), Host::clients(host, node));
         let bridge = Bridge::open(node, Nats::NAME).map_err(io::Error::other);
         let bridge = bridge.map_err(ServerError::Start)?;
-        let port = |bound, caller| Nats::new(node, bridge, options, bound, caller);
+        let port = |bound, caller| Nats::new(node, bridge, log, options, bound, caller);
         Self::new(Listening::start_with(port, node, address, &security), address)
     }
 

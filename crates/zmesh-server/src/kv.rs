@@ -10,5 +10,5 @@ pub use zmesh_store::redis::{self, messages};
 pub(crate) use zmesh_store::rows::outbox;
 pub use zmesh_store::rows::{layout, mirror};
 pub use zmesh_store::{KvMachine, LEASE_KEYS_MAX, LEASE_TTL_MAX, LEASE_TTL_MIN, LEASES_MAX};
-pub use zmesh_store::{Rehearsal, notifications, rehearse};
-pub(crate) use zmesh_store::{StoreBase, due_times, restore_allowance};
+pub use zmesh_store::{Rehearsal, due_times, notifications, rehearse};
+pub(crate) use zmesh_store::{StoreBase, restore_allowance};

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::task::{Context, Poll, ready};
 
+use bytes::Bytes;
 use zmesh_protocol::access::{Denied, Verb};
 
 use super::error::SubscribeError;
@@ -17,6 +18,7 @@ use crate::id::Incarnation;
 use crate::log::{Error, ReadLimits, Record, Refusal, Start, Stored, Tail, Topic, WithHeaders};
 use crate::node::Node;
 use crate::pending::Pending;
+use crate::protocol::envelope::Format;
 use crate::protocol::handlers::Pattern;
 use crate::protocol::headers::Headers;
 
@@ -59,6 +61,12 @@ pub(super) fn record(node: &Node, content: &Publication) -> WithHeaders {
         Kept { origin: node.incarnation(), from: node.id().clone(), content: content.clone() };
     let record = Record::with_key(content.subject.as_str().to_owned(), kept.encode());
     record.with_headers(content.headers.clone())
+}
+
+/// Returns the payload of the message that a record stores, if it stores one.
+pub(crate) fn payload(key: &[u8], value: &Bytes) -> Option<(Format, Bytes)> {
+    let Publication { format, subject, payload, .. } = Kept::decode(value.clone()).ok()?.content;
+    (subject.as_str().as_bytes() == key).then_some((format, payload))
 }
 
 impl Reader {

@@ -3,7 +3,7 @@
 //! Pure.
 
 use super::decoder::{NatsInput, Operation, decode};
-use super::{frame, headers};
+use super::{frame, headers, jetstream};
 
 /// Decodes arbitrary input, for fuzzers.
 ///
@@ -18,6 +18,7 @@ pub fn fuzz(mut input: &[u8]) {
             assert!(matches!(part, Ok(NatsInput::Wants(it)) if cut < it && it <= size), "{part:?}");
         }
         if let Operation::Publish(message) = operation {
+            jetstream::fuzz(&message);
             let encoded = frame::publication(&message);
             // A normalized control line may be longer than the limit.
             if let Ok(decoded) = decode(&encoded, PAYLOAD_MAX) {

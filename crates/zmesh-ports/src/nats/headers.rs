@@ -42,10 +42,17 @@ pub(super) fn reply(headers: &Headers) -> Vec<u8> {
 
 /// Returns the header block for mesh headers, which is empty if there are none.
 pub(super) fn block(headers: &Headers) -> Vec<u8> {
-    match headers.get(BLOCK) {
-        Some(block) => percent_decode_str(block).collect(),
-        None => render(headers.iter().filter(|(name, _)| *name != REPLY)),
-    }
+    original(headers).unwrap_or_else(|| render(headers.iter().filter(|(name, _)| *name != REPLY)))
+}
+
+/// Returns mesh headers that hold only a header block.
+pub(super) fn carrying(block: &[u8]) -> Result<Headers, InvalidHeader> {
+    Headers::from_pairs([(BLOCK, percent_encode(block, ESCAPED).to_string())])
+}
+
+/// Returns the header block that mesh headers hold.
+pub(super) fn original(headers: &Headers) -> Option<Vec<u8>> {
+    headers.get(BLOCK).map(|block| percent_decode_str(block).collect())
 }
 
 /// Encodes a header block, which is empty without headers.

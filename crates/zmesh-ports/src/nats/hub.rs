@@ -1,5 +1,7 @@
 //! Shell: Delivers messages to the clients of one port. It never waits, and never calls the mesh.
 
+mod streams;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
@@ -15,6 +17,7 @@ use crate::port::caller::Caller;
 use crate::port::payload::for_client;
 use crate::port::subject::unescape;
 use crate::publish::{self, PatternId};
+pub(super) use streams::{RecipientState, StreamRecipients};
 
 /// The state that the sessions of a port share.
 #[derive(Debug)]

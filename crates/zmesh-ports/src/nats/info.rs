@@ -11,9 +11,8 @@ use crate::transport::Address;
 
 /// The system label with the `host:port` of a node's NATS port.
 pub(super) const LABEL: &str = "_nats";
-/// The release of `nats-server` whose core protocol the port implements. Clients select features by
-/// it.
-const VERSION: &str = "2.10.0";
+/// The release of `nats-server` whose protocol the port implements. Clients select features by it.
+pub(super) const VERSION: &str = "2.14.0";
 
 /// What the port announces to every client.
 #[derive(Debug)]
@@ -41,7 +40,7 @@ pub(super) struct Notice<'a> {
 
 impl Info {
     /// Encodes an `INFO`.
-    pub(super) fn line(&self, notice: &Notice<'_>) -> Vec<u8> {
+    pub(super) fn line(&self, notice: &Notice<'_>, has_jetstream: bool) -> Vec<u8> {
         let mut info = json!({
             "server_id": self.server_id, "server_name": self.server_name, "version": VERSION,
             "zmesh": env!("CARGO_PKG_VERSION"), "go": "", "proto": 1, "headers": true,
@@ -53,6 +52,7 @@ impl Info {
             ("tls_required", self.needs_tls.then_some(Value::Bool(true))),
             ("tls_available", self.offers_tls.then_some(Value::Bool(true))),
             ("tls_verify", self.needs_certificate.then_some(Value::Bool(true))),
+            ("jetstream", has_jetstream.then_some(Value::Bool(true))),
             ("ldm", notice.is_stopping.then_some(Value::Bool(true))),
             ("client_ip", notice.client_ip.map(|ip| json!(ip.to_canonical()))),
             ("connect_urls", (!notice.urls.is_empty()).then(|| json!(notice.urls))),

@@ -10,6 +10,7 @@ use super::frame::{self, Frame};
 use super::permit::Permit;
 use super::subscriptions::ClientId;
 use super::unanswered::Unanswered;
+use crate::access::Identity;
 use crate::codec::Sink;
 use crate::port::caller::Caller;
 use crate::port::output::Output;
@@ -68,6 +69,8 @@ pub(super) struct NodeOutbox {
     pub(super) unanswered: Unanswered,
     /// `None` if the client may do everything.
     pub(super) permit: Option<Box<Permit>>,
+    /// `None` until the client has authenticated.
+    pub(super) identity: Option<Identity>,
 }
 
 impl Outboxes {
@@ -101,6 +104,10 @@ impl Outboxes {
         self.slots[client.slot].as_mut().filter(|it| it.serial == client.serial)
     }
 
+    pub(super) fn peek(&self, client: ClientId) -> Option<&NodeOutbox> {
+        self.slots[client.slot].as_ref().filter(|it| it.serial == client.serial)
+    }
+
     /// Counts a message that a client has published.
     pub(super) fn count_received(&mut self, client: ClientId, message: &Message<'_>) {
         self.totals.received += 1;
@@ -130,16 +137,31 @@ impl Outboxes {
         is_call: bool,
         deliver: impl FnOnce(&mut dyn FnMut(ClientId, &[u8]) -> bool),
     ) -> Option<Pause> {
+        let accepts = |outbox: &mut NodeOutbox| {
+            outbox.permit.as_mut().is_none_or(|it| it.accepts(message, is_call))
+        };
+        self.with_frames(message, message, accepts, deliver)
+    }
+
+    /// Like [`with_message`](Self::with_message), with another test than the client's permit.
+    /// `counted` stands for the message among the client's unanswered requests.
+    pub(super) fn with_frames(
+        &mut self,
+        message: &Message<'_>,
+        counted: &Message<'_>,
+        accepts: impl Fn(&mut NodeOutbox) -> bool,
+        deliver: impl FnOnce(&mut dyn FnMut(ClientId, &[u8]) -> bool),
+    ) -> Option<Pause> {
         self.congested = None;
         let (mut frames, clock) = (std::mem::take(&mut self.frames), self.caller.clock());
         deliver(&mut |client, sid| {
             let Some(outbox) = self.get(client).filter(|it| !it.is_dismissed) else { return false };
-            if outbox.permit.as_mut().is_some_and(|it| !it.accepts(message, is_call)) {
+            if !accepts(outbox) {
                 return false;
             }
             let is_stripped = !outbox.supports_headers && !message.headers.is_empty();
             outbox.messages += 1;
-            outbox.unanswered.received(message, || clock.now());
+            outbox.unanswered.received(counted, || clock.now());
             let frame = &mut frames[usize::from(is_stripped)];
             if frame.is_empty() {
                 frame.set(&if is_stripped {
@@ -240,7 +262,12 @@ impl Outboxes {
 impl NodeOutbox {
     /// Whether publishers should wait for the next exchange.
     pub(super) fn is_congested(&self) -> bool {
-        self.output.len() > CONGESTED_BYTES && !self.is_stalled
+        self.is_full() && !self.is_stalled
+    }
+
+    /// Whether messages that can wait in a stream should.
+    pub(super) fn is_full(&self) -> bool {
+        self.output.len() > CONGESTED_BYTES
     }
 
     fn wake(&mut self) {

@@ -10,10 +10,12 @@ use tokio::io::AsyncWriteExt;
 
 use super::hub::SessionHub;
 use super::info::{self, Info, LABEL, Notice};
+use super::jetstream::JetStream;
 use super::router::Router;
 use super::session::{NO_SLOT, Session};
 use super::shared::Shared;
 use super::{Options, TlsMode, frame};
+use crate::log::Log;
 use crate::node::Node;
 use crate::port::caller::Caller;
 use crate::port::problem::Problem;
@@ -33,6 +35,7 @@ impl Nats {
     pub(crate) fn new(
         node: &Node,
         bridge: Bridge,
+        log: Log,
         options: Options,
         address: SocketAddr,
         caller: Caller,
@@ -51,7 +54,9 @@ impl Nats {
         let own_url = options.advertise.or_else(|| info::own_url(address, node.address()));
         node.set_system_label(LABEL, own_url.clone());
         let router = Arc::new(Router::new(node, bridge, SessionHub::new(caller, id)));
-        let shared = Shared { router, access: node.access(), info, urls: Mutex::default() };
+        let jetstream = JetStream::new(Arc::clone(&router), log);
+        let shared =
+            Shared { router, jetstream, access: node.access(), info, urls: Mutex::default() };
         Self { shared, tls_mode: options.tls_mode, own_url }
     }
 
@@ -60,7 +65,7 @@ impl Nats {
         let urls = &self.shared.urls();
         let (client_id, asks_for_token) = (caller.id(), caller.accepts_tokens());
         let notice = &Notice { client_id, client_ip, urls, is_stopping: false, asks_for_token };
-        stream.write_all(&self.shared.info.line(notice)).await?;
+        stream.write_all(&self.shared.info_line(notice)).await?;
         stream.flush().await?;
         if !self.shared.info.offers_tls || stream.asks_for_tls(&stop).await? {
             stream.start_tls(&stop).await?;
@@ -81,7 +86,7 @@ impl Nats {
                     hub.outboxes.inform(|client_id| {
                         let notice =
                             Notice { client_id, urls, asks_for_token, ..Notice::default() };
-                        self.shared.info.line(&notice)
+                        self.shared.info_line(&notice)
                     })
                 });
             }
@@ -116,6 +121,7 @@ impl Port for Nats {
             router.receive(),
             router.forget_withdrawn(),
             router.pass_on_strays(),
+            self.shared.jetstream.run(),
             self.advertise()
         );
     }

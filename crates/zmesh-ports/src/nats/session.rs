@@ -4,6 +4,7 @@
 //! effect in the mesh. So a `PONG` confirms them, and no reply can overtake the subscription to its
 //! subject.
 
+mod publishing;
 mod rights;
 
 use std::collections::BTreeSet;
@@ -11,6 +12,7 @@ use std::convert::Infallible;
 use std::future::poll_fn;
 use std::net::IpAddr;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Buf;
@@ -19,15 +21,15 @@ use tokio::time::{sleep, timeout};
 
 use super::calls::ClientCalls;
 use super::decoder::{self, Message, NatsInput, Operation};
-use super::hub::{HubOutcome, QueueChooser};
 use super::inboxes::is_inbox;
 use super::info::{Connect, Notice};
+use super::jetstream::{ClientWorkload, StreamUser};
 use super::outboxes::Pause;
 use super::router::{Destinations, QueueMembership, RECONNECT_TIMEOUT};
 use super::shared::Shared;
-use super::subscriptions::{self, Audience, ClientId};
+use super::subscriptions::{self, ClientId};
 use super::trie::{is_pattern, is_subject, is_wildcard, words};
-use super::{calls, frame, headers};
+use super::{calls, frame};
 use crate::access::Rights;
 use crate::memory::Priority;
 use crate::node::Node;
@@ -39,7 +41,6 @@ use crate::port::grace::GRACE;
 use crate::port::problem::Problem;
 use crate::port::socket::{Ended, Socket};
 use crate::time::Time;
-use rights::AllowedTargets;
 
 /// How long a client may take to send its first operation.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -88,6 +89,13 @@ pub(super) struct Session<'a> {
     last: (Vec<u8>, Option<Destinations>),
     pings: u8,
     calls: ClientCalls,
+    /// The client as JetStream knows it. `None` until it is needed, and after its rights have changed.
+    stream_user: Option<Arc<StreamUser>>,
+    workload: ClientWorkload,
+    /// Whether the last message has filled the workload.
+    is_ahead: bool,
+    /// Whether the streams were refreshed after the current input had arrived.
+    knows_streams: bool,
     /// When a `PING` may next wait for an `UNSUB`. `None` until the client joins a queue group.
     next_drain_wait: Option<Time>,
     /// When the port began to stop.
@@ -123,6 +131,8 @@ enum Wait {
     /// The first links of a node that has just started.
     Links,
     Mesh,
+    /// The log, which has yet to take earlier messages.
+    Streams,
     Subscribers(Pause),
 }
 
@@ -152,6 +162,10 @@ impl<'a> Session<'a> {
             last: (Vec::new(), None),
             pings: 0,
             calls: ClientCalls::new(),
+            stream_user: None,
+            workload: ClientWorkload::default(),
+            is_ahead: false,
+            knows_streams: false,
             next_drain_wait: None,
             stop_began: None,
             held: Vec::new(),
@@ -175,6 +189,9 @@ impl<'a> Session<'a> {
         let reading = async {
             if is_open && error.is_none() {
                 let _gone_or_late = timeout(LINGER, self.read_on()).await;
+            }
+            if is_stopping {
+                let _late = timeout(LINGER, self.workload.finished()).await;
             }
         };
         let handing_over = async {
@@ -245,12 +262,17 @@ impl<'a> Session<'a> {
                 Wait::Links => {
                     self.flush_during(zmesh_node::__private::linked(&router.node)).await?;
                     self.flush_during(router.node.learn_subjects()).await?;
+                    self.flush_during(Box::pin(self.port.jetstream.learn_streams())).await?;
                     self.is_linked = true;
                 }
                 Wait::Mesh => {
                     self.subscribe_early();
                     self.flush_during(router.settle()).await?;
                     (self.has_changes, self.has_queued) = (false, false);
+                }
+                Wait::Streams => {
+                    self.flush_during(self.workload.relieved()).await?;
+                    self.is_ahead = false;
                 }
                 Wait::Subscribers(pause) => self.flush_during(router.pause(pause)).await?,
             }
@@ -259,7 +281,7 @@ impl<'a> Session<'a> {
 
     /// Runs operations and removes them from `input`, until one has to wait.
     async fn run_operations(&mut self, input: &mut &[u8]) -> Result<Wait, CloseReason> {
-        self.last.1 = None;
+        (self.last.1, self.knows_streams) = (None, false);
         loop {
             let decoded =
                 decoder::decode(input, self.port.info.payload_max).map_err(CloseReason::with)?;
@@ -278,6 +300,7 @@ impl<'a> Session<'a> {
                 Operation::Ping => self.pong(),
                 Operation::Pong => {}
                 Operation::Publish(_) if !self.is_linked => return Ok(Wait::Links),
+                Operation::Publish(_) if self.is_ahead => return Ok(Wait::Streams),
                 Operation::Publish(it) if self.has_changes && self.leaves_port(&it) => {
                     return Ok(Wait::Mesh);
                 }
@@ -320,43 +343,6 @@ impl<'a> Session<'a> {
                 self.inform();
             }
         }
-    }
-
-    async fn publish(&mut self, message: &Message<'_>) -> Option<Pause> {
-        let (router, Message { subject, reply, .. }) = (&self.port.router, *message);
-        self.acknowledge();
-        router.with(|hub| hub.outboxes.count_received(self.client, message));
-        let audience =
-            if self.options.echo { Audience::All } else { Audience::Except(self.client) };
-        let mut delivered = HubOutcome::default();
-        if let Some(reach) = self.reach(subject) {
-            let recipients = self.admit(message);
-            let is_published = matches!(recipients, Ok(AllowedTargets::Subscribers));
-            let published = match recipients {
-                Ok(AllowedTargets::OneServer) => Ok(delivered),
-                Ok(AllowedTargets::Subscribers) if self.options.no_responders => {
-                    router.request(message, audience, reach).await
-                }
-                Ok(AllowedTargets::Subscribers) => router.publish(message, audience, reach).await,
-                Err(problem) => Err(problem),
-            };
-            delivered = published
-                .map_err(|problem| self.send(&frame::refusal("Publish", subject, problem)))
-                .ok()?;
-            self.has_queued |= delivered.has_members;
-            if reach != Destinations::Inbox && is_subject(reply) {
-                let wants_status = delivered.count == 0 && self.options.no_responders;
-                let terms = calls::CallTerms { node: &self.node, is_published, wants_status };
-                let is_called = calls::request(router, self.caller, &self.calls, message, terms);
-                delivered.count += usize::from(is_called);
-            }
-        }
-        if delivered.count == 0 && self.options.no_responders && is_subject(reply) {
-            let headers = headers::no_responders(subject);
-            let status = Message { subject: reply, headers: &headers, ..Message::default() };
-            router.with(|hub| hub.publish(&status, Audience::Only(self.client), QueueChooser::Hub));
-        }
-        delivered.pause
     }
 
     /// Whether a message is published to the mesh, or becomes a call.
@@ -434,6 +420,7 @@ impl<'a> Session<'a> {
         }
         self.reserve(subscriptions::memory_of(sid, pattern))?;
         self.has_changes |= !is_inbox(pattern);
+        self.port.jetstream.note_subscription();
         if group.is_some() {
             self.next_drain_wait = Some(self.caller.clock().now() + DRAIN_WAIT_INTERVAL);
         }
@@ -543,7 +530,7 @@ impl<'a> Session<'a> {
         let (urls, is_stopping) = (&self.port.urls(), self.is_stopping());
         let (client_id, asks_for_token) = (self.client.serial, self.caller.accepts_tokens());
         let notice = Notice { client_id, client_ip: self.ip, urls, is_stopping, asks_for_token };
-        self.send(&self.port.info.line(&notice));
+        self.send(&self.port.info_line(&notice));
     }
 
     fn acknowledge(&self) {

@@ -4,13 +4,15 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::info::Info;
+use super::info::{Info, Notice};
+use super::jetstream::JetStream;
 use super::router::Router;
 use crate::access::Access;
 
 /// What every session uses.
 pub(super) struct Shared {
     pub(super) router: Arc<Router>,
+    pub(super) jetstream: JetStream,
     pub(super) access: Access,
     pub(super) info: Info,
     /// The ports at which clients may reconnect.
@@ -18,6 +20,10 @@ pub(super) struct Shared {
 }
 
 impl Shared {
+    pub(super) fn info_line(&self, notice: &Notice<'_>) -> Vec<u8> {
+        self.info.line(notice, self.jetstream.is_enabled())
+    }
+
     pub(super) fn urls(&self) -> Vec<String> {
         self.urls.lock().clone()
     }

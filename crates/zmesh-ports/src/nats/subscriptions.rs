@@ -34,7 +34,7 @@ pub(super) enum Audience {
 }
 
 impl Audience {
-    fn has(self, client: ClientId) -> bool {
+    pub(super) fn has(self, client: ClientId) -> bool {
         match self {
             Self::All => true,
             Self::Except(other) => client != other,
@@ -199,6 +199,27 @@ impl SubjectTable {
     /// Fills `found` with the interests that get a message: each plain one that matches, and of
     /// each queue group the member that was served least recently.
     pub(super) fn choose(&self, subject: &[u8], audience: Audience, found: &mut Vec<InterestId>) {
+        self.choose_among(subject, |member| audience.has(member), found);
+    }
+
+    /// Returns all interests that match a subject. `found` is a buffer.
+    pub(super) fn matching(
+        &self,
+        subject: &[u8],
+        found: &mut Vec<InterestId>,
+    ) -> impl Iterator<Item = &SubjectInterest> {
+        found.clear();
+        self.trie.matching(subject, found);
+        found.iter().map(|id| &self.interests[id])
+    }
+
+    /// Like [`choose`](Self::choose), with a test for the members of queue groups.
+    pub(super) fn choose_among(
+        &self,
+        subject: &[u8],
+        is_eligible: impl Fn(ClientId) -> bool,
+        found: &mut Vec<InterestId>,
+    ) {
         found.clear();
         self.trie.matching(subject, found);
         // The chosen ones are moved to the front.
@@ -206,7 +227,7 @@ impl SubjectTable {
         for at in 0..found.len() {
             let (id, interest) = (found[at], &self.interests[&found[at]]);
             if let Some(member) = interest.member() {
-                if !audience.has(member) {
+                if !is_eligible(member) {
                     continue;
                 }
                 let is_rival =

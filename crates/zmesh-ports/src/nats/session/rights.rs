@@ -66,9 +66,12 @@ impl Session<'_> {
             return Err(CloseReason::with("User Authentication Revoked"));
         }
         self.rights = credentials.rights();
+        self.stream_user = None;
+        self.port.jetstream.note_subscription();
         let (router, client, rights) = (&self.port.router, self.client, &self.rights);
         let interests: Vec<(InterestId, Box<[u8]>, _)> = router.with(|hub| {
             if let Some(outbox) = hub.outboxes.get(client) {
+                outbox.identity = Some(credentials.identity().clone());
                 // It exists before the policy is enforced, so that pending requests then succeed.
                 outbox.permit = rights.identity().map(|_| match outbox.permit.take() {
                     Some(mut permit) => {
@@ -156,7 +159,7 @@ impl Session<'_> {
 }
 
 /// Returns the name of a subject in rules. No wildcard matches that of an inbox.
-fn name_of(subject: &[u8]) -> Cow<'_, [u8]> {
+pub(super) fn name_of(subject: &[u8]) -> Cow<'_, [u8]> {
     if is_inbox(subject) {
         return subject.into();
     }

@@ -1,0 +1,138 @@
+//! Shell: Answers the requests that manage and read streams and consumers.
+//!
+//! Every answer comes from a leader. A change names the definition that it has checked, and starts
+//! over if that was replaced meanwhile.
+
+mod consumers;
+mod messages;
+mod streams;
+
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+
+use super::appender::StreamAppender;
+use super::backend::StreamTopic;
+use super::dispatchers::ConsumerDispatchers;
+use super::error::{ApiError, ApiResult};
+use super::json::{self, API_LEVEL};
+use super::requester::{StreamRequester, StreamUser};
+use super::route::{ApiOperation, ApiPath, ApiRoute};
+use super::stored::StreamMessage;
+use crate::log::{self, Refusal};
+
+/// How often a change is tried while others get ahead of it.
+const ATTEMPTS_MAX: usize = 8;
+/// The most names, and the most descriptions, in a page.
+const NAMES_MAX: usize = 1_024;
+const INFOS_MAX: usize = 256;
+
+/// One request.
+pub(super) struct ApiCall<'a> {
+    pub(super) appender: &'a Arc<StreamAppender>,
+    pub(super) dispatchers: &'a ConsumerDispatchers,
+    pub(super) requester: &'a StreamRequester,
+    pub(super) request: &'a StreamMessage,
+}
+
+#[derive(Default, serde::Deserialize)]
+#[serde(default)]
+struct ApiListing {
+    offset: usize,
+    subject: String,
+}
+
+impl ApiCall<'_> {
+    pub(super) async fn answer(&self) {
+        let response = match ApiRoute::parse(&self.request.subject) {
+            Some(ApiRoute::Call(operation, path)) => {
+                // The future is large, and direct gets are frequent.
+                let result = Box::pin(self.run(operation, path)).await;
+                let mut response = result.unwrap_or_else(|error| json!({ "error": error }));
+                response["type"] = operation.response_type().into();
+                json::without_nulls(response)
+            }
+            Some(ApiRoute::DirectGet { stream, subject }) => {
+                return self.direct_get(stream, subject).await;
+            }
+            Some(ApiRoute::Unsupported(feature)) => {
+                json!({ "error": ApiError::unsupported(feature) })
+            }
+            Some(ApiRoute::Ack(_) | ApiRoute::FlowControl(_) | ApiRoute::Pull(_)) | None => return,
+        };
+        self.requester.respond(b"", &json::encode(&response)).await;
+    }
+
+    async fn run(&self, operation: ApiOperation, path: ApiPath<'_>) -> ApiResult<Value> {
+        if self.appender.catalog.is_outdated() {
+            return Err(log::Error::from(Refusal::Outdated).into());
+        }
+        let level = self.request.header("Nats-Required-Api-Level");
+        ApiError::fixed(412, 10185, "JetStream minimum api level required")
+            .when(level.is_some_and(|it| it.parse().unwrap_or(u32::MAX) > API_LEVEL))?;
+        for _ in 0..ATTEMPTS_MAX {
+            let result = self.attempt(operation, path).await;
+            if result != Err(ApiError::CONTENDED) {
+                return result;
+            }
+        }
+        Err(ApiError::CONTENDED)
+    }
+
+    async fn attempt(&self, operation: ApiOperation, path: ApiPath<'_>) -> ApiResult<Value> {
+        match operation {
+            ApiOperation::AccountInfo => self.account_info().await,
+            ApiOperation::ConsumerCreate => self.define_consumer(path, false).await,
+            ApiOperation::ConsumerDelete => self.delete_consumer(path).await,
+            ApiOperation::ConsumerInfo => self.consumer_info(path).await,
+            ApiOperation::ConsumerList => self.list_consumers(path.stream).await,
+            ApiOperation::ConsumerNames => self.consumer_names(path.stream).await,
+            ApiOperation::ConsumerPause => self.pause_consumer(path).await,
+            ApiOperation::DurableCreate => self.define_consumer(path, true).await,
+            ApiOperation::MessageDelete => self.delete_message(path.stream).await,
+            ApiOperation::MessageGet => self.get_message(path.stream).await,
+            ApiOperation::StreamCreate => self.create_stream(path.stream).await,
+            ApiOperation::StreamDelete => self.delete_stream(path.stream).await,
+            ApiOperation::StreamInfo => self.stream_info(path.stream).await,
+            ApiOperation::StreamList => self.list_streams().await,
+            ApiOperation::StreamNames => self.stream_names().await,
+            ApiOperation::StreamPurge => self.purge_stream(path.stream).await,
+            ApiOperation::StreamUpdate => self.update_stream(path.stream).await,
+        }
+    }
+
+    /// Lets this port act on a change before the client hears of it.
+    async fn learn_change(&self, topic: &StreamTopic) {
+        let _the_long_poll_follows = self.appender.catalog.refresh(topic.raft_group).await;
+    }
+
+    /// Whether the request has no fields.
+    fn is_empty(&self) -> bool {
+        json::parse::<serde_json::Map<String, Value>>(&self.request.payload)
+            .is_ok_and(|it| it.is_empty())
+    }
+
+    fn expect_empty(&self) -> ApiResult<()> {
+        ApiError::fixed(400, 10038, "expected an empty request payload").when(!self.is_empty())
+    }
+
+    fn native(&self, topic: &StreamTopic) -> log::Topic {
+        self.user().log.log.topic(String::from_utf8_lossy(&topic.name))
+    }
+
+    fn user(&self) -> &StreamUser {
+        &self.requester.user
+    }
+
+    fn now(&self) -> u64 {
+        self.appender.router.node.wall().unix_ms()
+    }
+}
+
+impl ApiListing {
+    fn page(&self, field: &str, items: Vec<Value>, total: usize, limit: usize) -> Value {
+        let mut page = json!({ "total": total, "offset": self.offset.min(total), "limit": limit });
+        page[field] = items.into_iter().map(json::without_nulls).collect();
+        page
+    }
+}

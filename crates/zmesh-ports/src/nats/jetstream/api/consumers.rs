@@ -1,0 +1,238 @@
+//! Shell: The requests that define and describe consumers.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::super::advisories::StreamAdvisory;
+use super::super::backend::StreamTopic;
+use super::super::consumer_config::{ConsumerAction, ConsumerConfig, ConsumerRequest};
+use super::super::error::{ApiError, ApiResult, reject};
+use super::super::route::ApiPath;
+use super::super::stream_config::StreamConfig;
+use super::super::times::{self, ApiTime};
+use super::super::{json, names};
+use super::{ApiCall, ApiListing, INFOS_MAX, NAMES_MAX};
+use crate::access::{Identity, Verb};
+use crate::log::request;
+use crate::log::subjects::{FilteredGroup, GroupDefinition, GroupVerdict};
+use crate::log::table::{DefineGroup, RemoveGroup};
+use crate::nats::hub::StreamRecipients;
+use crate::nats::inboxes::is_inbox;
+use crate::nats::subscriptions::Audience;
+use crate::port::subject::escape;
+
+#[derive(serde::Deserialize)]
+struct ConsumerPause {
+    pause_until: Option<ApiTime>,
+}
+
+impl ApiCall<'_> {
+    pub(super) async fn define_consumer(
+        &self,
+        path: ApiPath<'_>,
+        must_be_durable: bool,
+    ) -> ApiResult<Value> {
+        let request = ConsumerRequest::parse(path, must_be_durable, &self.request.payload)?;
+        let (topic, action) = (self.user().log.stream(path.stream)?, request.action);
+        let stream = StreamConfig::of(&topic.name, &topic.status().await?.options);
+        let mut config = request.resolve(&stream, self.appender.router.node.unique_id())?;
+        let Some(group) = topic.group(&config.name).await? else {
+            reject(action == ConsumerAction::Update, 10149, "consumer does not exist")?;
+            config.check_new(&stream)?;
+            self.check_deliver_subject(&topic, &config)?;
+            let group = self.define_group(&topic, &config, None).await?;
+            StreamAdvisory::of_consumer("CREATED", "create")
+                .publish(self.appender, path.stream, Some(&config.name))
+                .await;
+            return Ok(self.describe_consumer(&topic, &group, 0));
+        };
+        let old = ConsumerConfig::of(&group.name, &group.definition);
+        config.pause_until = old.pause_until;
+        if config == old {
+            return Ok(self.describe_in_use(&topic, &group).await);
+        }
+        reject(action == ConsumerAction::Create, 10148, "consumer already exists")?;
+        config.check_update(&old)?;
+        if config.deliver_subject != old.deliver_subject {
+            reject(!self.bound(&topic, &old).is_empty(), 10013, "consumer name already in use")?;
+            self.check_deliver_subject(&topic, &config)?;
+        }
+        let group = self.define_group(&topic, &config, Some(group.definition)).await?;
+        Ok(self.describe_in_use(&topic, &group).await)
+    }
+
+    pub(super) async fn pause_consumer(&self, path: ApiPath<'_>) -> ApiResult<Value> {
+        let ConsumerPause { pause_until } = json::parse(&self.request.payload)?;
+        let topic = self.user().log.stream(path.stream)?;
+        let group = topic.group(path.consumer).await?.ok_or(ApiError::NO_CONSUMER)?;
+        let mut config = ConsumerConfig::of(&group.name, &group.definition);
+        config.pause_until = pause_until.filter(|it| it.unix_ms() > 0);
+        let remaining = self
+            .pause_remaining(&self.define_group(&topic, &config, Some(group.definition)).await?);
+        let until = pause_until.map_or_else(|| times::format(0), String::from);
+        Ok(
+            json!({ "paused": remaining.is_some(), "pause_until": until, "pause_remaining": remaining }),
+        )
+    }
+
+    pub(super) async fn delete_consumer(&self, path: ApiPath<'_>) -> ApiResult<Value> {
+        self.expect_empty()?;
+        let topic = self.user().log.stream(path.stream)?;
+        let group = names::to_native(path.consumer).ok_or(ApiError::NO_CONSUMER)?;
+        let if_idles = !self.user().rights.allows(Verb::Manage, &*topic.name);
+        if !request::command(
+            &topic.client,
+            RemoveGroup { topic: topic.name.clone(), group, if_idles },
+        )
+        .await?
+        {
+            if topic.group(path.consumer).await?.is_some() {
+                self.user().require(Verb::Manage, &*topic.name)?;
+            }
+            return Err(ApiError::NO_CONSUMER);
+        }
+        self.learn_change(&topic).await;
+        StreamAdvisory::of_consumer("DELETED", "delete")
+            .publish(self.appender, path.stream, Some(path.consumer))
+            .await;
+        Ok(json!({ "success": true }))
+    }
+
+    pub(super) async fn consumer_info(&self, path: ApiPath<'_>) -> ApiResult<Value> {
+        self.expect_empty()?;
+        let topic = self.user().log.stream(path.stream)?;
+        // The counts include what earlier pull requests take.
+        self.dispatchers
+            .waiting(&topic.name, &names::to_native(path.consumer).ok_or(ApiError::NO_CONSUMER)?)
+            .await;
+        let group = topic.group(path.consumer).await?.ok_or(ApiError::NO_CONSUMER)?;
+        Ok(self.describe_in_use(&topic, &group).await)
+    }
+
+    pub(super) async fn consumer_names(&self, stream: &str) -> ApiResult<Value> {
+        let listing: ApiListing = json::parse(&self.request.payload)?;
+        let (topic, mut all) = (self.user().log.stream(stream)?, Vec::new());
+        topic.visit_groups(|it| all.push(names::from_native(it.name.as_bytes()))).await?;
+        let page = all.iter().skip(listing.offset).take(NAMES_MAX).map(|it| json!(it));
+        Ok(listing.page("consumers", page.collect(), all.len(), NAMES_MAX))
+    }
+
+    pub(super) async fn list_consumers(&self, stream: &str) -> ApiResult<Value> {
+        let listing: ApiListing = json::parse(&self.request.payload)?;
+        let (topic, mut groups, mut total) = (self.user().log.stream(stream)?, Vec::new(), 0);
+        let visiting = topic.visit_groups(|group| {
+            total += 1;
+            groups.extend((total > listing.offset && groups.len() < INFOS_MAX).then_some(group));
+        });
+        visiting.await?;
+        let mut infos = Vec::new();
+        for group in groups {
+            infos.push(self.describe_in_use(&topic, &group).await);
+        }
+        Ok(listing.page("consumers", infos, total, INFOS_MAX))
+    }
+
+    async fn define_group(
+        &self,
+        topic: &StreamTopic,
+        config: &ConsumerConfig,
+        old: Option<GroupDefinition>,
+    ) -> ApiResult<FilteredGroup> {
+        let is_new = old.is_none();
+        let command = DefineGroup {
+            topic: topic.name.clone(),
+            group: names::to_native(&config.name).ok_or(ApiError::NO_CONSUMER)?,
+            start: config.start(),
+            definition: config.definition(old.as_ref()).into(),
+            replaces: old.map(Box::new),
+        };
+        match request::command(&topic.client, command).await? {
+            GroupVerdict::Changed => Err(ApiError::CONTENDED),
+            GroupVerdict::Defined(group) => {
+                self.learn_change(topic).await;
+                Ok(*group)
+            }
+            GroupVerdict::Overlaps if is_new && config.filters().is_empty() => {
+                Err(ApiError::fixed(
+                    400,
+                    10099,
+                    "multiple non-filtered consumers not allowed on workqueue stream",
+                ))
+            }
+            GroupVerdict::Overlaps => {
+                Err(ApiError::fixed(400, 10100, "filtered consumer not unique on workqueue stream"))
+            }
+            GroupVerdict::TooMany => Err(ApiError::TOO_MANY_CONSUMERS),
+        }
+    }
+
+    /// Pushing to a subject is publishing to it. An inbox needs no rule, unless it is another's.
+    fn check_deliver_subject(&self, topic: &StreamTopic, config: &ConsumerConfig) -> ApiResult<()> {
+        let (subject, user) = (config.deliver_subject.as_bytes(), self.user());
+        if config.is_push() && !is_inbox(subject) {
+            user.require(Verb::Publish, &*escape(subject))
+        } else if self.bound(topic, config).iter().any(|it| *it != user.identity) {
+            user.require(Verb::Publish, subject)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Those to whom this port pushes the messages of a consumer.
+    fn bound(&self, topic: &StreamTopic, config: &ConsumerConfig) -> BTreeSet<Identity> {
+        let to = StreamRecipients {
+            subject: config.deliver_subject.as_bytes(),
+            audience: Audience::All,
+            topic: Some(&topic.name),
+        };
+        self.appender
+            .router
+            .with(|hub| hub.bound_identities(to, Some(config.deliver_group.as_bytes())))
+    }
+
+    /// The description follows the messages that it counts as delivered. Watchers of buckets rely on that.
+    async fn describe_in_use(&self, topic: &StreamTopic, group: &FilteredGroup) -> Value {
+        let waiting = self.dispatchers.waiting(&topic.name, group.name.as_bytes()).await;
+        self.describe_consumer(topic, group, waiting)
+    }
+
+    fn describe_consumer(
+        &self,
+        topic: &StreamTopic,
+        group: &FilteredGroup,
+        waiting: usize,
+    ) -> Value {
+        let (config, remaining) = (
+            ConsumerConfig::of(&group.name, &group.definition).shown(),
+            self.pause_remaining(group),
+        );
+        let position = |deliveries: u64, end: u64, time: u64| {
+            let time = (time > 0).then(|| times::format(time));
+            json!({ "consumer_seq": deliveries, "stream_seq": end, "last_active": time })
+        };
+        json!({
+            "stream_name": names::from_native(&topic.name),
+            "name": config.name,
+            "created": times::format(group.created),
+            "config": config,
+            "delivered": position(group.deliveries, group.delivered_end, group.delivered_at),
+            "ack_floor": position(group.finished_deliveries, group.finished_end, group.acked_at),
+            "num_ack_pending": group.unfinished,
+            "num_redelivered": group.redelivered,
+            "num_waiting": waiting,
+            "num_pending": group.waiting,
+            "push_bound": (!self.bound(topic, &config).is_empty()).then_some(true),
+            "paused": (group.is_paused || remaining.is_some()).then_some(true),
+            "pause_remaining": remaining,
+            "ts": times::format(self.now()),
+        })
+    }
+
+    /// In nanoseconds.
+    fn pause_remaining(&self, group: &FilteredGroup) -> Option<i64> {
+        let millis = group.definition.terms.paused_until.saturating_sub(self.now());
+        (millis > 0).then(|| times::nanos(Duration::from_millis(millis)))
+    }
+}

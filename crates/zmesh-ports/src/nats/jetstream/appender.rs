@@ -1,0 +1,227 @@
+//! Shell: Stores the messages that streams capture.
+//!
+//! Each stream has a queue for each identity, and a task while that has messages. The task has one
+//! append in flight, which keeps the order; what arrives meanwhile forms the next append.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use super::backend::{StreamLog, StreamTopic};
+use super::catalog::{KnownStream, StreamCatalog};
+use super::error::{ApiError, ApiResult};
+use super::publication::{self, INVALID_SCHEDULER};
+use super::requester::StreamRequester;
+use super::schedule;
+use super::stored::StreamMessage;
+use super::workload::WorkTicket;
+use crate::access::Identity;
+use crate::error::Effect;
+use crate::log::request;
+use crate::log::subjects::{AppendOutcome, PurgeRange, RecordSearch, SubjectFilter};
+use crate::log::table::PurgeRecords;
+use crate::memory::{Priority, Reservation};
+use crate::nats::router::Router;
+
+/// The size up to which messages are merged, counting this much more for each.
+const APPEND_BYTES: usize = 256 << 10;
+const RECORD_BYTES: usize = 32;
+
+/// A topic, and who appends to it: a client, or else the node.
+type AppendLane = (Bytes, Option<Identity>);
+
+pub(super) struct StreamAppender {
+    pub(super) router: Arc<Router>,
+    pub(super) catalog: Arc<StreamCatalog>,
+    queues: Mutex<BTreeMap<AppendLane, VecDeque<CapturedMessage>>>,
+}
+
+struct CapturedMessage {
+    message: StreamMessage,
+    /// The stream that has captured it.
+    stream: Arc<KnownStream>,
+    sender: CapturedFrom,
+}
+
+enum CapturedFrom {
+    Client { requester: StreamRequester, _ticket: WorkTicket },
+    Port { _memory: Reservation },
+}
+
+/// What became of a message, unless that is unknown.
+type StoreResult = Option<ApiResult<AppendOutcome>>;
+
+impl StreamAppender {
+    pub(super) fn new(router: Arc<Router>, catalog: Arc<StreamCatalog>) -> Self {
+        Self { router, catalog, queues: Mutex::default() }
+    }
+
+    /// Stores a client's message, and acknowledges it.
+    pub(super) fn append(
+        self: &Arc<Self>,
+        stream: Arc<KnownStream>,
+        message: StreamMessage,
+        requester: StreamRequester,
+        ticket: WorkTicket,
+    ) {
+        let user = Arc::clone(&requester.user);
+        let sender = CapturedFrom::Client { requester, _ticket: ticket };
+        self.enqueue(
+            &user.log,
+            Some(user.identity.clone()),
+            CapturedMessage { message, stream, sender },
+        );
+    }
+
+    /// Stores a message of the port itself, if a stream captures it and there is memory.
+    pub(super) fn capture(self: &Arc<Self>, message: StreamMessage) {
+        let bytes = size_of::<CapturedMessage>() + message.bytes();
+        if let Some((stream, log)) =
+            self.catalog.capturing(&message.subject).zip(self.catalog.log())
+            && let Ok(memory) = self.router.node.budget().try_reserve(bytes, Priority::Subscription)
+        {
+            self.enqueue(
+                log,
+                None,
+                CapturedMessage { message, stream, sender: CapturedFrom::Port { _memory: memory } },
+            );
+        }
+    }
+
+    fn enqueue(
+        self: &Arc<Self>,
+        log: &StreamLog,
+        identity: Option<Identity>,
+        captured: CapturedMessage,
+    ) {
+        let (mut queues, topic) = (self.queues.lock(), &captured.stream.topic);
+        let queue = queues.entry((Bytes::clone(topic), identity)).or_insert_with_key(|lane| {
+            tokio::spawn(Arc::clone(self).drain(lane.clone(), log.topic(topic.clone())));
+            VecDeque::new()
+        });
+        queue.push_back(captured);
+    }
+
+    async fn drain(self: Arc<Self>, lane: AppendLane, topic: StreamTopic) {
+        while let Some(batch) = self.next_batch(&lane) {
+            let mut results = self.store(&topic, &batch[0].stream, &batch).await;
+            // The stream may have been recreated or reconfigured at another port a moment ago.
+            if results.iter().all(|it| matches!(it, Some(Err(error)) if !error.is_temporary()))
+                && let Ok(current) = self.catalog.current(&topic).await
+                && !Arc::ptr_eq(&current, &batch[0].stream)
+                && batch.iter().all(|it| current.config.overlaps(&it.message.subject))
+            {
+                results = self.store(&topic, &current, &batch).await;
+            }
+            for (captured, result) in batch.into_iter().zip(results) {
+                captured.acknowledge(result).await;
+            }
+        }
+    }
+
+    /// Takes at least one message, or else removes the queue.
+    fn next_batch(&self, lane: &AppendLane) -> Option<Vec<CapturedMessage>> {
+        let mut queues = self.queues.lock();
+        let queue = queues.get_mut(lane)?;
+        let Some(first) = queue.front() else {
+            queues.remove(lane);
+            return None;
+        };
+        let mut bytes = 0;
+        let merged = queue.iter().take_while(|it| {
+            bytes += RECORD_BYTES + it.message.bytes();
+            bytes <= APPEND_BYTES
+                && Arc::ptr_eq(&it.stream, &first.stream)
+                && it.cancels().is_none()
+        });
+        let count = merged.count().max(1);
+        Some(queue.drain(..count).collect())
+    }
+
+    async fn store(
+        &self,
+        topic: &StreamTopic,
+        stream: &KnownStream,
+        batch: &[CapturedMessage],
+    ) -> Vec<StoreResult> {
+        let (now, mut records) = (self.router.node.wall().unix_ms(), Vec::new());
+        let prepare = |it: &CapturedMessage| {
+            publication::prepare(&stream.config, &it.message, now).map(|it| records.push(it))
+        };
+        let checks: Vec<_> = batch.iter().map(prepare).collect();
+        let cancelled = match batch[0].cancels().filter(|_| !records.is_empty()) {
+            None => None,
+            Some(subject) => match self.find_schedule(stream, subject).await {
+                Ok(found) => found,
+                Err(error) => return vec![Some(Err(error))],
+            },
+        };
+        let (mut outcomes, failure) = match topic.append(stream.id, records).await {
+            Ok(outcomes) => (outcomes.into_iter(), None),
+            Err(error) => {
+                tracing::debug!(%error, stream = stream.config.name, "NATS: an append failed");
+                (
+                    Vec::new().into_iter(),
+                    (error.effect() == Effect::None).then(|| Err(error.into())),
+                )
+            }
+        };
+        if let Some((own, offset)) = cancelled
+            && let [AppendOutcome::Duplicate(stored) | AppendOutcome::Stored(stored)] =
+                outcomes.as_slice()
+            && offset < *stored
+        {
+            let purge = PurgeRecords {
+                topic: own.name,
+                filter: SubjectFilter::default(),
+                range: PurgeRange::At(offset),
+            };
+            if request::command(&own.client, purge).await.is_err() {
+                return vec![None];
+            }
+        }
+        let result = |check| match check {
+            Ok(()) => outcomes.next().map(Ok).or_else(|| failure.clone()),
+            Err(error) => Some(Err(error)),
+        };
+        checks.into_iter().map(result).collect()
+    }
+
+    /// Returns the offset of a subject's schedule, and the topic with the node's rights. Whoever may
+    /// append can replace a schedule, and so may cancel it.
+    async fn find_schedule(
+        &self,
+        stream: &KnownStream,
+        subject: &str,
+    ) -> ApiResult<Option<(StreamTopic, u64)>> {
+        let topic = self.catalog.log().ok_or(ApiError::NO_STREAM)?.topic(stream.topic.clone());
+        let last = topic
+            .find(stream.reader(&self.router), SubjectFilter::new([subject]), RecordSearch::Last)
+            .await?;
+        INVALID_SCHEDULER
+            .when(last.as_ref().is_some_and(|it| it.message.header(schedule::PATTERN).is_none()))?;
+        Ok(last.map(|it| (topic, it.offset)))
+    }
+}
+
+impl CapturedMessage {
+    /// The subject whose schedule it cancels. Such a message is appended alone.
+    fn cancels(&self) -> Option<&str> {
+        self.message.header(schedule::SCHEDULER)
+    }
+
+    /// Clients take an error to mean that nothing was stored, so an unknown outcome gets no reply.
+    async fn acknowledge(self, result: StoreResult) {
+        let (CapturedFrom::Client { requester, .. }, Some(result)) = (&self.sender, result) else {
+            return;
+        };
+        let config = &self.stream.config;
+        if result.as_ref().is_err_and(ApiError::is_missing) {
+            requester.no_responders(&self.message.subject);
+        } else if !config.no_ack && !requester.reply.is_empty() {
+            requester.respond(b"", &publication::acknowledgement(&config.name, result)).await;
+        }
+    }
+}

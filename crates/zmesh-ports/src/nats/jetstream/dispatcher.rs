@@ -1,0 +1,404 @@
+//! Shell: Serves one consumer for the clients of one identity at this port.
+//!
+//! Each round is one command to the log: it settles the acknowledgements that have arrived, and
+//! takes as many records as the [`outlet`] has room for. Nothing is taken in advance, so any number
+//! of ports can serve a consumer, and one that dies costs only an `ack_wait`. While there is room
+//! but nothing to take, a long poll waits for that to change.
+
+mod outlet;
+
+use std::collections::BTreeMap;
+use std::future::pending;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::yield_now;
+use tokio::time::{sleep, sleep_until};
+
+use super::acks::{self, AckedDelivery};
+use super::advisories::StreamAdvisory;
+use super::appender::StreamAppender;
+use super::backend::{self, PAGE_BYTES, POLL_TIMEOUT, StreamTopic};
+use super::catalog::KnownStream;
+use super::error::{ApiError, ApiResult};
+use super::names;
+use super::pull::PullRequest;
+use super::requester::StreamRequester;
+use super::stored::{StreamMessage, status};
+use super::workload::WorkTicket;
+use crate::access::Identity;
+use crate::log::groups::BATCH_MAX;
+use crate::log::subjects::{OffsetVerdict, RecordDemand, TakenRecord, TakenRecords};
+use crate::log::table::{CanExchange, ExchangeRecords, ReadOffsets};
+use crate::log::{ValidName, request};
+use crate::memory::Priority;
+use crate::port::problem::Problem;
+use crate::time::{Clock, Time, earliest};
+use outlet::{ConsumerOutlet, WaitingPull};
+
+/// How long a dispatcher without clients stays.
+const LINGER: Duration = Duration::from_secs(10);
+/// The pause after the log has failed, or after a replica has not known the consumer.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// The least time between two commands that only keep a consumer from expiring.
+const KEEPALIVE_MIN: Duration = Duration::from_millis(20);
+/// How often a query for taken records may fail.
+const READ_FAILURES_MAX: u32 = 3;
+const NO_RECORDS: RecordDemand =
+    RecordDemand { records: 0, bytes: 0, record_overhead: 0, takes_one: false };
+
+pub(super) enum DispatcherInput {
+    Ack(ReceivedAck),
+    /// Asks for the number of waiting pull requests, once all that was taken has been delivered.
+    Count(oneshot::Sender<usize>),
+    /// The answer to a flow control request.
+    Flow(u64, WorkTicket),
+    Pull(PullRequest, StreamRequester, WorkTicket),
+    /// The subscribers of the deliver subject may have changed.
+    Subscribers,
+}
+
+pub(super) struct ReceivedAck {
+    pub(super) delivery: AckedDelivery,
+    pub(super) message: StreamMessage,
+    /// Who waits for the confirmation.
+    pub(super) requester: Option<StreamRequester>,
+    pub(super) _ticket: WorkTicket,
+}
+
+pub(super) struct ConsumerDispatcher {
+    appender: Arc<StreamAppender>,
+    topic: StreamTopic,
+    group: ValidName,
+    identity: Identity,
+    clock: Clock,
+    pub(super) inputs: mpsc::UnboundedReceiver<DispatcherInput>,
+    changes: watch::Receiver<()>,
+    /// `None` until the consumer is found.
+    outlet: Option<ConsumerOutlet>,
+    /// Whether the consumer must be read again.
+    is_stale: bool,
+    arrivals: Vec<WaitingPull>,
+    acks: Vec<ReceivedAck>,
+    counts: Vec<oneshot::Sender<usize>>,
+    /// The offsets that were taken, but that nobody has received.
+    unwanted: Vec<u64>,
+    /// Whether an exchange may find something. Otherwise `poll` ends when it may.
+    may_have_more: bool,
+    poll: Option<Pin<Box<dyn Future<Output = ()> + Send + 'static>>>,
+    last_exchange: Time,
+    last_use: Time,
+}
+
+impl ConsumerDispatcher {
+    pub(super) fn new(
+        appender: Arc<StreamAppender>,
+        topic: StreamTopic,
+        group: ValidName,
+        identity: Identity,
+        inputs: mpsc::UnboundedReceiver<DispatcherInput>,
+    ) -> Self {
+        let (clock, changes) = (appender.router.node.clock(), appender.catalog.changes());
+        let (outlet, arrivals, acks, counts, unwanted, poll) = Default::default();
+        Self {
+            appender,
+            topic,
+            group,
+            identity,
+            clock,
+            inputs,
+            changes,
+            outlet,
+            is_stale: true,
+            arrivals,
+            acks,
+            counts,
+            unwanted,
+            may_have_more: true,
+            poll,
+            last_exchange: clock.now(),
+            last_use: clock.now(),
+        }
+    }
+
+    /// Serves the consumer until it is gone or unused.
+    pub(super) async fn run(&mut self) {
+        loop {
+            while self.acks.len() < BATCH_MAX
+                && let Ok(input) = self.inputs.try_recv()
+            {
+                self.accept(input);
+            }
+            let result = self.round().await;
+            let waiting = self.outlet.as_ref().map_or(0, ConsumerOutlet::waiting);
+            self.counts.drain(..).for_each(|count| _ = count.send(waiting));
+            match result {
+                // The sessions write what was delivered.
+                Ok(true) => yield_now().await,
+                Ok(false) if self.clock.now() >= self.last_use + LINGER => return,
+                Ok(false) => self.wait().await,
+                Err(error) if error.is_temporary() && self.outlet.is_some() => {
+                    self.admit();
+                    self.acks.clear();
+                    self.outlet.iter_mut().for_each(|it| it.endure_outage(self.clock.now()));
+                    sleep(RETRY_PAUSE).await;
+                }
+                Err(error) => return self.fail(&error),
+            }
+        }
+    }
+
+    fn accept(&mut self, input: DispatcherInput) {
+        self.last_use = self.clock.now();
+        match input {
+            DispatcherInput::Ack(ack) => {
+                self.is_stale |= self.outlet.as_ref().is_some_and(|it| !ack.delivery.is_of(it.id));
+                self.acks.push(ack);
+            }
+            DispatcherInput::Count(count) => self.counts.push(count),
+            DispatcherInput::Flow(request, _ticket) => {
+                self.outlet.iter_mut().for_each(|it| it.confirm(request))
+            }
+            DispatcherInput::Pull(request, requester, _ticket) => {
+                self.arrivals.push(WaitingPull::new(request, requester))
+            }
+            DispatcherInput::Subscribers => {}
+        }
+    }
+
+    /// Does what is due. Returns whether that has included an exchange.
+    async fn round(&mut self) -> ApiResult<bool> {
+        let version = self.appender.catalog.get(&self.topic.name).map(|it| it.version);
+        if self.is_stale || self.outlet.as_ref().is_none_or(|it| Some(it.stream.version) != version)
+        {
+            self.load().await?;
+        }
+        self.admit();
+        let (now, keepalive) = (self.clock.now(), self.next_keepalive());
+        let outlet = self.outlet.as_mut().ok_or(ApiError::NO_CONSUMER)?;
+        let was_used = outlet.is_used();
+        outlet.tend(&self.identity, now);
+        if outlet.is_used() {
+            self.last_use = now;
+        }
+        // The inactivity of a consumer counts from when its last client left.
+        let shows_use = keepalive.is_some_and(|it| it <= now || !outlet.is_used());
+        self.may_have_more |= outlet.is_used() && !was_used;
+        let (id, demand) = (outlet.id, outlet.demand(now));
+        self.acks.extract_if(.., |it| !it.delivery.is_of(id)).for_each(ReceivedAck::refuse);
+        let has_verdicts = !self.acks.is_empty() || !self.unwanted.is_empty();
+        let is_due = has_verdicts || shows_use || (demand.is_some() && self.may_have_more);
+        if is_due {
+            self.exchange(id, demand).await?;
+        }
+        Ok(is_due)
+    }
+
+    /// Reads the consumer. One with another id starts afresh.
+    async fn load(&mut self) -> ApiResult<()> {
+        let stream = self.appender.catalog.current(&self.topic).await?;
+        let group = self
+            .topic
+            .group(&names::from_native(&self.group))
+            .await?
+            .ok_or(ApiError::NO_CONSUMER)?;
+        match &mut self.outlet {
+            Some(outlet) if outlet.id == group.id && outlet.stream.id == stream.id => {
+                outlet.update(stream, &group)
+            }
+            Some(_) | None => {
+                self.close(&ApiError::NO_CONSUMER);
+                self.outlet =
+                    Some(ConsumerOutlet::new(Arc::clone(&self.appender.router), stream, &group));
+            }
+        }
+        self.is_stale = false;
+        Ok(())
+    }
+
+    fn admit(&mut self) {
+        let Some(outlet) = &mut self.outlet else { return };
+        self.may_have_more |= !self.arrivals.is_empty();
+        outlet.admit(self.arrivals.drain(..));
+    }
+
+    async fn exchange(&mut self, id: u64, demand: Option<RecordDemand>) -> ApiResult<()> {
+        let verdict =
+            |it: &ReceivedAck| Some((it.delivery.offset, acks::verdict(&it.message.payload)?));
+        let released = self.unwanted.drain(..).rev().map(|offset| (offset, OffsetVerdict::Release));
+        let verdicts = released.chain(self.acks.iter().filter_map(verdict)).collect();
+        let (topic, group) = (self.topic.name.clone(), self.group.clone());
+        let command =
+            ExchangeRecords { topic, group, id, verdicts, demand: demand.or(Some(NO_RECORDS)) };
+        self.last_exchange = self.clock.now();
+        let Some(taken) = request::command(&self.topic.client, command).await? else {
+            self.is_stale = true;
+            return Ok(());
+        };
+        self.may_have_more = taken.has_more || taken.is_cut || demand.is_none();
+        self.report(&taken).await;
+        let outlet = self.outlet.as_mut().ok_or(ApiError::NO_CONSUMER)?;
+        let read = read(&self.appender, &self.topic, &outlet.stream, &taken.records).await;
+        let mut messages =
+            read.inspect_err(|_| self.unwanted.extend(taken.records.iter().map(|it| it.offset)))?;
+        let now = self.clock.now();
+        for record in &taken.records {
+            if messages.remove(&record.offset).is_some_and(|it| !outlet.deliver(record, it, now)) {
+                self.unwanted.push(record.offset);
+            }
+        }
+        outlet.conclude(&taken, demand);
+        Ok(())
+    }
+
+    /// Confirms the acknowledgements of an exchange, and publishes its advisories.
+    async fn report(&mut self, taken: &TakenRecords) {
+        let mut advisories = Vec::from_iter(taken.exhausted.iter().map(StreamAdvisory::exhausted));
+        for ack in self.acks.drain(..) {
+            let reason = acks::reason(&ack.message.payload);
+            advisories.extend(reason.map(|it| StreamAdvisory::terminated(&ack.delivery, it)));
+            if let Some(requester) = &ack.requester {
+                requester.respond(b"", b"").await;
+            }
+        }
+        for advisory in advisories {
+            let (stream, consumer) = self.names();
+            advisory.publish(&self.appender, &stream, Some(&consumer)).await;
+        }
+    }
+
+    /// Waits until a round may have something to do.
+    async fn wait(&mut self) {
+        let (now, keepalive) = (self.clock.now(), self.next_keepalive());
+        let Some(outlet) = &self.outlet else { return };
+        let deadline = earliest(outlet.deadline(now), keepalive).unwrap_or(self.last_use + LINGER);
+        if outlet.is_used() && !self.may_have_more && self.poll.is_none() {
+            let client = self.topic.client.clone().with_timeout(POLL_TIMEOUT);
+            let query = CanExchange {
+                topic: self.topic.name.clone(),
+                group: self.group.clone(),
+                id: outlet.id,
+            };
+            self.poll = Some(Box::pin(async move {
+                loop {
+                    match backend::wait(&client, query.clone()).await {
+                        Ok(Some(false)) => {}
+                        Ok(Some(true)) => return,
+                        Ok(None) | Err(_) => return sleep(RETRY_PAUSE).await,
+                    }
+                }
+            }));
+        }
+        let polled = async {
+            match &mut self.poll {
+                Some(poll) => poll.await,
+                None => pending().await,
+            }
+        };
+        tokio::select! {
+            Some(input) = self.inputs.recv() => self.accept(input),
+            () = polled => (self.poll, self.may_have_more) = (None, true),
+            Ok(()) = self.changes.changed() => {}
+            () = sleep_until(self.clock.instant(deadline)) => {}
+        }
+    }
+
+    /// When the log must next hear that the consumer is in use.
+    fn next_keepalive(&self) -> Option<Time> {
+        let idle_timeout = self.outlet.as_ref().filter(|it| it.is_used())?.idle_timeout?;
+        Some(self.last_exchange + KEEPALIVE_MIN.max(idle_timeout / 3))
+    }
+
+    /// Ends the requests that the consumer has served. The others may be meant for its successor.
+    fn close(&mut self, error: &ApiError) {
+        let status =
+            if error.is_missing() { status(409, "Consumer Deleted", &[]) } else { failure(error) };
+        if let Some(outlet) = self.outlet.take() {
+            self.arrivals.splice(..0, outlet.close(&status));
+        }
+        self.unwanted.clear();
+        (self.poll, self.may_have_more) = (None, true);
+    }
+
+    fn fail(&mut self, error: &ApiError) {
+        self.close(error);
+        let (stream, consumer) = self.names();
+        for WaitingPull { requester, .. } in self.arrivals.drain(..) {
+            if error.is_missing() {
+                requester.no_responders(
+                    format!("$JS.API.CONSUMER.MSG.NEXT.{stream}.{consumer}").as_bytes(),
+                );
+            } else {
+                requester.send_status(&failure(error));
+            }
+        }
+        self.acks.drain(..).for_each(ReceivedAck::refuse);
+    }
+
+    /// The names of the stream and the consumer.
+    fn names(&self) -> (String, String) {
+        (names::from_native(&self.topic.name), names::from_native(&self.group))
+    }
+}
+
+impl ReceivedAck {
+    /// Clients take any other reply for a confirmation.
+    fn refuse(self) {
+        self.requester.inspect(|it| it.no_responders(&self.message.subject));
+    }
+}
+
+/// Returns the status for an error. Clients pull again after a change of the leader.
+fn failure(error: &ApiError) -> Vec<u8> {
+    if error.is_temporary() {
+        status(409, "Leadership Change", &[])
+    } else {
+        status(error.code, &error.description, &[])
+    }
+}
+
+/// Reads the messages of taken records, by their offsets. The caller buffers them before it waits.
+async fn read(
+    appender: &StreamAppender,
+    topic: &StreamTopic,
+    stream: &KnownStream,
+    records: &[TakenRecord],
+) -> ApiResult<BTreeMap<u64, StreamMessage>> {
+    let (mut messages, mut failures) = (BTreeMap::new(), 0);
+    if records.is_empty() {
+        return Ok(messages);
+    }
+    let budget = appender.router.node.budget();
+    let bytes = budget.largest(Priority::Reply).min(PAGE_BYTES as usize);
+    let _memory = budget.reserve(bytes, Priority::Reply).await.map_err(Problem::from)?;
+    let mut offsets = Vec::from_iter(records.iter().map(|it| it.offset));
+    offsets.sort_unstable();
+    offsets.dedup();
+    while !offsets.is_empty() {
+        let query = ReadOffsets {
+            topic: topic.name.clone(),
+            id: stream.id,
+            bytes_max: 2 * PAGE_BYTES,
+            offsets: offsets.clone(),
+        };
+        // After a failure, the leader is asked: it cannot lag.
+        let page = if failures == 0 {
+            backend::wait(&topic.client, query).await
+        } else {
+            request::query(&topic.client, query).await
+        };
+        match page {
+            Ok((handled @ 1.., batches)) => {
+                let found = stream.reader(&appender.router).decode(&batches)?;
+                messages.extend(found.into_iter().map(|it| (it.offset, it.message)));
+                offsets.drain(..offsets.len().min(handled.try_into().unwrap_or(usize::MAX)));
+            }
+            Ok(_) | Err(_) if failures < READ_FAILURES_MAX => failures += 1,
+            Ok(_) => return Err(Problem::busy("no replica has the messages").into()),
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(messages)
+}

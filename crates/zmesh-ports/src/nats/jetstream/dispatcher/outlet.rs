@@ -1,0 +1,347 @@
+//! Shell: Where the messages of a consumer go at this port: to its waiting pull requests in turn, or
+//! to the subscribers of its deliver subject. It never waits, and never calls the log.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::super::acks;
+use super::super::backend::PAGE_BYTES;
+use super::super::catalog::KnownStream;
+use super::super::consumer_config::ConsumerConfig;
+use super::super::pull::PullRequest;
+use super::super::push::PushPace;
+use super::super::requester::StreamRequester;
+use super::super::stored::{StreamMessage, status};
+use crate::access::Identity;
+use crate::log::subjects::{FilteredGroup, RecordDemand, TakenRecord, TakenRecords};
+use crate::nats::decoder::Message;
+use crate::nats::hub::{RecipientState, StreamRecipients};
+use crate::nats::router::Router;
+use crate::nats::subscriptions::Audience;
+use crate::time::Time;
+
+/// The most records of one exchange.
+const RECORDS_MAX: u32 = 1_024;
+/// The same for a queue group, whose members at other ports should get their share.
+const SHARED_RECORDS_MAX: u32 = 64;
+/// The intervals at which it checks whether its clients are still there, and have caught up.
+const PRESENCE_INTERVAL: Duration = Duration::from_secs(1);
+const CONGESTION_INTERVAL: Duration = Duration::from_millis(5);
+
+pub(super) struct ConsumerOutlet {
+    router: Arc<Router>,
+    pub(super) stream: Arc<KnownStream>,
+    pub(super) id: u64,
+    pub(super) idle_timeout: Option<Duration>,
+    config: ConsumerConfig,
+    /// The consumer's counters, as of the last exchange.
+    deliveries: u64,
+    delivered_end: u64,
+    undelivered: u64,
+    pulls: VecDeque<WaitingPull>,
+    /// `None` unless it pushes to subscribers.
+    pace: Option<PushPace>,
+    /// Whether some client has yet to take its earlier messages.
+    is_congested: bool,
+}
+
+pub(super) struct WaitingPull {
+    request: PullRequest,
+    pub(super) requester: StreamRequester,
+    /// Whether no exchange has ended since it arrived. It does not expire before one has.
+    is_new: bool,
+    /// Whether the current exchange takes records for it.
+    is_served: bool,
+}
+
+impl WaitingPull {
+    pub(super) fn new(request: PullRequest, requester: StreamRequester) -> Self {
+        Self { request, requester, is_new: true, is_served: false }
+    }
+
+    fn end(&self, code: u16, description: &str) {
+        self.requester.send_status(&self.request.ending(code, description));
+    }
+
+    fn state(&self, stream: &KnownStream) -> RecipientState {
+        self.requester
+            .user
+            .router
+            .with(|hub| hub.state_of(self.requester.recipients(Some(&stream.topic))))
+    }
+}
+
+impl ConsumerOutlet {
+    pub(super) fn new(
+        router: Arc<Router>,
+        stream: Arc<KnownStream>,
+        group: &FilteredGroup,
+    ) -> Self {
+        Self {
+            router,
+            stream,
+            id: group.id,
+            idle_timeout: group.definition.terms.idle_timeout,
+            config: ConsumerConfig::of(&group.name, &group.definition),
+            deliveries: group.deliveries,
+            delivered_end: group.delivered_end,
+            undelivered: group.waiting,
+            pulls: VecDeque::new(),
+            pace: None,
+            is_congested: false,
+        }
+    }
+
+    /// Adopts the current state of the same consumer.
+    pub(super) fn update(&mut self, stream: Arc<KnownStream>, group: &FilteredGroup) {
+        let (pulls, pace) = (std::mem::take(&mut self.pulls), self.pace.take());
+        *self = Self { pulls, pace, ..Self::new(Arc::clone(&self.router), stream, group) };
+    }
+
+    /// Sends a final status. Returns the new requests, which do not get it.
+    pub(super) fn close(mut self, status: &[u8]) -> impl Iterator<Item = WaitingPull> + use<> {
+        self.end_pulls(|it| (!it.is_new).then(|| status.to_vec()));
+        self.pulls.into_iter()
+    }
+
+    pub(super) fn admit(&mut self, arrivals: impl ExactSizeIterator<Item = WaitingPull>) {
+        let limit = usize::try_from(self.config.max_waiting).unwrap_or(0);
+        if self.pulls.len() + arrivals.len() > limit {
+            self.pulls.retain(|it| it.state(&self.stream) != RecipientState::Absent);
+        }
+        for pull in arrivals {
+            if let Some(refusal) = pull.request.refusal(&self.config) {
+                pull.requester.send_status(&refusal);
+            } else if self.pulls.len() < limit {
+                self.pulls.push_back(pull);
+            } else if !pull.request.has_heartbeats() {
+                // A client that expects heartbeats would retry at once. It misses them instead.
+                pull.requester.send_status(&status(409, "Exceeded MaxWaiting", &[]));
+            }
+        }
+    }
+
+    /// Forgets the clients that have left, ends expired requests, and sends heartbeats. Of the
+    /// identities that subscribe to a deliver subject, the first one fetches for all.
+    pub(super) fn tend(&mut self, identity: &Identity, now: Time) {
+        self.is_congested = false;
+        self.expire(now);
+        self.pulls.retain_mut(|pull| {
+            let state = pull.state(&self.stream);
+            pull.is_served = state == RecipientState::Ready;
+            pull.is_new &= pull.is_served;
+            self.is_congested |= state == RecipientState::Congested;
+            state != RecipientState::Absent
+        });
+        for at in 0..self.pulls.len() {
+            if self.pulls[at].request.take_heartbeat(now) {
+                self.pulls[at].requester.send_status(&self.heartbeat());
+            }
+        }
+        if !self.config.is_push() {
+            return;
+        }
+        let (to, group) = (self.subscribers(), Some(self.config.deliver_group.as_bytes()));
+        let (bound, state) =
+            self.router.with(|hub| (hub.bound_identities(to, group), hub.state_of(to)));
+        if bound.first() != Some(identity) {
+            self.pace = None;
+            return;
+        }
+        self.is_congested = state != RecipientState::Ready;
+        if self.pace.get_or_insert_with(|| PushPace::new(now)).take_heartbeat(&self.config, now) {
+            self.push_status(&self.heartbeat(), "");
+        }
+    }
+
+    /// Ends the requests that cannot wait for the log to return.
+    pub(super) fn endure_outage(&mut self, now: Time) {
+        self.end_pulls(|it| {
+            (it.request.no_wait || it.request.is_expired(now))
+                .then(|| it.request.ending(408, "Request Timeout"))
+        });
+    }
+
+    /// Chooses whom the next exchange serves, and returns what they have room for. The log applies
+    /// one limit of bytes, so a request with such a limit is served alone.
+    pub(super) fn demand(&mut self, now: Time) -> Option<RecordDemand> {
+        let page = RecordDemand {
+            records: RECORDS_MAX,
+            bytes: PAGE_BYTES.into(),
+            record_overhead: 0,
+            takes_one: true,
+        };
+        if let Some(pace) = &self.pace {
+            let bytes = pace.allowance(&self.config, now).min(page.bytes);
+            let records =
+                if self.config.deliver_group.is_empty() { RECORDS_MAX } else { SHARED_RECORDS_MAX };
+            return (bytes > 0 && !self.is_congested).then_some(RecordDemand {
+                records,
+                bytes,
+                ..page
+            });
+        }
+        let mut served = self.pulls.iter_mut().filter(|it| it.is_served);
+        let PullRequest { mut messages, bytes, has_received, .. } = served.next()?.request;
+        for other in served {
+            other.is_served = bytes.is_none() && other.request.bytes.is_none();
+            messages =
+                messages.saturating_add(if other.is_served { other.request.messages } else { 0 });
+        }
+        let records = RECORDS_MAX.min(messages.try_into().unwrap_or(u32::MAX));
+        let Some(bytes) = bytes else { return Some(RecordDemand { records, ..page }) };
+        // The log counts a payload even if it is not delivered.
+        let takes_one = self.config.headers_only && !has_received;
+        // Any record fits into this much, so a cut without records concerns the request's own limit.
+        let bytes = bytes.min(2 * crate::log::RECORD_BYTES_MAX as u64);
+        Some(RecordDemand { records, bytes, record_overhead: self.reply_bytes(records), takes_one })
+    }
+
+    /// Sends a message, and returns whether anybody has got it.
+    pub(super) fn deliver(
+        &mut self,
+        record: &TakenRecord,
+        mut message: StreamMessage,
+        now: Time,
+    ) -> bool {
+        if self.config.headers_only {
+            let payload = std::mem::take(&mut message.payload);
+            message.add_header("Nats-Msg-Size", payload.len());
+        }
+        let reply = self.ack_subject(record);
+        let (bytes, message) =
+            (message.bytes() + reply.len(), message.with_reply(reply.as_bytes()));
+        if let Some(pace) = &mut self.pace {
+            pace.count(&self.config, bytes, now);
+            let is_delivered =
+                self.router.with(|hub| hub.deliver_stored(self.subscribers(), &message));
+            self.control_flow();
+            return is_delivered;
+        }
+        while let Some(mut pull) = self.next_served() {
+            let to = pull.requester.recipients(Some(&self.stream.topic));
+            if self.router.with(|hub| hub.deliver_stored(to, &message)) {
+                pull.request.receive(bytes, now);
+                if !pull.request.is_complete() {
+                    self.pulls.push_back(pull);
+                } else if pull.request.bytes > Some(0) {
+                    pull.end(409, "Batch Completed");
+                }
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Ends the requests for which an exchange has shown that they get no more.
+    pub(super) fn conclude(&mut self, taken: &TakenRecords, demand: Option<RecordDemand>) {
+        (self.deliveries, self.delivered_end, self.undelivered) =
+            (taken.deliveries, taken.delivered_end, taken.waiting);
+        self.pulls.iter_mut().for_each(|it| it.is_new = false);
+        if demand.is_none() {
+            return;
+        }
+        if taken.is_cut && taken.records.is_empty() {
+            self.next_served().inspect(|it| it.end(409, "Message Size Exceeds MaxBytes"));
+        } else if !taken.is_cut && !taken.has_more {
+            self.end_pulls(|it| {
+                it.request.ends_when_drained().then(|| status(404, "No Messages", &[]))
+            });
+        }
+    }
+
+    /// Handles the answer to a flow control request.
+    pub(super) fn confirm(&mut self, request: u64) {
+        self.pace.iter_mut().for_each(|it| it.confirm(request));
+        self.control_flow();
+    }
+
+    pub(super) fn is_used(&self) -> bool {
+        self.pace.is_some() || !self.pulls.is_empty()
+    }
+
+    pub(super) fn waiting(&self) -> usize {
+        self.pulls.len()
+    }
+
+    /// When it must next be [tended](Self::tend).
+    pub(super) fn deadline(&self, now: Time) -> Option<Time> {
+        let check = now + if self.is_congested { CONGESTION_INTERVAL } else { PRESENCE_INTERVAL };
+        let pushed = self.pace.as_ref().and_then(|it| it.deadline(&self.config, now));
+        let pulled = self.pulls.iter().filter_map(|it| it.request.deadline());
+        pulled.chain(pushed).chain(self.is_used().then_some(check)).min()
+    }
+
+    fn expire(&mut self, now: Time) {
+        self.end_pulls(|it| {
+            (!it.is_new && it.request.is_expired(now))
+                .then(|| it.request.ending(408, "Request Timeout"))
+        });
+    }
+
+    /// Ends each request for which there is a status.
+    fn end_pulls(&mut self, status: impl Fn(&WaitingPull) -> Option<Vec<u8>>) {
+        self.pulls
+            .retain(|pull| status(pull).inspect(|it| pull.requester.send_status(it)).is_none());
+    }
+
+    fn next_served(&mut self) -> Option<WaitingPull> {
+        self.pulls.remove(self.pulls.iter().position(|it| it.is_served)?)
+    }
+
+    fn control_flow(&mut self) {
+        if let Some(request) = self.pace.as_mut().and_then(|it| it.take_request(&self.config)) {
+            self.push_status(&status(100, "FlowControl Request", &[]), &self.flow_subject(request));
+        }
+    }
+
+    fn push_status(&self, headers: &[u8], reply: &str) {
+        let to = self.subscribers();
+        let message =
+            Message { subject: to.subject, reply: reply.as_bytes(), headers, payload: b"" };
+        self.router.with(|hub| hub.deliver_stored(to, &message));
+    }
+
+    fn heartbeat(&self) -> Vec<u8> {
+        let headers = status(
+            100,
+            "Idle Heartbeat",
+            &[("Nats-Last-Consumer", &self.deliveries), ("Nats-Last-Stream", &self.delivered_end)],
+        );
+        let mut heartbeat = StreamMessage { headers, ..StreamMessage::default() };
+        if let Some(request) = self.pace.as_ref().and_then(|it| it.asked) {
+            heartbeat.add_header("Nats-Consumer-Stalled", self.flow_subject(request));
+        }
+        heartbeat.headers
+    }
+
+    fn subscribers(&self) -> StreamRecipients<'_> {
+        StreamRecipients {
+            subject: self.config.deliver_subject.as_bytes(),
+            audience: Audience::All,
+            topic: Some(&self.stream.topic),
+        }
+    }
+
+    /// Estimates the size of the reply subjects of the next deliveries, which clients count too.
+    fn reply_bytes(&self, records: u32) -> u32 {
+        let ahead = self.undelivered.min(records.into());
+        let last = TakenRecord {
+            offset: self.delivered_end.saturating_add(ahead),
+            time: self.router.node.wall().unix_ms(),
+            delivery: self.deliveries + ahead,
+            tries: 1,
+            waiting: self.undelivered,
+        };
+        self.ack_subject(&last).len().try_into().unwrap_or(u32::MAX)
+    }
+
+    fn ack_subject(&self, record: &TakenRecord) -> String {
+        acks::subject(&self.stream.config.name, &self.config.name, self.id, record)
+    }
+
+    fn flow_subject(&self, request: u64) -> String {
+        format!("$JS.FC.{}.{}.{request}", self.stream.config.name, self.config.name)
+    }
+}

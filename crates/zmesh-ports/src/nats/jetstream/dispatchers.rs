@@ -1,0 +1,128 @@
+//! Shell: The [dispatchers](super::dispatcher) of a port. One starts with its first input, or when a
+//! client subscribes to the deliver subject of a push consumer.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::time::{sleep, timeout};
+
+use super::appender::StreamAppender;
+use super::dispatcher::{ConsumerDispatcher, DispatcherInput};
+use crate::access::Identity;
+use crate::log::ValidName;
+use crate::nats::hub::StreamRecipients;
+use crate::nats::subscriptions::Audience;
+
+/// The most and the least time between two searches for the subscribers of push consumers.
+const SEARCH_INTERVAL_MAX: Duration = Duration::from_secs(1);
+const SEARCH_INTERVAL_MIN: Duration = Duration::from_millis(2);
+/// How long a dispatcher may take to count its requests.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The queues of one consumer's dispatchers. The tickets of their inputs bound them.
+type DispatcherQueues = BTreeMap<Identity, mpsc::UnboundedSender<DispatcherInput>>;
+
+pub(super) struct ConsumerDispatchers {
+    appender: Arc<StreamAppender>,
+    /// By topic and consumer group.
+    running: Mutex<BTreeMap<(Bytes, Bytes), DispatcherQueues>>,
+    /// Notified when the subscriptions of a client, or its rights, have changed.
+    pub(super) subscribed: Notify,
+}
+
+impl ConsumerDispatchers {
+    pub(super) fn new(appender: Arc<StreamAppender>) -> Self {
+        Self { appender, running: Mutex::default(), subscribed: Notify::new() }
+    }
+
+    pub(super) fn send(
+        self: &Arc<Self>,
+        topic: &ValidName,
+        group: &ValidName,
+        identity: &Identity,
+        input: DispatcherInput,
+    ) {
+        let Some(log) = self.appender.catalog.log() else { return };
+        let key = || (Bytes::clone(topic), Bytes::clone(group));
+        let mut running = self.running.lock();
+        let queue =
+            running.entry(key()).or_default().entry(identity.clone()).or_insert_with(|| {
+                let (queue, inputs) = mpsc::unbounded_channel();
+                let (appender, topic) =
+                    (Arc::clone(&self.appender), log.on_behalf_of(identity).topic(topic.clone()));
+                let dispatcher = ConsumerDispatcher::new(
+                    appender,
+                    topic,
+                    group.clone(),
+                    identity.clone(),
+                    inputs,
+                );
+                tokio::spawn(Arc::clone(self).run(key(), identity.clone(), dispatcher));
+                queue
+            });
+        let _port_has_stopped = queue.send(input);
+    }
+
+    /// Returns the number of pull requests that wait for a consumer at this port. By then, the
+    /// messages that were being taken have been delivered.
+    pub(super) async fn waiting(&self, topic: &Bytes, group: &[u8]) -> usize {
+        let key = (topic.clone(), Bytes::copy_from_slice(group));
+        let queues = self.running.lock().get(&key).cloned().unwrap_or_default();
+        let mut waiting = 0;
+        for queue in queues.values() {
+            let (count, counted) = oneshot::channel();
+            let _has_ended = queue.send(DispatcherInput::Count(count));
+            waiting += timeout(COUNT_TIMEOUT, counted).await.ok().and_then(Result::ok).unwrap_or(0);
+        }
+        waiting
+    }
+
+    /// Connects push consumers with their subscribers, until the port stops.
+    pub(super) async fn bind_subscribers(self: &Arc<Self>) {
+        let StreamAppender { router, catalog, .. } = &*self.appender;
+        let mut changes = catalog.changes();
+        loop {
+            let streams = catalog.select(|it| !it.pushed.is_empty());
+            for stream in &streams {
+                for pushed in &stream.pushed {
+                    let to = StreamRecipients {
+                        subject: &pushed.pushes_to,
+                        audience: Audience::All,
+                        topic: Some(&stream.topic),
+                    };
+                    for identity in router.with(|hub| hub.bound_identities(to, None)) {
+                        let Ok(group) = Bytes::from(pushed.name.clone()).try_into() else { break };
+                        self.send(&stream.topic, &group, &identity, DispatcherInput::Subscribers);
+                    }
+                }
+            }
+            sleep(SEARCH_INTERVAL_MIN).await;
+            tokio::select! {
+                _ = changes.changed() => {}
+                _ = timeout(SEARCH_INTERVAL_MAX, self.subscribed.notified()), if !streams.is_empty() => {}
+            }
+        }
+    }
+
+    async fn run(
+        self: Arc<Self>,
+        key: (Bytes, Bytes),
+        identity: Identity,
+        mut dispatcher: ConsumerDispatcher,
+    ) {
+        loop {
+            dispatcher.run().await;
+            // Inputs are sent under this lock, so none is lost.
+            let mut running = self.running.lock();
+            if dispatcher.inputs.is_empty() {
+                let mut others = running.remove(&key).unwrap_or_default();
+                others.remove(&identity);
+                return running.extend((!others.is_empty()).then_some((key, others)));
+            }
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! Shell: Appends the markers of expired subjects, and the messages of schedules that are due.
+//!
+//! Every port tries. Each append names its cause, so the log stores only the first.
+
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+use super::backend::{PAGE_BYTES, StreamLog, StreamTopic};
+use super::catalog::{KnownStream, StreamCatalog, is_available};
+use super::error::ApiResult;
+use super::publication::{self, PreparedRecord};
+use super::schedule::{self, MessageSchedule};
+use crate::log::request;
+use crate::log::subjects::{AppendOutcome, RecordCause, RecordSearch, SubjectFilter};
+use crate::log::table::GetDueWork;
+use crate::nats::router::Router;
+
+/// The pause after a round that has stored nothing, and the least time between two rounds.
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+const ROUND_INTERVAL: Duration = Duration::from_millis(5);
+
+/// The due work of one stream.
+struct DueRound<'a> {
+    router: &'a Router,
+    stream: &'a KnownStream,
+    topic: StreamTopic,
+    records: Vec<PreparedRecord>,
+    bytes: usize,
+    has_stored: bool,
+}
+
+/// Works until the port stops.
+pub(super) async fn run(router: &Router, catalog: &StreamCatalog, log: &StreamLog) {
+    let mut changes = catalog.changes();
+    loop {
+        let (streams, mut has_stored) =
+            (catalog.select(|it| it.has_work && !it.config.sealed), false);
+        for stream in &streams {
+            let topic = log.topic(stream.topic.clone());
+            let mut round =
+                DueRound { router, stream, topic, records: Vec::new(), bytes: 0, has_stored };
+            if is_available(&round.topic.client)
+                && let Err(error) = round.run().await
+            {
+                tracing::debug!(?error, stream = stream.config.name, "NATS: due work has failed");
+            }
+            has_stored = round.has_stored;
+        }
+        sleep(ROUND_INTERVAL).await;
+        if streams.is_empty() {
+            let _never_closed = changes.changed().await;
+        } else if !has_stored {
+            let _unchanged = timeout(RETRY_INTERVAL, changes.changed()).await;
+        }
+    }
+}
+
+impl DueRound<'_> {
+    async fn run(&mut self) -> ApiResult<()> {
+        let config = &self.stream.config;
+        let work =
+            request::query(&self.topic.client, GetDueWork { topic: self.topic.name.clone() })
+                .await?;
+        for subject in work.expired {
+            let marker = publication::marker(config, subject);
+            self.add(publication::caused(config, &marker, RecordCause::Expiry)?).await?;
+        }
+        for (due, offset) in work.due {
+            if let Some(record) = self.produce(due, offset).await? {
+                self.add(record).await?;
+            }
+        }
+        self.flush().await
+    }
+
+    /// Returns what a record produces, unless it is gone or is no valid schedule.
+    async fn produce(&self, due: u64, offset: u64) -> ApiResult<Option<PreparedRecord>> {
+        let reader = self.stream.reader(self.router);
+        let found =
+            self.topic.find(reader, SubjectFilter::default(), RecordSearch::From(offset)).await?;
+        let Some(message) = found.filter(|it| it.offset == offset).map(|it| it.message) else {
+            return Ok(None);
+        };
+        let Ok(timing) = MessageSchedule::of(&message) else { return Ok(None) };
+        let source = match message.header(schedule::SOURCE) {
+            Some(source) => {
+                self.topic.find(reader, SubjectFilter::new([source]), RecordSearch::Last).await?
+            }
+            None => None,
+        };
+        let next = timing.next(due, self.router.node.wall().unix_ms());
+        let content = source.map_or_else(|| message.clone(), |it| it.message);
+        let cause = RecordCause::Due { offset, due, next };
+        Ok(schedule::produce(&message, content, next)
+            .and_then(|it| publication::caused(&self.stream.config, &it, cause).ok()))
+    }
+
+    async fn add(&mut self, record: PreparedRecord) -> ApiResult<()> {
+        if self.bytes + record.0.bytes() > PAGE_BYTES as usize {
+            self.flush().await?;
+        }
+        self.bytes += record.0.bytes();
+        self.records.push(record);
+        Ok(())
+    }
+
+    async fn flush(&mut self) -> ApiResult<()> {
+        self.bytes = 0;
+        let outcomes = self.topic.append(self.stream.id, std::mem::take(&mut self.records)).await?;
+        self.has_stored |= outcomes.iter().any(|it| matches!(it, AppendOutcome::Stored(_)));
+        Ok(())
+    }
+}
