@@ -76,11 +76,12 @@ pub struct Records {
     /// The records in offset order, without gaps unless `gaps` is set.
     pub records: Vec<Stored>,
     /// Whether the topic was [compacted](crate::log::Compaction), so that records superseded by a
-    /// later record with the same key may be missing.
+    /// later record with the same key may be missing, or has a subject index, which may remove any.
     pub gaps: bool,
     /// The oldest retained offset.
     pub first: u64,
-    /// The offset that the next record will get.
+    /// The offset that the next record will get. With a subject index, it is the offset after the
+    /// last record that still exists.
     pub end: u64,
 }
 

@@ -65,7 +65,11 @@ impl Claim {
                 // A receipt is text, and must not claim a record that is still to come.
                 match topic.read_of(Some(origin), offset, limits).await {
                     Ok((_, page, _)) if page.records.is_empty() => {
-                        return Err(GroupError::Stale { offset });
+                        // A subject index may have removed the last records.
+                        if !page.gaps || topic.lookup(topic.clock().now()).await?.1.next <= offset {
+                            return Err(GroupError::Stale { offset });
+                        }
+                        (topic, offset)
                     }
                     Ok(_) | Err(Error::Refused(Refusal::OffsetTooOld { .. })) => (topic, offset),
                     Err(error) => return Err(error.into()),

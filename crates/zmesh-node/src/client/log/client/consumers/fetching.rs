@@ -282,6 +282,11 @@ impl FetchTask {
                 }
                 Err(error) => return Err(error.into()),
             };
+            // A subject index has removed the rest, which also ends their deliveries.
+            if read.gaps && read.next <= from {
+                fetched.drain(..).for_each(|(_, ticket)| ticket.gone());
+                break;
+            }
             let mut page = DecodedPage::new(origin, &read.batches).map_err(Error::from)?;
             if page.batch_from(from).is_none_or(|batch| batch.start > from && !read.gaps) {
                 return Err(invalid(node));

@@ -174,7 +174,7 @@ impl Group {
                 if origin.id > member {
                     return Err(GroupError::TopicRemade { topic: self.topic().name().to_owned() });
                 }
-                is_compacted = page.gaps && !page.records.is_empty();
+                is_compacted = page.gaps && (!page.records.is_empty() || page.end <= offset);
                 let records = page.records.into_iter().zip(headers);
                 ahead = records.map(|(it, headers)| (it.offset, (origin, it, headers))).collect();
             }
