@@ -33,7 +33,7 @@ const LAYERS: &[&[&str]] = &[
     &["copies", "join", "redis_clients", "status", "relay"],
     &["scheduler"],
     &["host", "start"],
-    &["feed_repair", "policy_copy"],
+    &["feed_repair", "policy_copy", "subjects"],
     &["backup", "dump", "mirror", "port"],
     &["nats", "redis", "simple", "zeromq"],
     &["tcp"],

@@ -27,6 +27,7 @@ mod outbox;
 mod piece;
 mod reader;
 mod rows;
+mod subjects;
 mod writer;
 
 pub use crate::policy_copy::RevivedCredentials;
@@ -43,8 +44,8 @@ const TYPED_VERSION: u32 = 2;
 /// The version that adds queues, paused consumer groups and the records that transactions have
 /// scheduled. It needs feature level 5.
 const QUEUES_VERSION: u32 = 3;
-/// The newest format version that can be read. It adds cursors. [`Export`] writes the oldest version
-/// that has what it needs.
+/// The newest format version that can be read. It adds cursors and subject indexes. [`Export`] writes
+/// the oldest version that has what it needs.
 pub const VERSION_MAX: u32 = 4;
 
 /// The first line of a dump.

@@ -15,6 +15,7 @@ mod policy_copy;
 mod relay;
 mod scheduler;
 pub mod serve;
+mod subjects;
 #[cfg(feature = "testing")]
 pub mod testing;
 

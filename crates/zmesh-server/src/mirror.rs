@@ -44,7 +44,7 @@ mod standby_policy;
 mod standby_promotion;
 mod status;
 mod takeover;
-mod target;
+pub(crate) mod target;
 mod topic;
 mod upstream;
 mod whole;
@@ -226,6 +226,10 @@ pub enum MirrorError {
     /// The target cannot be a standby of this source, for this reason.
     #[error("the target is unfit as a standby: {0}")]
     Unfit(String),
+    /// The topic has a subject index in one of the clusters. Only a standby of the whole cluster sees
+    /// which records that removes.
+    #[error("cannot mirror {0} by itself: it has a subject index")]
+    Indexed(What),
 }
 
 impl MirrorError {
@@ -236,6 +240,7 @@ impl MirrorError {
             | Self::Ended(_)
             | Self::NothingSetAside(_)
             | Self::InUse(_)
+            | Self::Indexed(_)
             | Self::NoSpace { .. }
             | Self::OtherSource { .. }
             | Self::Overlaps(_)

@@ -12,6 +12,7 @@ mod groups;
 mod outbox;
 mod queues;
 mod scheduled;
+mod subjects;
 
 use std::collections::BTreeSet;
 use std::io::{self, Write};
@@ -292,7 +293,8 @@ impl Export {
         };
         let has_jobs = outbox.as_ref().is_some_and(|it| it.has_schedules)
             || cut.is_some_and(|cut| cut.groups.has_failures());
-        let version = if has_cursors || has_jobs {
+        let has_indexes = cut.is_some_and(|cut| !cut.indexes.is_empty());
+        let version = if has_cursors || has_jobs || has_indexes {
             VERSION_MAX
         } else if has_queues || outbox.as_ref().is_some_and(OutboxExport::has_delayed) {
             QUEUES_VERSION
@@ -478,7 +480,8 @@ async fn topics<W: Write>(
         let view = cut.latest(&topic).await?.unwrap_or(*noted);
         let mut options = view.options;
         queues.extend(cut.queues.line(name, &mut options));
-        writer.write(&Item::Topic { name: name.clone(), options })?;
+        let index = cut.indexes.get(name, &view);
+        writer.start_topic(name, &options, index.as_ref())?;
         let own = if cut.is_held { groups::cursors(&topic, &view).await? } else { Vec::new() };
         let mut numbering = cut.groups.numbering(name, view.id, own);
         let (mut removed, mut end) =
@@ -492,7 +495,9 @@ async fn topics<W: Write>(
                 records_in(&topic, end..pending.end, writer, &mut numbering, progress).await?;
             end = pending.end;
         }
-        let is_whole = removed == 0 && writer.counts().records - before == end;
+        let written = writer.counts().records - before;
+        removed = removed.max(cut.indexes.records_below(name, end).saturating_sub(written));
+        let keeps_offsets = index.is_some() || removed == 0 && written == end;
         let mut held_ids = BTreeSet::new();
         for (offset, held) in outbox.iter().flat_map(|outbox| outbox.placed(name)) {
             numbering.add(*offset);
@@ -503,12 +508,12 @@ async fn topics<W: Write>(
         if let Some(pending) = pending {
             removed += scheduled::write(&topic, end, pending, &held_ids, writer).await?;
         }
-        if removed > 0 && cut.queues.has_jobs(name) {
+        if removed > 0 && (cut.queues.has_jobs(name) || cut.indexes.has_jobs(name)) {
             return Err(ExportError::JobsRemoved { topic: name.clone(), records: removed });
         }
         report.removed_records += removed;
-        report.renumbered_topics += u64::from(!is_whole);
-        let (own_groups, own_cursors) = numbering.finish();
+        report.renumbered_topics += u64::from(!keeps_offsets);
+        let (own_groups, own_cursors) = numbering.finish(index.is_some());
         if !cut.is_held {
             match count_positions(&topic, &view, own_groups.len(), report).await {
                 Ok(()) | Err(log::Error::Refused(Refusal::TopicUnknown)) => {}
@@ -588,8 +593,7 @@ async fn records_in<W: Write>(
 ) -> Result<u64, ExportError> {
     let write = |stored: Stored, headers: &Headers| {
         numbering.add(stored.offset);
-        let Record { key, value } = stored.record;
-        writer.write_with(&Item::Record { key, value }, headers)
+        writer.write_stored(&stored, headers)
     };
     read_range(topic, offsets, progress, write).await
 }

@@ -4,14 +4,20 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use super::line::{BacklogLine, GroupLine};
+use super::subjects::{terms_line, terms_of};
 use crate::kv::command::outbox::GroupId;
 use crate::kv::{self, Kv};
 use crate::log::control::{self, MirrorAction, MirrorControl};
 use crate::log::groups::{Backoff, DeadLetter, GroupOptions, GroupPolicy};
 use crate::log::position::client::restore_failures;
 use crate::log::position::{GroupPosition, KeyBacklog};
-use crate::log::{self, Log, is_name, request};
+use crate::log::subjects::{GroupDefinition, GroupStart, GroupTerms, GroupVerdict};
+use crate::log::table::DefineGroup;
+use crate::log::{self, Log, Topic, is_name, request};
+use crate::subjects::groups_from;
 use zmesh_node::log::consumers::failure::JobFailure;
 
 /// The most runs of processed offsets in one line, which is then half as long as a reader accepts.
@@ -28,6 +34,8 @@ pub(super) struct DumpedGroup {
     /// As of the keys, and so possibly ahead of the position.
     pub(super) processed: Vec<Range<u64>>,
     pub(super) failures: BTreeMap<u64, JobFailure>,
+    /// Present if the topic has a subject index.
+    pub(super) terms: Option<GroupTerms>,
 }
 
 impl DumpedGroup {
@@ -71,7 +79,8 @@ impl DumpedGroup {
         let failures =
             failures.map(|(at, it)| (at, JobFailure::new(&it.error, it.consumer, it.time)));
         let (is_paused, processed) = (line.paused, line.processed);
-        Ok(Self { topic: line.topic, position, is_paused, processed, failures: failures.collect() })
+        let (failures, terms) = (failures.collect(), line.terms.map(terms_of).transpose()?);
+        Ok(Self { topic: line.topic, position, is_paused, processed, failures, terms })
     }
 
     /// The line of the consumer group. It is repeated if one cannot hold all that was processed.
@@ -118,6 +127,7 @@ impl DumpedGroup {
             keys: keys.into_iter().map(backlog).collect(),
             processed: self.processed,
             failures: self.failures.into_iter().collect(),
+            terms: self.terms.map(terms_line),
         }
     }
 
@@ -133,6 +143,9 @@ impl DumpedGroup {
         let limit = log::CONSUMER_GROUPS_MAX as u64;
         let lineage = topic.lineage(&name).await?;
         let lineage = lineage.ok_or(log::Error::Refused(log::Refusal::GroupsFull { limit }))?;
+        if let Some(terms) = self.terms.filter(|_| is_placed) {
+            restore_terms(&topic, &name, terms).await?;
+        }
         restore_failures(&topic, &name, self.failures).await?;
         if self.is_paused && is_placed {
             topic.group(&name).pause().await?;
@@ -141,5 +154,23 @@ impl DumpedGroup {
         kv.add_processed(&GroupId { topic: topic.name_bytes(), name, id: lineage.id }, &runs)
             .await?;
         Ok(is_placed)
+    }
+}
+
+/// Replaces the terms of a consumer group that has been placed.
+async fn restore_terms(topic: &Topic, name: &str, terms: GroupTerms) -> Result<(), log::Error> {
+    let placed = groups_from(topic, name, 1).await?.pop().filter(|group| group.name == name);
+    let placed = placed.ok_or(log::Refusal::OptionsChanged)?.definition;
+    let define = DefineGroup {
+        topic: topic.name_bytes().try_into()?,
+        group: Bytes::from(name.to_owned()).try_into()?,
+        start: GroupStart::End,
+        definition: GroupDefinition { terms, ..placed.clone() }.into(),
+        replaces: Some(placed.into()),
+    };
+    match request::command(&*topic.client().await?, define).await? {
+        GroupVerdict::Defined(_) => Ok(()),
+        GroupVerdict::Overlaps => Err(log::Refusal::SubjectsOverlap.into()),
+        GroupVerdict::Changed | GroupVerdict::TooMany => Err(log::Refusal::OptionsChanged.into()),
     }
 }

@@ -12,6 +12,7 @@ use zmesh_base::feature::Feature;
 use super::outbox::OutboxPart;
 use super::piece::Piece;
 use super::rows::WholeKeys;
+use super::subjects::DumpedIndex;
 use super::{Counts, DumpError, Progress, Reader, TYPED_VERSION, VERSION};
 use crate::error::ErrorCode;
 use crate::kv::whole::{Staged, Writer, expire_step, string_steps};
@@ -26,12 +27,14 @@ use crate::replica::session::NUMBER_MAX;
 mod documents;
 mod error;
 mod preflight;
+mod subjects;
 mod topic;
 mod unchanged;
 
 use documents::OpenDocuments;
 pub use error::ImportError;
 use preflight::DumpPreview;
+use subjects::RestoredIndex;
 use topic::Restored;
 use unchanged::Present;
 
@@ -76,6 +79,8 @@ pub struct Import {
     kept_groups: Vec<(String, String)>,
     /// Empty unless the dump was checked.
     ahead: DumpPreview,
+    /// The subject indexes whose options wait for the consumer groups.
+    indexes: Vec<RestoredIndex>,
 }
 
 impl Import {
@@ -96,6 +101,7 @@ impl Import {
             revived: Vec::new(),
             kept_groups: Vec::new(),
             ahead: DumpPreview::default(),
+            indexes: Vec::new(),
         }
     }
 
@@ -198,6 +204,7 @@ impl Import {
     ) -> Result<(), ImportError> {
         self.abandon().await;
         self.kept_groups.clear();
+        self.indexes.clear();
         let keys = self.kv.state().await?.keys;
         if keys > 0 && counts.keys > 0 && !self.is_merge {
             return Err(ImportError::StoreInUse { keys });
@@ -291,8 +298,12 @@ impl Import {
                 Piece::Expiry { key, expires_at } => {
                     self.keys.amend(vec![expire_step(key, Some(expires_at))]).await?;
                 }
+                Piece::Indexed(stored) => {
+                    let topic = topic.as_mut().expect("the reader rejects records before a topic");
+                    let headers = pieces.reader().headers().clone();
+                    self.written.records += topic.add_indexed(stored, &headers).await?;
+                }
                 Piece::Outbox(part) => {
-                    self.keys.flush().await?;
                     self.end(topic.take()).await?;
                     self.restore_part(part).await?;
                 }
@@ -313,10 +324,9 @@ impl Import {
                     }
                     self.keys.push(steps).await?;
                 }
-                Piece::Topic { name, options } => {
-                    self.keys.flush().await?;
+                Piece::Topic { name, options, index } => {
                     self.end(topic.take()).await?;
-                    topic = Some(self.begin(name, options).await?);
+                    topic = Some(self.begin(name, options, index).await?);
                 }
             }
             let done = self.keys.written() + self.written.records;
@@ -325,8 +335,8 @@ impl Import {
                 told = done;
             }
         }
-        self.keys.flush().await?;
         self.end(topic).await?;
+        self.complete_indexes().await?;
         for name in std::mem::take(&mut self.ahead.consumed) {
             self.log.topic(name).cursor(HOLD).clear().await?;
         }
@@ -337,8 +347,20 @@ impl Import {
         if let OutboxPart::Group(group) = &part {
             // An interrupted run may have held the topic, even if this one was not checked.
             self.ahead.consumed.insert(group.topic.clone());
+        } else if matches!(
+            part,
+            OutboxPart::Feed(_) | OutboxPart::Pending(..) | OutboxPart::Periodic(_)
+        ) {
+            self.complete_indexes().await?;
         }
         self.written.records += part.restore(&self.kv, &self.log, &mut self.kept_groups).await?;
+        Ok(())
+    }
+
+    async fn complete_indexes(&mut self) -> Result<(), ImportError> {
+        for index in std::mem::take(&mut self.indexes) {
+            index.complete().await?;
+        }
         Ok(())
     }
 
@@ -346,20 +368,28 @@ impl Import {
         &mut self,
         name: String,
         options: log::TopicOptions,
+        index: Option<Box<DumpedIndex>>,
     ) -> Result<Restored, ImportError> {
         let is_consumed = self.ahead.consumed.contains(&name);
-        let topic = Restored::begin(&self.log, name, options, self.is_merge).await?;
+        let mut topic = Restored::begin(&self.log, name.clone(), options, self.is_merge).await?;
+        if let Some(index) = index {
+            subjects::check(&self.log, &name, &index).await?;
+            topic.set_index(*index);
+        }
         if is_consumed {
             topic.hold().await?;
         }
         Ok(topic)
     }
 
+    /// Writes what is left of the keys and of a topic.
     async fn end(&mut self, topic: Option<Restored>) -> Result<(), ImportError> {
+        self.keys.flush().await?;
         if let Some(mut topic) = topic {
             self.written.records += topic.finish().await?;
             self.removed_records += topic.removed;
             self.written.topics += 1;
+            self.indexes.extend(topic.index);
         }
         Ok(())
     }

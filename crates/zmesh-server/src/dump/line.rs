@@ -73,6 +73,12 @@ pub(super) enum Line {
     },
     Topic(TopicLine),
     Record(RecordLine),
+    /// A record of a topic with a subject index.
+    Indexed {
+        offset: u64,
+        time: u64,
+        record: RecordLine,
+    },
     Scheduled {
         id: u64,
         due: u64,
@@ -115,6 +121,23 @@ pub(super) struct GroupLine {
     pub(super) processed: Vec<Range<u64>>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) failures: Vec<(u64, JobFailure)>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) terms: Option<TermsLine>,
+}
+
+/// What a subject index adds to a consumer group.
+#[derive(Debug, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct TermsLine {
+    pub(super) filter: Vec<Blob>,
+    pub(super) acks: String,
+    pub(super) ack_timeouts_ms: Vec<u64>,
+    pub(super) forgets_dead: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) idle_timeout_ms: Option<u64>,
+    pub(super) paused_until: u64,
+    pub(super) pushes_to: Blob,
+    pub(super) note: Blob,
 }
 
 #[derive(Debug, Deserialize, Serialize)]
@@ -285,6 +308,37 @@ pub(super) struct TopicLine {
     pub(super) record_bytes_max: u32,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) compaction: Option<CompactionLine>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) subjects: Option<Box<SubjectsLine>>,
+}
+
+/// The subject index of a topic. No offset of such a topic is renumbered.
+#[derive(Debug, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct SubjectsLine {
+    pub(super) first: u64,
+    pub(super) next: u64,
+    pub(super) retention: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) age_ms: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) bytes: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) records: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) subject_records: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) groups: Option<u32>,
+    pub(super) rejects_when_full: bool,
+    pub(super) rejects_when_subject_full: bool,
+    pub(super) sealed: bool,
+    pub(super) allows_rollups: bool,
+    pub(super) marks_expiry: bool,
+    pub(super) id_window_ms: u64,
+    pub(super) record_overhead: u32,
+    pub(super) default_subject: Blob,
+    pub(super) captures: Vec<Blob>,
+    pub(super) note: Blob,
 }
 
 #[derive(Debug, Deserialize, Serialize)]

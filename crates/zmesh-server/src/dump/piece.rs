@@ -4,12 +4,13 @@
 
 use bytes::Bytes;
 
+use super::subjects::DumpedIndex;
 use super::{Item, outbox};
 use crate::kv::Kind;
 use crate::kv::command::edit::CollectionShape;
 use crate::kv::layout::{EXPIRIES, Header, element_row, header_row};
 use crate::kv::whole::StoredElement;
-use crate::log::{Batch, Record, TopicOptions};
+use crate::log::{Batch, Record, Stored, TopicOptions};
 
 /// Like an [`Item`], with types and expiry times. Times are milliseconds since the Unix epoch.
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -26,6 +27,8 @@ pub(super) enum Piece {
         key: Bytes,
         expires_at: u64,
     },
+    /// A record of a topic with a subject index.
+    Indexed(Stored),
     /// Follows the topics.
     Outbox(outbox::OutboxPart),
     Record(Record),
@@ -39,6 +42,7 @@ pub(super) enum Piece {
     Topic {
         name: String,
         options: TopicOptions,
+        index: Option<Box<DumpedIndex>>,
     },
 }
 
@@ -50,6 +54,7 @@ impl Piece {
             Self::Element(_)
             | Self::Outbox(_)
             | Self::Expiry { .. }
+            | Self::Indexed(_)
             | Self::Record(_)
             | Self::Scheduled(_)
             | Self::Topic { .. } => None,
@@ -69,7 +74,7 @@ impl Piece {
             Self::Expiry { key, expires_at } => {
                 rows(&key, Header { expiry: Some(expires_at), ..Header::default() })
             }
-            Self::Outbox(_) | Self::Scheduled(_) => Vec::new(),
+            Self::Indexed(_) | Self::Outbox(_) | Self::Scheduled(_) => Vec::new(),
             Self::Record(Record { key, value }) => vec![Item::Record { key, value }],
             Self::String { key, value, expires_at } => {
                 let expiry =
@@ -77,7 +82,7 @@ impl Piece {
                 let expiry = expiry.into_iter().flat_map(|it| it.into_items(id));
                 [Item::Key { key, value }].into_iter().chain(expiry).collect()
             }
-            Self::Topic { name, options } => vec![Item::Topic { name, options }],
+            Self::Topic { name, options, .. } => vec![Item::Topic { name, options }],
         }
     }
 }

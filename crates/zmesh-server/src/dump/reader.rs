@@ -18,12 +18,13 @@ use super::line::{
 };
 use super::outbox;
 use super::piece::Piece;
+use super::subjects::DumpedIndex;
 use super::{Counts, DumpError, Header, Item, QUEUES_VERSION, TYPED_VERSION, VERSION_MAX};
 use crate::kv::InvalidCommand;
 use crate::kv::command::is_internal;
 use crate::kv::layout::mixed;
 use crate::log::schedule::NUMBER_MAX;
-use crate::log::{Batch, Compaction, Record, TopicOptions};
+use crate::log::{Batch, Compaction, Record, Stored, TopicOptions};
 use crate::protocol::headers::Headers;
 
 /// The maximum line length when reading: an 8 MiB value with every byte escaped to six, plus a key
@@ -66,6 +67,8 @@ pub struct Reader<R> {
     rows_id: Option<u64>,
     /// The id of the current topic's last scheduled record, or 0.
     scheduled: u64,
+    /// The lowest offset of the next record, if the current topic has a subject index.
+    offset_min: Option<u64>,
     /// Whether a line of the outbox was read, which ends the last topic.
     has_outbox: bool,
     has_ended: bool,
@@ -95,6 +98,7 @@ impl<R: BufRead> Reader<R> {
             items: VecDeque::new(),
             rows_id: None,
             scheduled: 0,
+            offset_min: None,
             has_outbox: false,
             has_ended: false,
             is_audit: false,
@@ -161,13 +165,16 @@ impl<R: BufRead> Reader<R> {
     /// # Errors
     ///
     /// Returns a [`DumpError`] if the dump is unreadable, invalid, truncated or modified, or has a
-    /// scheduled record, which no [`Item`] can represent.
+    /// scheduled record or a subject index, which no [`Item`] can represent.
     #[expect(clippy::should_implement_trait, reason = "an iterator would continue after an error")]
     pub fn next(&mut self) -> Result<Option<Item>, DumpError> {
         while self.items.is_empty() {
             let Some(piece) = self.piece()? else { break };
             if matches!(piece, Piece::Scheduled(_)) {
                 return Err(self.wrong("a scheduled record is no `Item`: use `Import`"));
+            }
+            if matches!(piece, Piece::Topic { index: Some(_), .. }) {
+                return Err(self.wrong("a topic with a subject index is no `Item`: use `Import`"));
             }
             // The checksum makes it unlikely that two dumps use the same id.
             let seed = u64::from(self.checksum) << 32 ^ self.line;
@@ -266,9 +273,7 @@ impl<R: BufRead> Reader<R> {
                 let policy = StoredPolicy { definition: *definition, ..StoredPolicy::default() };
                 return self.set_policy(policy, TYPED_VERSION);
             }
-            Line::Record(_) if self.scheduled > 0 => {
-                return Err("a record after the scheduled records of its topic".to_owned());
-            }
+            Line::Indexed { offset, time, record } => self.indexed(offset, time, record)?,
             Line::Record(record) => Piece::Record(self.record(record)?),
             Line::Scheduled { id, due, record } => self.scheduled(id, due, record)?,
             Line::Topic(topic) => self.topic(topic)?,
@@ -286,8 +291,15 @@ impl<R: BufRead> Reader<R> {
         Ok(())
     }
 
-    /// Checks that the lines about jobs come last, and in a version that has them.
+    /// Checks that a record suits its topic, and that the lines about jobs come last, and in a version
+    /// that has them.
     fn check_place(&mut self, line: &Line) -> Result<(), String> {
+        if matches!(line, Line::Indexed { .. } | Line::Record(_)) && self.scheduled > 0 {
+            return Err("a record after the scheduled records of its topic".to_owned());
+        }
+        if matches!(line, Line::Record(_)) && self.offset_min.is_some() {
+            return Err("a topic with a subject index needs `indexed` records".to_owned());
+        }
         let is_of_outbox = matches!(
             line,
             Line::ConsumerGroup(_)
@@ -322,7 +334,12 @@ impl<R: BufRead> Reader<R> {
             compaction: topic.compaction.map(Compaction::from),
         };
         Item::Topic { name: topic.name.clone(), options }.check()?;
-        Ok(Piece::Topic { name: topic.name, options })
+        let index = topic.subjects.map(|line| DumpedIndex::of_line(*line)).transpose()?;
+        if index.is_some() && self.header.version < VERSION_MAX {
+            return Err(format!("a subject index needs version {VERSION_MAX}"));
+        }
+        self.offset_min = index.as_ref().map(|index| index.first);
+        Ok(Piece::Topic { name: topic.name, options, index: index.map(Box::new) })
     }
 
     /// Every cluster has an audit topic of its own, so that of the dump is restored beside it.
@@ -343,6 +360,18 @@ impl<R: BufRead> Reader<R> {
         let (key, value) = (key.map(Blob::bytes).transpose()?, value.bytes()?);
         Item::Record { key: key.clone(), value: value.clone() }.check()?;
         Ok(Record { key, value })
+    }
+
+    fn indexed(&mut self, offset: u64, time: u64, record: RecordLine) -> Result<Piece, String> {
+        let least =
+            self.offset_min.ok_or("an `indexed` record needs a topic with a subject index")?;
+        if offset < least || offset.max(time) >= NUMBER_MAX {
+            return Err(
+                "offsets must ascend from `first`, and they and times be below 2^60".to_owned()
+            );
+        }
+        self.offset_min = Some(offset + 1);
+        Ok(Piece::Indexed(Stored { offset, timestamp: time, record: self.record(record)? }))
     }
 
     fn scheduled(&mut self, id: u64, due: u64, record: RecordLine) -> Result<Piece, String> {

@@ -9,10 +9,11 @@ use super::line::{
     checksum,
 };
 use super::piece::Piece;
+use super::subjects::DumpedIndex;
 use super::{Counts, Header, Item};
 use crate::kv::Kind;
 use crate::kv::layout::mixed;
-use crate::log::{Record, WithHeaders};
+use crate::log::{Record, Stored, TopicOptions, WithHeaders};
 use crate::protocol::headers::Headers;
 
 /// Writes a dump.
@@ -21,6 +22,8 @@ pub struct Writer<W> {
     out: W,
     pub(super) tally: LineTally,
     checksum: u32,
+    /// Whether the current topic has a subject index.
+    is_indexed: bool,
 }
 
 impl<W: Write> Writer<W> {
@@ -30,7 +33,7 @@ impl<W: Write> Writer<W> {
     ///
     /// Returns any error from `out`.
     pub fn new(out: W, header: &Header) -> io::Result<Self> {
-        let mut writer = Self { out, tally: LineTally::default(), checksum: 0 };
+        let mut writer = Self { out, tally: LineTally::default(), checksum: 0, is_indexed: false };
         writer.line(&Line::Zmesh(header.clone()))?;
         Ok(writer)
     }
@@ -60,17 +63,7 @@ impl<W: Write> Writer<W> {
                     headers: headers.clone(),
                 })
             }
-            Item::Topic { name, options } => {
-                self.tally.counts.topics += 1;
-                Line::Topic(TopicLine {
-                    name: name.clone(),
-                    age_seconds: options.age.map(|age| age.as_secs()),
-                    bytes: options.bytes,
-                    records: options.records,
-                    record_bytes_max: options.record_bytes_max,
-                    compaction: options.compaction.map(CompactionLine::from),
-                })
-            }
+            Item::Topic { name, options } => return self.start_topic(name, options, None),
         };
         self.line(&line)
     }
@@ -120,6 +113,41 @@ impl<W: Write> Writer<W> {
         self.tally.counts.keys += 1;
         let (key, r#type) = (Blob::of(key), kind.name().to_owned());
         self.line(&Line::Collection(CollectionLine { key, r#type, expires_at }))
+    }
+
+    /// Starts a topic. A subject index needs version 4.
+    pub(super) fn start_topic(
+        &mut self,
+        name: &str,
+        options: &TopicOptions,
+        index: Option<&DumpedIndex>,
+    ) -> io::Result<()> {
+        self.tally.counts.topics += 1;
+        self.is_indexed = index.is_some();
+        // The limits of such a topic only repeat those of its index.
+        let unlimited = TopicOptions { age: None, bytes: None, records: None, ..*options };
+        let options = if self.is_indexed { &unlimited } else { options };
+        self.line(&Line::Topic(TopicLine {
+            name: name.to_owned(),
+            age_seconds: options.age.map(|age| age.as_secs()),
+            bytes: options.bytes,
+            records: options.records,
+            record_bytes_max: options.record_bytes_max,
+            compaction: options.compaction.map(CompactionLine::from),
+            subjects: index.map(|index| index.line().into()),
+        }))
+    }
+
+    /// Writes a record of the current topic, with its offset and time if that has a subject index.
+    pub(super) fn write_stored(&mut self, stored: &Stored, headers: &Headers) -> io::Result<()> {
+        self.tally.counts.records += 1;
+        let (key, value) = (stored.record.key.as_deref().map(Blob::of), Blob::of(stored.value()));
+        let record = RecordLine { key, value, headers: headers.clone() };
+        self.line(&if self.is_indexed {
+            Line::Indexed { offset: stored.offset, time: stored.timestamp, record }
+        } else {
+            Line::Record(record)
+        })
     }
 
     /// Writes a pending scheduled record of the current topic. It needs version 2.

@@ -1,4 +1,4 @@
-//! Shell: The operations on topics that only a mirror needs.
+//! Shell: The operations on topics that only a mirror or a restore needs.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -63,7 +63,7 @@ pub(super) fn topic(node: &Node, name: &str) -> Topic {
 }
 
 /// Returns the state of a topic, if it exists.
-pub(super) async fn view(topic: &Topic) -> Result<Option<TopicView>, Error> {
+pub(crate) async fn view(topic: &Topic) -> Result<Option<TopicView>, Error> {
     match topic.view().await {
         Err(Error::Refused(Refusal::TopicUnknown)) => Ok(None),
         view => view.map(Some),
@@ -102,7 +102,7 @@ pub(super) async fn groups(topic: &Topic) -> Result<Vec<GroupStatus>, Error> {
 }
 
 /// The cursor that marks the topic as a mirror.
-pub(super) fn mark(topic: &Topic) -> Cursor {
+pub(crate) fn mark(topic: &Topic) -> Cursor {
     topic.cursor(String::from_utf8_lossy(MARK))
 }
 
@@ -138,7 +138,7 @@ pub(super) async fn change(
 }
 
 /// Submits an action that is answered with a number.
-pub(super) async fn count(topic: &Topic, id: u64, action: MirrorAction) -> Result<u64, Error> {
+pub(crate) async fn count(topic: &Topic, id: u64, action: MirrorAction) -> Result<u64, Error> {
     request::decode(submit(topic, id, action).await?, control::count)
 }
 
@@ -149,7 +149,7 @@ async fn submit(topic: &Topic, id: u64, action: MirrorAction) -> Result<(NodeId,
 
 /// Appends records, preserving offsets and timestamps, to the topic with this id, provided
 /// that its next offset is still `next`. Returns the new next offset.
-pub(super) async fn copy(
+pub(crate) async fn copy(
     topic: &Topic,
     id: u64,
     next: u64,

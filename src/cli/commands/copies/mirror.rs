@@ -424,6 +424,8 @@ impl From<MirrorError> for Failure {
             )
         } else if let MirrorError::InUse(_) = error {
             failure.next("if `zmesh mirror status` shows it as promoted, leave this mirror stopped; --replace sets the target's data aside")
+        } else if let MirrorError::Indexed(_) = error {
+            failure.next("copy the whole cluster with `zmesh mirror --all`")
         } else if let MirrorError::NothingSetAside(_) = error {
             failure.next("to stop a mirror and keep its copy, run `zmesh mirror promote`")
         } else if let MirrorError::OtherSource { .. } = error {

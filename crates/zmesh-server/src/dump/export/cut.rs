@@ -16,6 +16,7 @@ use std::sync::Arc;
 use super::ExportError;
 use super::groups::DumpedGroups;
 use super::queues::DumpedQueues;
+use super::subjects::DumpedIndexes;
 use crate::dump::outbox::source_of;
 use crate::kv::whole::{Pin, PinnedView, concurrently};
 use crate::kv::{self, Kv, Revision};
@@ -35,6 +36,7 @@ pub(super) struct Cut {
     pub(super) topics: BTreeMap<String, (TopicView, u128)>,
     pub(super) groups: DumpedGroups,
     pub(super) queues: Arc<DumpedQueues>,
+    pub(super) indexes: DumpedIndexes,
     /// The mirrors of the cluster. Their part of the cut was made when it was copied.
     pub(super) standby: Standby,
     /// Whether the members hold it.
@@ -89,6 +91,7 @@ impl Cut {
         let Some(mut topics) = ends(log, listed, source, view.revision.number).await? else {
             return Ok(None);
         };
+        let indexes = DumpedIndexes::find(log, topics.keys().cloned().collect()).await?;
         let (standby, earlier) = (Standby::read(view).await?, BTreeMap::from_iter(earlier));
         for (name, (topic, _)) in &mut topics {
             // A mirrored topic was not ahead of the keys before the pin, but may be by now.
@@ -123,6 +126,7 @@ impl Cut {
             topics,
             groups,
             queues,
+            indexes,
             standby,
             is_held: false,
         }))

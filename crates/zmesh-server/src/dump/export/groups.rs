@@ -1,7 +1,7 @@
 //! Shell: The consumer groups and cursors in a dump.
 //!
 //! A restore numbers the records of a topic from 0, so positions are renumbered while the records
-//! are written.
+//! are written. Only a topic with a subject index keeps its offsets.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,6 +17,7 @@ use crate::log::position::HOLD;
 use crate::log::position::client::{failures, paused, positions};
 use crate::log::relayed::{Lineage, Run};
 use crate::log::{self, Log, PAGE_ROWS_MAX, Refusal, Topic, TopicView};
+use crate::subjects::group_terms;
 
 /// The consumer groups by topic name and id.
 #[derive(Debug, Default)]
@@ -51,10 +52,10 @@ impl DumpedGroups {
                     Err(log::Error::Refused(Refusal::TopicUnknown)) => None,
                     found => found?,
                 };
-                let paused = if found.as_ref().is_some_and(|it| !it.is_empty()) {
-                    paused(&topic).await?
+                let (paused, mut terms) = if found.as_ref().is_some_and(|it| !it.is_empty()) {
+                    (paused(&topic).await?, group_terms(&topic).await?)
                 } else {
-                    Vec::new()
+                    Default::default()
                 };
                 let mut groups = Vec::new();
                 for (lineage, position) in found.into_iter().flatten() {
@@ -64,10 +65,10 @@ impl DumpedGroups {
                         failures(&topic, &position.name).await?
                     };
                     let (topic, is_paused) = (name.clone(), paused.contains(&position.name));
-                    let processed = Vec::new();
+                    let (processed, terms) = (Vec::new(), terms.remove(&position.name));
                     groups.push((
                         lineage,
-                        DumpedGroup { topic, position, is_paused, processed, failures },
+                        DumpedGroup { topic, position, is_paused, processed, failures, terms },
                     ));
                 }
                 Ok::<_, kv::Error>((name, (view.id, groups)))
@@ -144,13 +145,13 @@ impl Numbering<'_> {
     }
 
     /// The consumer groups and cursors, with the offsets that a restore gives to the records.
-    pub(super) fn finish(self) -> (Vec<DumpedGroup>, Vec<CursorLine>) {
+    pub(super) fn finish(self, keeps_offsets: bool) -> (Vec<DumpedGroup>, Vec<CursorLine>) {
         let number = |offset: u64| {
             let passed = self.numbers.get(self.offsets.partition_point(|it| *it < offset));
-            passed.copied().unwrap_or(self.records)
+            if keeps_offsets { offset } else { passed.copied().unwrap_or(self.records) }
         };
         let renumbered = |(_, group): &(Lineage, DumpedGroup)| {
-            let DumpedGroup { topic, position, is_paused, processed, failures } = group;
+            let DumpedGroup { topic, position, is_paused, processed, failures, terms } = group;
             let processed = processed.iter().map(|range| number(range.start)..number(range.end));
             let processed = processed.filter(|range| !range.is_empty()).collect();
             DumpedGroup {
@@ -159,6 +160,7 @@ impl Numbering<'_> {
                 is_paused: *is_paused,
                 failures: failures.iter().map(|(at, it)| (number(*at), it.clone())).collect(),
                 processed,
+                terms: terms.clone(),
             }
         };
         let cursors = self.cursors.iter();

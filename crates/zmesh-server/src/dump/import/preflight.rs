@@ -7,6 +7,7 @@ use bytes::Bytes;
 use zmesh_base::feature::Feature;
 
 use super::error::ImportError;
+use super::subjects;
 use super::topic::Restored;
 use crate::dump::outbox::OutboxPart;
 use crate::dump::piece::Piece;
@@ -18,8 +19,9 @@ use crate::kv::whole::{
     ElementsCost, KeyContent, KeyRows, PinnedView, STAGE_BYTES_MAX, collection_cost, string_cost,
 };
 use crate::kv::{self, KeyRange, Kv};
-use crate::log::Log;
-use crate::log::control::MARK;
+use crate::log::{self, Log, Topic};
+use crate::mirror::target;
+use crate::subjects::index_of;
 
 /// How many of the store's keys are looked up together.
 const NAMES_MAX: usize = 256;
@@ -79,12 +81,17 @@ pub(super) async fn check<R: BufRead>(
         if let Some(prefix) = key.and_then(|key| mirrored.iter().find(|it| key.starts_with(it))) {
             return Err(ImportError::Mirrored { what: format!("keys {}*", prefix.escape_ascii()) });
         }
-        if let Piece::Topic { name, options } = piece {
+        if let Piece::Topic { name, options, index } = piece {
             topic = Restored::existing(log, name.clone(), options, is_merge).await?;
-            let mark = log.topic(name.clone()).cursor(String::from_utf8_lossy(MARK));
-            if topic.is_some() && mark.load().await?.is_some() {
+            if topic.is_some() && is_mirror(&log.topic(name.clone())).await? {
                 return Err(ImportError::Mirrored { what: format!("topic {name}") });
             }
+            if let Some(index) = index {
+                zmesh_node::__private::require(kv, Feature::Subjects).await?;
+                subjects::check(log, &name, &index).await?;
+            }
+        } else if let (Piece::Indexed(stored), Some(topic)) = (&piece, &mut topic) {
+            topic.has_indexed(stored, &pieces.reader().headers().clone()).await?;
         } else if let (Piece::Record(record), Some(topic)) = (piece, &mut topic) {
             topic.has(&record.with_headers(pieces.reader().headers().clone())).await?;
         }
@@ -140,7 +147,7 @@ impl Needs {
                 }
                 return self.bytes += part.cost(self.is_compact);
             }
-            Piece::Record(_) | Piece::Topic { .. } => return,
+            Piece::Indexed(_) | Piece::Record(_) | Piece::Topic { .. } => return,
             Piece::Scheduled(_) => return self.level = true,
             Piece::String { key, value, expires_at } => {
                 (string_cost(key.len(), value.len(), expires_at.is_some()), *expires_at)
@@ -152,6 +159,11 @@ impl Needs {
             self.bytes += bytes;
         }
     }
+}
+
+/// With a subject index, the mark of a mirror is that of an interrupted restore.
+async fn is_mirror(topic: &Topic) -> Result<bool, log::Error> {
+    Ok(target::mark(topic).load().await?.is_some() && index_of(topic).await?.is_none())
 }
 
 async fn mirrored_prefixes(kv: &Kv) -> Result<Vec<Bytes>, kv::Error> {

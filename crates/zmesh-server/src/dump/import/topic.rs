@@ -12,6 +12,8 @@ use std::collections::{BTreeSet, VecDeque};
 use zmesh_log::payloads::id_in;
 
 use super::error::ImportError;
+use super::subjects::RestoredIndex;
+use crate::dump::subjects::DumpedIndex;
 use crate::log::ScheduleCommand;
 use crate::log::position::HOLD;
 use crate::log::table::CopyScheduled;
@@ -85,6 +87,7 @@ pub(super) struct Restored {
     appended_to: u64,
     /// The records of the dump, so far, that the topic no longer has.
     pub(super) removed: u64,
+    pub(super) index: Option<RestoredIndex>,
 }
 
 impl Restored {
@@ -137,7 +140,14 @@ impl Restored {
             appended: BTreeSet::new(),
             appended_to: 0,
             removed: 0,
+            index: None,
         }
+    }
+
+    /// Makes it a topic with a subject index, whose records come with their offsets.
+    pub(super) fn set_index(&mut self, index: DumpedIndex) {
+        let (topic, record_bytes_max) = (self.topic.clone(), self.options.record_bytes_max);
+        self.index = Some(RestoredIndex::new(topic, self.id, index, record_bytes_max));
     }
 
     /// Keeps consumers from the records until their consumer groups are restored, unless the topic
@@ -171,6 +181,30 @@ impl Restored {
         let appended = if self.batch.has_room(bytes) { 0 } else { self.flush().await? };
         self.batch.push(record, bytes);
         Ok(appended)
+    }
+
+    /// Like [`has`](Self::has), for a record with an offset.
+    pub(super) async fn has_indexed(
+        &mut self,
+        stored: &Stored,
+        headers: &Headers,
+    ) -> Result<bool, ImportError> {
+        self.place = stored.offset;
+        self.found.drain(..self.found.partition_point(|(it, _)| it.offset < stored.offset));
+        self.has(&stored.record.clone().with_headers(headers.clone())).await
+    }
+
+    /// Like [`add`](Self::add), for a record with an offset.
+    pub(super) async fn add_indexed(
+        &mut self,
+        stored: Stored,
+        headers: &Headers,
+    ) -> Result<u64, ImportError> {
+        if self.has_indexed(&stored, headers).await? {
+            return Ok(1);
+        }
+        let index = self.index.as_mut().expect("the reader rejects offsets without an index");
+        Ok(index.add(stored, headers.clone()).await?)
     }
 
     /// Adds a scheduled record. Returns how many more records are now known to be in the topic.
@@ -230,8 +264,11 @@ impl Restored {
     /// Writes the remaining records, the options from the dump and the waiting scheduled records.
     /// The options are left unchanged if the topic already had more records than the dump.
     pub(super) async fn finish(&mut self) -> Result<u64, ImportError> {
-        let appended = self.flush().await?;
-        if self.place >= self.end && self.present != self.options {
+        let appended = match &mut self.index {
+            Some(index) => index.end_records().await?,
+            None => self.flush().await?,
+        };
+        if self.index.is_none() && self.place >= self.end && self.present != self.options {
             self.topic.configure(self.options).await?;
             self.present = self.options;
         }

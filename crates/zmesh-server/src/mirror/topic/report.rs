@@ -50,6 +50,8 @@ impl<'a> TopicReporter<'a> {
 
     pub(super) async fn round(&mut self) -> Result<(), MirrorError> {
         let (copy, has_controls) = (self.copy, self.check_controls().await?);
+        // A topic can get an index whenever it is empty.
+        start::check_unindexed(copy.mirror, &copy.source).await?;
         self.positions.update(&copy.source).await?;
         self.follow_queue().await?;
         let revision = copy.gate.observe().await?;

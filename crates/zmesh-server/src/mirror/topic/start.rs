@@ -10,6 +10,7 @@ use crate::mirror::checks::{Clusters, check_start, first_contact};
 use crate::mirror::{
     Mirror, MirrorError, OPERATION_TIMEOUT, REPORT_INTERVAL, What, aside, outbox, target,
 };
+use crate::subjects::index_of;
 
 /// A copy that is ready for records.
 pub(super) struct StartedCopy {
@@ -29,15 +30,13 @@ pub(super) async fn start(
     let what = || mirror.what.clone();
     let clusters = first_contact(mirror, Clusters::of_mirror(mirror)).await?;
     clusters.check_distinct(mirror)?;
-    if !target::may_mirror(topic).await? {
-        return Err(MirrorError::Outdated);
-    }
-    let used = target::used(topic).await?;
+    let used = check_target(mirror, topic).await?;
     let found = target::view(source).await?.zip(source.bookmark(0));
     let Some((view, origin)) = found else {
         let would_replace = used.is_some() && mirror.may_replace();
         return Err(if would_replace { MirrorError::SourceEmpty(what()) } else { missing(mirror) });
     };
+    check_unindexed(mirror, source).await?;
     let former = match used {
         Some(_) => copied_from(mirror, store, topic).await?,
         None => None,
@@ -94,6 +93,18 @@ pub(super) async fn start(
         aside::move_waiting(store, topic, &aside, true).await?;
     }
     Ok(StartedCopy { origin, source: view, copy })
+}
+
+/// Checks that the target can hold the copy. Returns the state of its topic, if that was used.
+async fn check_target(mirror: &Mirror, topic: &Topic) -> Result<Option<TopicView>, MirrorError> {
+    if !target::may_mirror(topic).await? {
+        return Err(MirrorError::Outdated);
+    }
+    let used = target::used(topic).await?;
+    if used.is_none() {
+        check_unindexed(mirror, topic).await?;
+    }
+    Ok(used)
 }
 
 /// Stores the first checkpoint. Returns false if the topic, or its whole cluster, was promoted.
@@ -164,12 +175,19 @@ pub(in crate::mirror) async fn check_can_begin(
     name: &str,
     is_in_use: bool,
 ) -> Result<(), MirrorError> {
-    target::view(&target::topic(&mirror.source, name)).await?.ok_or_else(|| missing(mirror))?;
+    let source = target::topic(&mirror.source, name);
+    target::view(&source).await?.ok_or_else(|| missing(mirror))?;
+    check_unindexed(mirror, &source).await?;
     if is_in_use && !target::gains_controls(&target::topic(&mirror.target, name)).await? {
         Err(MirrorError::CannotSetAside(mirror.what.clone()))
     } else {
         Ok(())
     }
+}
+
+/// Refuses a topic with a subject index, whose removals no reader sees.
+pub(super) async fn check_unindexed(mirror: &Mirror, topic: &Topic) -> Result<(), MirrorError> {
+    index_of(topic).await?.map_or(Ok(()), |_| Err(MirrorError::Indexed(mirror.what.clone())))
 }
 
 /// Protects a mirror that an earlier release began from being trimmed or deleted.

@@ -1,0 +1,119 @@
+//! Shell: Restores the records of a topic with a subject index, at their offsets and with their times.
+//!
+//! Only a mirror accepts such records, so the topic is one until it has them all. That also keeps
+//! producers from taking their offsets. The index has [staging](DumpedIndex::staging) options until the
+//! consumer groups are restored. A rerun recognizes both, and continues.
+
+use super::error::ImportError;
+use crate::dump::subjects::DumpedIndex;
+use crate::log::control::MirrorAction;
+use crate::log::table::FindOverlap;
+use crate::log::{
+    Error, Log, Refusal, Stored, Topic, TopicOptions, define_subjects, log_clients, request,
+};
+use crate::mirror::target;
+use crate::protocol::headers::Headers;
+use crate::subjects::index_of;
+
+/// The maximum size of a command with more than one record, and below its number of records.
+const COPY_BYTES_MAX: usize = 256 << 10;
+const COPY_RECORDS_MAX: usize = 1_000;
+
+/// A subject index that is being restored.
+#[derive(Debug)]
+pub(super) struct RestoredIndex {
+    topic: Topic,
+    id: u64,
+    dumped: DumpedIndex,
+    record_bytes_max: u32,
+    /// The topic's end offset, while this restore has made it a mirror.
+    copied: Option<u64>,
+    /// The records waiting to be copied, and below their size.
+    records: Vec<(Stored, Headers)>,
+    bytes: usize,
+}
+
+impl RestoredIndex {
+    pub(super) fn new(topic: Topic, id: u64, dumped: DumpedIndex, record_bytes_max: u32) -> Self {
+        Self { topic, id, dumped, record_bytes_max, copied: None, records: Vec::new(), bytes: 0 }
+    }
+
+    /// Adds a record beyond the topic's end. Returns how many more records are now in the topic.
+    pub(super) async fn add(&mut self, stored: Stored, headers: Headers) -> Result<u64, Error> {
+        let bytes = stored.record.bytes() + headers.as_bytes().len();
+        let is_full = self.bytes + bytes > COPY_BYTES_MAX || self.records.len() == COPY_RECORDS_MAX;
+        let written = if is_full { self.flush().await? } else { 0 };
+        self.records.push((stored, headers));
+        self.bytes += bytes;
+        Ok(written)
+    }
+
+    /// Writes the remaining records and returns their number. The topic then ends no earlier than it
+    /// did in the dump, and accepts appends.
+    pub(super) async fn end_records(&mut self) -> Result<u64, Error> {
+        let (written, next) = (self.flush().await?, self.dumped.next);
+        let end = self.topic.view().await?.next;
+        if end < next || end == 0 {
+            self.stage().await?;
+        }
+        if target::mark(&self.topic).load().await?.is_some() {
+            target::count(&self.topic, self.id, MirrorAction::Promote { next }).await?;
+        }
+        self.copied = None;
+        Ok(written)
+    }
+
+    /// Applies the options from the dump, unless the topic needed nothing of it and has its own.
+    pub(super) async fn complete(self) -> Result<(), Error> {
+        let staging = self.dumped.staging();
+        if self.topic.subject_status().await?.options == staging {
+            let (options, record_bytes_max) =
+                (self.topic.view().await?.options, self.record_bytes_max);
+            self.topic.configure(TopicOptions { record_bytes_max, ..options }).await?;
+            define_subjects(&self.topic, self.dumped.options, Some(staging), 0).await?;
+        }
+        Ok(())
+    }
+
+    async fn flush(&mut self) -> Result<u64, Error> {
+        let records = std::mem::take(&mut self.records);
+        if !records.is_empty() {
+            let end = self.stage().await?;
+            self.copied = Some(target::copy(&self.topic, self.id, end, &records).await?);
+        }
+        self.bytes = 0;
+        Ok(records.len() as u64)
+    }
+
+    /// Prepares the topic for copies, and returns its end offset.
+    async fn stage(&mut self) -> Result<u64, Error> {
+        if let Some(end) = self.copied {
+            return Ok(end);
+        }
+        let present = index_of(&self.topic).await?.map(|status| status.options);
+        define_subjects(&self.topic, self.dumped.staging(), present, self.dumped.first).await?;
+        target::mark(&self.topic).store(0).await?;
+        Ok(*self.copied.insert(self.topic.view().await?.next))
+    }
+}
+
+/// Checks that a topic can get the index from a dump. Writes nothing.
+pub(super) async fn check(log: &Log, name: &str, dumped: &DumpedIndex) -> Result<(), ImportError> {
+    let topic = &log.topic(name);
+    if let Some(view) = target::view(topic).await?.filter(|view| view.next > 0)
+        && index_of(topic).await?.is_none()
+    {
+        return Err(ImportError::TopicDiffers {
+            topic: topic.name().to_owned(),
+            offset: view.first,
+        });
+    }
+    let name = topic.name_bytes().try_into().map_err(Error::InvalidCommand)?;
+    let query = FindOverlap { topic: name, patterns: dumped.options.captures.clone() };
+    for client in log_clients(log).await? {
+        if !query.patterns.is_empty() && request::query(&client, query.clone()).await? {
+            return Err(Error::from(Refusal::SubjectsOverlap).into());
+        }
+    }
+    Ok(())
+}
