@@ -7,6 +7,7 @@ use std::time::UNIX_EPOCH;
 
 use pyo3::prelude::*;
 use zmesh::log::groups::{GroupError, GroupPolicy, Outcome};
+use zmesh::log::subjects::SubjectFilter;
 use zmesh::log::{self, PAGE_ROWS_MAX, QueueOptions, ReadLimits, Refusal, Start, Topic};
 use zmesh::replica::Acks;
 use zmesh::{Effect, ErrorCode};
@@ -23,6 +24,7 @@ mod consumer;
 mod job;
 mod jobs;
 mod rows;
+mod subjects;
 mod tail;
 mod worker;
 
@@ -288,16 +290,20 @@ impl Log {
         &self,
         topic: &str,
         group: String,
-        settings: (GroupOptions, Option<Backoff>, bool, bool),
+        settings: (GroupOptions, Option<Backoff>, bool, bool, Vec<String>),
         offset: Option<Unsigned>,
         only_new: bool,
         timeout: Option<Seconds>,
     ) -> PyResult<Operation> {
         self.on_topic(topic, timeout, |topic| async move {
-            let (options, backoff, ordered_by_key, updates) = settings;
+            let (options, backoff, ordered_by_key, updates, patterns) = settings;
             let (group, start) = (topic.group(group), start(offset, only_new));
             let backoff = backoff.map(|backoff| backoff.0).unwrap_or_default();
             let policy = GroupPolicy::default().backoff(backoff).ordered_by_key(ordered_by_key);
+            if !patterns.is_empty() {
+                let filter = SubjectFilter::new(patterns);
+                return Ok(group.create_filtered(filter, start, options.0, policy).await?);
+            }
             if updates {
                 return Ok(group.create_or_configure(start, options.0, policy).await?);
             }
@@ -509,6 +515,7 @@ pub(crate) fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(jobs::decode_job, module)?)?;
     module.add_function(wrap_pyfunction!(jobs::encode_job, module)?)?;
     module.add_class::<jobs::TopicJobs>()?;
+    module.add_class::<subjects::TopicSubjects>()?;
     module.add_class::<Consumer>()?;
     module.add_class::<Delivery>()?;
     module.add_class::<worker::Loan>()?;

@@ -79,6 +79,7 @@ def _prepare(node: zmesh.Node, *, creates: bool) -> None:
     node.log.extend("jobs", ["one", "two", "three"])
     if not creates:
         node.log.create("events")
+        node.log.configure_subjects("prices")
         node.log.create_group("jobs", "mailers")
 
 

@@ -19,6 +19,7 @@ from ._outbox import Backlog, Feed, PendingRecord
 from ._payload import Raw
 from ._peers import Event, Identity, Peer
 from ._records import QueueHolder, QueueStatus, Record, ScheduledRecord, Topic, TopicOptions
+from ._subjects import SubjectOptions, SubjectStatus
 from ._subscription import Publication
 from ._sync import (
     Consumer,
@@ -100,6 +101,8 @@ __all__ = [
     "Revision",
     "ScheduledRecord",
     "Store",
+    "SubjectOptions",
+    "SubjectStatus",
     "Subscription",
     "TimeLimitExceeded",
     "Topic",

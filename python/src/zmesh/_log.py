@@ -10,10 +10,10 @@ from ._entries import Text
 from ._group import GROUP_DEFAULTS, Backoff, Consumer, DeadLetter, GroupOptions, GroupStatus
 from ._idempotency import IdempotencyKey, once
 from ._jobs import Job, PeriodicJob, encode_job
-from ._log_base import LogBase
 from ._native import encoded
 from ._records import Item, QueueHolder, QueueStatus, Record, ScheduledRecord, Topic, TopicOptions
 from ._stream import Stream
+from ._subjects import SubjectLog
 from ._time import Duration, Moment, seconds, timestamp
 from ._tracing import traced
 from ._worker import Worker
@@ -22,7 +22,7 @@ _TOPIC_DEFAULTS = TopicOptions()
 _Row = tuple[Optional[Text], Text, Optional[Mapping[str, str]]]
 
 
-class Log(LogBase):
+class Log(SubjectLog):
     """The ordered, durable log. An acknowledged record is on disk on a majority of members.
 
     An unanswered append is retried and deduplicated. All methods accept a ``timeout`` in seconds.
@@ -391,6 +391,7 @@ class Log(LogBase):
         backoff: Backoff | None = None,
         ordered_by_key: bool = False,
         update: bool = False,
+        filter: str | Iterable[str] = (),
         timeout: Duration | None = None,
     ) -> None:
         """Creates a consumer group. Only needed for non-default options: joining also creates it.
@@ -399,11 +400,15 @@ class Log(LogBase):
         :param ordered_by_key: deliver the records of one key one at a time and in order; a dead letter then
             blocks its key until it is retried or dropped
         :param update: if it exists with other options or another backoff, change them while its consumers run
+        :param filter: deliver only the subjects that match one of these patterns; see `configure_subjects`
 
         >>> await log.create_group("jobs", "mailers", zmesh.GroupOptions(tries_max=3), start="next")
         """
         offset = None if start == "first" or start == "next" else start
-        settings = options, backoff, bool(ordered_by_key), bool(update)
+        patterns = [filter] if isinstance(filter, str) else [*filter]
+        if patterns and update:
+            raise TypeError("`update` keeps the filter of a consumer group: omit `filter`")
+        settings = options, backoff, bool(ordered_by_key), bool(update), patterns
         operation = self._native.create_group(topic, group, settings, offset, start == "next", timeout)
         await self._runtime.wait(operation)
 

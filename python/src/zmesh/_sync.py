@@ -420,6 +420,14 @@ class Log(_Counterpart[aio.Log]):
     topics = blocking(aio.Log.topics)
     trim = blocking(aio.Log.trim)
 
+    append_to_subject = blocking(aio.Log.append_to_subject)
+    configure_subjects = blocking(aio.Log.configure_subjects)
+    last_of = blocking(aio.Log.last_of)
+    purge = blocking(aio.Log.purge)
+    remove = blocking(aio.Log.remove)
+    subject_counts = blocking(aio.Log.subject_counts)
+    subject_status = blocking(aio.Log.subject_status)
+
     worker = wrapping(aio.Log.worker, _blocking_worker)
 
 
