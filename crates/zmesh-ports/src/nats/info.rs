@@ -13,6 +13,8 @@ use crate::transport::Address;
 pub(super) const LABEL: &str = "_nats";
 /// The release of `nats-server` whose protocol the port implements. Clients select features by it.
 pub(super) const VERSION: &str = "2.14.0";
+/// The level of the JetStream API in that release.
+pub(super) const API_LEVEL: u32 = 4;
 
 /// What the port announces to every client.
 #[derive(Debug)]
@@ -53,6 +55,7 @@ impl Info {
             ("tls_available", self.offers_tls.then_some(Value::Bool(true))),
             ("tls_verify", self.needs_certificate.then_some(Value::Bool(true))),
             ("jetstream", has_jetstream.then_some(Value::Bool(true))),
+            ("api_lvl", has_jetstream.then(|| API_LEVEL.into())),
             ("ldm", notice.is_stopping.then_some(Value::Bool(true))),
             ("client_ip", notice.client_ip.map(|ip| json!(ip.to_canonical()))),
             ("connect_urls", (!notice.urls.is_empty()).then(|| json!(notice.urls))),

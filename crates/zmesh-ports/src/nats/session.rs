@@ -92,6 +92,7 @@ pub(super) struct Session<'a> {
     /// The client as JetStream knows it. `None` until it is needed, and after its rights have changed.
     stream_user: Option<Arc<StreamUser>>,
     workload: ClientWorkload,
+    has_pulled: bool,
     /// Whether the last message has filled the workload.
     is_ahead: bool,
     /// Whether the streams were refreshed after the current input had arrived.
@@ -164,6 +165,7 @@ impl<'a> Session<'a> {
             calls: ClientCalls::new(),
             stream_user: None,
             workload: ClientWorkload::default(),
+            has_pulled: false,
             is_ahead: false,
             knows_streams: false,
             next_drain_wait: None,
@@ -178,6 +180,9 @@ impl<'a> Session<'a> {
         let router = &self.port.router;
         if self.is_stopping() {
             self.held.extend(router.hold_groups(self.client));
+            if self.has_pulled {
+                self.port.jetstream.dismiss(self.client).await;
+            }
         }
         router.with(|hub| hub.dismiss(self.client));
         if let Some(error) = &error {

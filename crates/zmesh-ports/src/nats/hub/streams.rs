@@ -36,7 +36,8 @@ impl SessionHub {
         let Self { table, outboxes, found, .. } = self;
         table.choose_among(to.subject, |client| to.outbox(outboxes, client).is_some(), found);
         // A stopping port waits for no acknowledgement, because any other port can take it.
-        let (counted, mut count) = (Message { subject: to.subject, ..Message::default() }, 0);
+        let subject = if to.topic.is_none() { to.subject } else { b"" };
+        let (counted, mut count) = (Message { subject, ..Message::default() }, 0);
         outboxes.with_frames(
             message,
             &counted,

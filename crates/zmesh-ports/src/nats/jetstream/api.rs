@@ -10,16 +10,18 @@ mod streams;
 use std::sync::Arc;
 
 use serde_json::{Value, json};
+use tokio::sync::Semaphore;
 
 use super::appender::StreamAppender;
 use super::backend::StreamTopic;
 use super::dispatchers::ConsumerDispatchers;
 use super::error::{ApiError, ApiResult};
-use super::json::{self, API_LEVEL};
+use super::json;
 use super::requester::{StreamRequester, StreamUser};
 use super::route::{ApiOperation, ApiPath, ApiRoute};
 use super::stored::StreamMessage;
 use crate::log::{self, Refusal};
+use crate::nats::info::API_LEVEL;
 
 /// How often a change is tried while others get ahead of it.
 const ATTEMPTS_MAX: usize = 8;
@@ -31,6 +33,8 @@ const INFOS_MAX: usize = 256;
 pub(super) struct ApiCall<'a> {
     pub(super) appender: &'a Arc<StreamAppender>,
     pub(super) dispatchers: &'a ConsumerDispatchers,
+    /// Limits the reads of messages in flight, whose size is not known in advance.
+    pub(super) reads: &'a Semaphore,
     pub(super) requester: &'a StreamRequester,
     pub(super) request: &'a StreamMessage,
 }

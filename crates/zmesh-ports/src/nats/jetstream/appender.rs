@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use super::backend::{StreamLog, StreamTopic};
 use super::catalog::{KnownStream, StreamCatalog};
-use super::error::{ApiError, ApiResult};
+use super::error::{ApiError, ApiResult, reject};
 use super::publication::{self, INVALID_SCHEDULER};
 use super::requester::StreamRequester;
 use super::schedule;
@@ -148,6 +148,7 @@ impl StreamAppender {
     ) -> Vec<StoreResult> {
         let (now, mut records) = (self.router.node.wall().unix_ms(), Vec::new());
         let prepare = |it: &CapturedMessage| {
+            reject(it.is_fast_batch(), 10205, "batch publish is disabled")?;
             publication::prepare(&stream.config, &it.message, now).map(|it| records.push(it))
         };
         let checks: Vec<_> = batch.iter().map(prepare).collect();
@@ -210,6 +211,13 @@ impl CapturedMessage {
     /// The subject whose schedule it cancels. Such a message is appended alone.
     fn cancels(&self) -> Option<&str> {
         self.message.header(schedule::SCHEDULER)
+    }
+
+    fn is_fast_batch(&self) -> bool {
+        match &self.sender {
+            CapturedFrom::Client { requester, .. } => requester.reply.ends_with(b".$FI"),
+            CapturedFrom::Port { .. } => false,
+        }
     }
 
     /// Clients take an error to mean that nothing was stored, so an unknown outcome gets no reply.

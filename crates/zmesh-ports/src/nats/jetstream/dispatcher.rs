@@ -34,6 +34,7 @@ use crate::log::subjects::{OffsetVerdict, RecordDemand, TakenRecord, TakenRecord
 use crate::log::table::{CanExchange, ExchangeRecords, ReadOffsets};
 use crate::log::{ValidName, request};
 use crate::memory::Priority;
+use crate::nats::subscriptions::ClientId;
 use crate::port::problem::Problem;
 use crate::time::{Clock, Time, earliest};
 use outlet::{ConsumerOutlet, WaitingPull};
@@ -53,6 +54,8 @@ pub(super) enum DispatcherInput {
     Ack(ReceivedAck),
     /// Asks for the number of waiting pull requests, once all that was taken has been delivered.
     Count(oneshot::Sender<usize>),
+    /// Ends the pull requests of a client, and then drops the sender.
+    Dismiss(ClientId, mpsc::Sender<()>),
     /// The answer to a flow control request.
     Flow(u64, WorkTicket),
     Pull(PullRequest, StreamRequester, WorkTicket),
@@ -158,6 +161,10 @@ impl ConsumerDispatcher {
                 self.acks.push(ack);
             }
             DispatcherInput::Count(count) => self.counts.push(count),
+            DispatcherInput::Dismiss(client, _done) => {
+                self.admit();
+                self.outlet.iter_mut().for_each(|it| it.dismiss(client));
+            }
             DispatcherInput::Flow(request, _ticket) => {
                 self.outlet.iter_mut().for_each(|it| it.confirm(request))
             }
@@ -187,7 +194,9 @@ impl ConsumerDispatcher {
         let shows_use = keepalive.is_some_and(|it| it <= now || !outlet.is_used());
         self.may_have_more |= outlet.is_used() && !was_used;
         let (id, demand) = (outlet.id, outlet.demand(now));
-        self.acks.extract_if(.., |it| !it.delivery.is_of(id)).for_each(ReceivedAck::refuse);
+        self.acks
+            .extract_if(.., |it| !outlet.takes_acks || !it.delivery.is_of(id))
+            .for_each(ReceivedAck::refuse);
         let has_verdicts = !self.acks.is_empty() || !self.unwanted.is_empty();
         let is_due = has_verdicts || shows_use || (demand.is_some() && self.may_have_more);
         if is_due {

@@ -15,13 +15,13 @@ use super::dispatcher::{ConsumerDispatcher, DispatcherInput};
 use crate::access::Identity;
 use crate::log::ValidName;
 use crate::nats::hub::StreamRecipients;
-use crate::nats::subscriptions::Audience;
+use crate::nats::subscriptions::{Audience, ClientId};
 
 /// The most and the least time between two searches for the subscribers of push consumers.
 const SEARCH_INTERVAL_MAX: Duration = Duration::from_secs(1);
 const SEARCH_INTERVAL_MIN: Duration = Duration::from_millis(2);
-/// How long a dispatcher may take to count its requests.
-const COUNT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a dispatcher may take to answer.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The queues of one consumer's dispatchers. The tickets of their inputs bound them.
 type DispatcherQueues = BTreeMap<Identity, mpsc::UnboundedSender<DispatcherInput>>;
@@ -76,9 +76,20 @@ impl ConsumerDispatchers {
         for queue in queues.values() {
             let (count, counted) = oneshot::channel();
             let _has_ended = queue.send(DispatcherInput::Count(count));
-            waiting += timeout(COUNT_TIMEOUT, counted).await.ok().and_then(Result::ok).unwrap_or(0);
+            waiting +=
+                timeout(ANSWER_TIMEOUT, counted).await.ok().and_then(Result::ok).unwrap_or(0);
         }
         waiting
+    }
+
+    /// Ends the pull requests of a client.
+    pub(super) async fn dismiss(&self, client: ClientId) {
+        let (done, mut all_done) = mpsc::channel(1);
+        for queue in self.running.lock().values().flat_map(BTreeMap::values) {
+            let _has_ended = queue.send(DispatcherInput::Dismiss(client, done.clone()));
+        }
+        drop(done);
+        let _late = timeout(ANSWER_TIMEOUT, all_done.recv()).await;
     }
 
     /// Connects push consumers with their subscribers, until the port stops.

@@ -10,10 +10,8 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 use super::error::{ApiError, ApiResult};
-use crate::nats::info::VERSION;
+use crate::nats::info::{API_LEVEL, VERSION};
 
-/// The API level of [`VERSION`].
-pub(super) const API_LEVEL: u32 = 4;
 pub(super) const DESCRIPTION_BYTES_MAX: usize = 4 << 10;
 /// The most subjects of a stream, or filters of a consumer. All pairs are compared.
 pub(super) const PATTERNS_MAX: usize = 1_024;

@@ -4,6 +4,7 @@ use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout, timeout_at};
 
 use super::api::ApiCall;
@@ -30,13 +31,16 @@ const START_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 /// How long a request that nobody has taken waits for news of its stream.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
 /// The memory of a queued message, and that of a request with a task, apart from their texts.
-const MESSAGE_BYTES: usize = 384;
+const MESSAGE_BYTES: usize = 512;
 const CALL_BYTES: usize = 8 << 10;
+/// The most stored messages that are read for requests at a time.
+const READS_MAX: usize = 64;
 
 pub(in crate::nats) struct JetStream {
     catalog: Arc<StreamCatalog>,
     appender: Arc<StreamAppender>,
     dispatchers: Arc<ConsumerDispatchers>,
+    reads: Arc<Semaphore>,
     started: Time,
 }
 
@@ -53,7 +57,7 @@ impl JetStream {
         let (catalog, started) = (Arc::new(StreamCatalog::new(log)), router.node.clock().now());
         let appender = Arc::new(StreamAppender::new(router, Arc::clone(&catalog)));
         let dispatchers = Arc::new(ConsumerDispatchers::new(Arc::clone(&appender)));
-        Self { catalog, appender, dispatchers, started }
+        Self { catalog, appender, dispatchers, reads: Arc::new(Semaphore::new(READS_MAX)), started }
     }
 
     /// Does the work that no client asks for, until the port stops.
@@ -95,12 +99,17 @@ impl JetStream {
             timeout(REFRESH_TIMEOUT, self.catalog.refresh_where(is_available)).await;
     }
 
+    /// Ends the pull requests of a client whose port stops, so that it repeats them at another.
+    pub(in crate::nats) async fn dismiss(&self, client: ClientId) {
+        self.dispatchers.dismiss(client).await;
+    }
+
     /// Notes that a client may have become a recipient of a push consumer.
     pub(in crate::nats) fn note_subscription(&self) {
         self.dispatchers.subscribed.notify_one();
     }
 
-    /// Returns what takes the messages of a valid subject.
+    /// Returns what takes the messages of a subject.
     #[inline]
     pub(in crate::nats) fn destination<'a>(
         &self,
@@ -170,12 +179,14 @@ impl JetStream {
         let (turn, request) =
             (workload.ticket_in_turn(requester.memory.bytes()), StreamMessage::copy_of(message));
         let (appender, dispatchers) = (Arc::clone(&self.appender), Arc::clone(&self.dispatchers));
+        let reads = Arc::clone(&self.reads);
         tokio::spawn(async move {
             let mut ticket = turn.await;
             ticket.end_turn();
             ApiCall {
                 appender: &appender,
                 dispatchers: &dispatchers,
+                reads: &reads,
                 requester: &requester,
                 request: &request,
             }
@@ -194,10 +205,16 @@ impl StreamDestination<'_> {
         }
     }
 
+    pub(in crate::nats) fn is_pull(&self) -> bool {
+        matches!(self.0, StreamTaker::Api(ApiRoute::Pull(_)))
+    }
+
     /// The memory that a message needs until it is done.
     pub(in crate::nats) fn memory_of(&self, message: &Message<'_>) -> usize {
-        let is_queued =
-            matches!(self.0, StreamTaker::Api(ApiRoute::Ack(_)) | StreamTaker::Stream(_));
+        let is_queued = matches!(
+            self.0,
+            StreamTaker::Api(ApiRoute::Ack(_) | ApiRoute::Pull(_)) | StreamTaker::Stream(_)
+        );
         let Message { subject, reply, headers, payload } = *message;
         subject.len()
             + reply.len()

@@ -21,10 +21,15 @@ impl Session<'_> {
     pub(super) async fn publish(&mut self, message: &Message<'_>) -> Option<Pause> {
         let (router, Message { subject, reply, .. }) = (&self.port.router, *message);
         self.acknowledge();
-        router.with(|hub| hub.outboxes.count_received(self.client, message));
+        let destination = self.port.jetstream.destination(subject);
+        // A stopping port does not wait for a pull request, but ends it.
+        let is_pull = destination.as_ref().is_some_and(StreamDestination::is_pull);
+        let counted = if is_pull { &Message::default() } else { message };
+        self.has_pulled |= is_pull;
+        router.with(|hub| hub.outboxes.count_received(self.client, counted));
         let mut delivered = HubOutcome::default();
         if let Some(reach) = self.reach(subject) {
-            if let Some(destination) = self.port.jetstream.destination(subject) {
+            if let Some(destination) = destination {
                 return self.publish_to_stream(destination, message, reach).await.pause;
             }
             delivered =

@@ -24,6 +24,7 @@ use crate::nats::subscriptions::Audience;
 use crate::port::subject::escape;
 
 #[derive(serde::Deserialize)]
+#[serde(deny_unknown_fields)]
 struct ConsumerPause {
     pause_until: Option<ApiTime>,
 }

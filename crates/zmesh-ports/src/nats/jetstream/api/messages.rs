@@ -24,17 +24,26 @@ const BATCH_BYTES_MAX: usize = 4 << 20;
 const NOT_FOUND: ApiError = ApiError::fixed(404, 0, "Message Not Found");
 const BAD_SEARCH: ApiError = ApiError::fixed(408, 0, "Bad Request");
 
+/// A mistyped field is refused, because a purge without it would remove everything.
 #[derive(Default, serde::Deserialize)]
-#[serde(default)]
-struct MessageRemoval {
+#[serde(default, deny_unknown_fields)]
+struct StreamPurge {
     seq: u64,
     filter: String,
     keep: u64,
 }
 
+#[derive(Default, serde::Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct MessageRemoval {
+    seq: u64,
+    #[serde(rename = "no_erase")]
+    _no_erase: bool,
+}
+
 impl ApiCall<'_> {
     pub(super) async fn purge_stream(&self, name: &str) -> ApiResult<Value> {
-        let MessageRemoval { seq, filter, keep } = json::parse(&self.request.payload)?;
+        let StreamPurge { seq, filter, keep } = json::parse(&self.request.payload)?;
         ApiError::BAD_REQUEST.when(seq > 0 && keep > 0)?;
         let topic = self.user().log.stream(name)?;
         let config = StreamConfig::of(&topic.name, &topic.status().await?.options);
@@ -126,6 +135,7 @@ impl ApiCall<'_> {
         search: &MessageSearch,
         mut count: u32,
     ) -> ApiResult<()> {
+        let _turn = self.reads.acquire().await;
         let mut room = search.bytes_max().unwrap_or(usize::MAX).min(BATCH_BYTES_MAX);
         let (mut last, mut pending) = (0, 1);
         while count > 0 && room > 0 && pending > 0 {
@@ -187,6 +197,7 @@ impl ApiCall<'_> {
         stream: &KnownStream,
         search: &MessageSearch,
     ) -> ApiResult<Option<FoundMessage>> {
+        let _turn = self.reads.acquire().await;
         let found = topic
             .find(stream.reader(&self.appender.router), search.filter(), search.search())
             .await?;

@@ -9,7 +9,7 @@ use super::super::backend::StreamTopic;
 use super::super::catalog::KnownStream;
 use super::super::consumer_config::ConsumerConfig;
 use super::super::error::{ApiError, ApiResult, reject};
-use super::super::json::{self, API_LEVEL};
+use super::super::json;
 use super::super::stream_config::{StreamConfig, StreamStorage};
 use super::super::times;
 use super::{ApiCall, ApiListing, INFOS_MAX, NAMES_MAX};
@@ -18,6 +18,7 @@ use crate::log::subjects::{SubjectFilter, SubjectStatus};
 use crate::log::table::{CountSubjects, ListPresent};
 use crate::log::{self, Refusal, define_subjects, request};
 use crate::nats::inboxes::is_inbox;
+use crate::nats::info::API_LEVEL;
 use crate::port::credentials::is_visible;
 use crate::port::subject::escape_pattern;
 

@@ -14,11 +14,11 @@ use super::super::push::PushPace;
 use super::super::requester::StreamRequester;
 use super::super::stored::{StreamMessage, status};
 use crate::access::Identity;
-use crate::log::subjects::{FilteredGroup, RecordDemand, TakenRecord, TakenRecords};
+use crate::log::subjects::{AckMode, FilteredGroup, RecordDemand, TakenRecord, TakenRecords};
 use crate::nats::decoder::Message;
 use crate::nats::hub::{RecipientState, StreamRecipients};
 use crate::nats::router::Router;
-use crate::nats::subscriptions::Audience;
+use crate::nats::subscriptions::{Audience, ClientId};
 use crate::time::Time;
 
 /// The most records of one exchange.
@@ -34,6 +34,7 @@ pub(super) struct ConsumerOutlet {
     pub(super) stream: Arc<KnownStream>,
     pub(super) id: u64,
     pub(super) idle_timeout: Option<Duration>,
+    pub(super) takes_acks: bool,
     config: ConsumerConfig,
     /// The consumer's counters, as of the last exchange.
     deliveries: u64,
@@ -53,11 +54,13 @@ pub(super) struct WaitingPull {
     is_new: bool,
     /// Whether the current exchange takes records for it.
     is_served: bool,
+    /// Whether its next message is taken alone, to find out exactly whether it fits.
+    is_tight: bool,
 }
 
 impl WaitingPull {
     pub(super) fn new(request: PullRequest, requester: StreamRequester) -> Self {
-        Self { request, requester, is_new: true, is_served: false }
+        Self { request, requester, is_new: true, is_served: false, is_tight: false }
     }
 
     fn end(&self, code: u16, description: &str) {
@@ -83,6 +86,7 @@ impl ConsumerOutlet {
             stream,
             id: group.id,
             idle_timeout: group.definition.terms.idle_timeout,
+            takes_acks: group.definition.terms.acks != AckMode::None,
             config: ConsumerConfig::of(&group.name, &group.definition),
             deliveries: group.deliveries,
             delivered_end: group.delivered_end,
@@ -155,6 +159,12 @@ impl ConsumerOutlet {
         }
     }
 
+    pub(super) fn dismiss(&mut self, client: ClientId) {
+        self.end_pulls(|it| {
+            (it.requester.user.client == client).then(|| it.request.ending(409, "Server Shutdown"))
+        });
+    }
+
     /// Ends the requests that cannot wait for the log to return.
     pub(super) fn endure_outage(&mut self, now: Time) {
         self.end_pulls(|it| {
@@ -183,7 +193,11 @@ impl ConsumerOutlet {
             });
         }
         let mut served = self.pulls.iter_mut().filter(|it| it.is_served);
-        let PullRequest { mut messages, bytes, has_received, .. } = served.next()?.request;
+        let WaitingPull {
+            request: PullRequest { mut messages, bytes, has_received, .. },
+            is_tight,
+            ..
+        } = *served.next()?;
         for other in served {
             other.is_served = bytes.is_none() && other.request.bytes.is_none();
             messages =
@@ -193,8 +207,9 @@ impl ConsumerOutlet {
         let Some(bytes) = bytes else { return Some(RecordDemand { records, ..page }) };
         // The log counts a payload even if it is not delivered.
         let takes_one = self.config.headers_only && !has_received;
-        // Any record fits into this much, so a cut without records concerns the request's own limit.
-        let bytes = bytes.min(2 * crate::log::RECORD_BYTES_MAX as u64);
+        let fitting = (bytes / u64::from(self.reply_bytes(1))).try_into().unwrap_or(u32::MAX);
+        let records = if is_tight { 1 } else { records.min(fitting).max(1) };
+        let bytes = if records == 1 { bytes } else { bytes.min(page.bytes) };
         Some(RecordDemand { records, bytes, record_overhead: self.reply_bytes(records), takes_one })
     }
 
@@ -223,6 +238,7 @@ impl ConsumerOutlet {
             let to = pull.requester.recipients(Some(&self.stream.topic));
             if self.router.with(|hub| hub.deliver_stored(to, &message)) {
                 pull.request.receive(bytes, now);
+                pull.is_tight = false;
                 if !pull.request.is_complete() {
                     self.pulls.push_back(pull);
                 } else if pull.request.bytes > Some(0) {
@@ -239,11 +255,11 @@ impl ConsumerOutlet {
         (self.deliveries, self.delivered_end, self.undelivered) =
             (taken.deliveries, taken.delivered_end, taken.waiting);
         self.pulls.iter_mut().for_each(|it| it.is_new = false);
-        if demand.is_none() {
-            return;
-        }
-        if taken.is_cut && taken.records.is_empty() {
+        let Some(demand) = demand else { return };
+        if taken.is_cut && taken.records.is_empty() && demand.records == 1 {
             self.next_served().inspect(|it| it.end(409, "Message Size Exceeds MaxBytes"));
+        } else if taken.is_cut {
+            self.pulls.iter_mut().for_each(|it| it.is_tight |= it.is_served);
         } else if !taken.is_cut && !taken.has_more {
             self.end_pulls(|it| {
                 it.request.ends_when_drained().then(|| status(404, "No Messages", &[]))
@@ -326,13 +342,17 @@ impl ConsumerOutlet {
 
     /// Estimates the size of the reply subjects of the next deliveries, which clients count too.
     fn reply_bytes(&self, records: u32) -> u32 {
-        let ahead = self.undelivered.min(records.into());
+        let ahead = if self.undelivered == 0 {
+            records.into()
+        } else {
+            self.undelivered.min(records.into())
+        };
         let last = TakenRecord {
             offset: self.delivered_end.saturating_add(ahead),
             time: self.router.node.wall().unix_ms(),
             delivery: self.deliveries + ahead,
             tries: 1,
-            waiting: self.undelivered,
+            waiting: self.undelivered.saturating_sub(1),
         };
         self.ack_subject(&last).len().try_into().unwrap_or(u32::MAX)
     }
