@@ -25,6 +25,8 @@ use crate::time::Time;
 const RECORDS_MAX: u32 = 1_024;
 /// The same for a queue group, whose members at other ports should get their share.
 const SHARED_RECORDS_MAX: u32 = 64;
+/// The largest limit of bytes that one exchange fills. Larger ones are approached in pages.
+const LAST_PAGE_BYTES: u64 = 4 * PAGE_BYTES as u64;
 /// The intervals at which it checks whether its clients are still there, and have caught up.
 const PRESENCE_INTERVAL: Duration = Duration::from_secs(1);
 const CONGESTION_INTERVAL: Duration = Duration::from_millis(5);
@@ -45,6 +47,8 @@ pub(super) struct ConsumerOutlet {
     pace: Option<PushPace>,
     /// Whether some client has yet to take its earlier messages.
     is_congested: bool,
+    /// Whether the current exchange asks for all the bytes that a request has left.
+    is_last_page: bool,
 }
 
 pub(super) struct WaitingPull {
@@ -94,6 +98,7 @@ impl ConsumerOutlet {
             pulls: VecDeque::new(),
             pace: None,
             is_congested: false,
+            is_last_page: false,
         }
     }
 
@@ -176,6 +181,7 @@ impl ConsumerOutlet {
     /// Chooses whom the next exchange serves, and returns what they have room for. The log applies
     /// one limit of bytes, so a request with such a limit is served alone.
     pub(super) fn demand(&mut self, now: Time) -> Option<RecordDemand> {
+        self.is_last_page = false;
         let page = RecordDemand {
             records: RECORDS_MAX,
             bytes: PAGE_BYTES.into(),
@@ -207,9 +213,10 @@ impl ConsumerOutlet {
         let Some(bytes) = bytes else { return Some(RecordDemand { records, ..page }) };
         // The log counts a payload even if it is not delivered.
         let takes_one = self.config.headers_only && !has_received;
-        let fitting = (bytes / u64::from(self.reply_bytes(1))).try_into().unwrap_or(u32::MAX);
-        let records = if is_tight { 1 } else { records.min(fitting).max(1) };
-        let bytes = if records == 1 { bytes } else { bytes.min(page.bytes) };
+        let fitting = (bytes / u64::from(self.reply_bytes(1)) + 1).try_into().unwrap_or(u32::MAX);
+        let records = if is_tight { 1 } else { records.min(fitting) };
+        self.is_last_page = is_tight || bytes <= LAST_PAGE_BYTES;
+        let bytes = if self.is_last_page { bytes } else { page.bytes };
         Some(RecordDemand { records, bytes, record_overhead: self.reply_bytes(records), takes_one })
     }
 
@@ -256,10 +263,14 @@ impl ConsumerOutlet {
             (taken.deliveries, taken.delivered_end, taken.waiting);
         self.pulls.iter_mut().for_each(|it| it.is_new = false);
         let Some(demand) = demand else { return };
-        if taken.is_cut && taken.records.is_empty() && demand.records == 1 {
+        // The status must directly follow the last messages, or nats.js does not pull again.
+        let is_certain = !taken.records.is_empty() || demand.records == 1;
+        if taken.is_cut && self.is_last_page && is_certain {
             self.next_served().inspect(|it| it.end(409, "Message Size Exceeds MaxBytes"));
         } else if taken.is_cut {
-            self.pulls.iter_mut().for_each(|it| it.is_tight |= it.is_served);
+            self.pulls
+                .iter_mut()
+                .for_each(|it| it.is_tight = it.is_served && taken.records.is_empty());
         } else if !taken.is_cut && !taken.has_more {
             self.end_pulls(|it| {
                 it.request.ends_when_drained().then(|| status(404, "No Messages", &[]))
