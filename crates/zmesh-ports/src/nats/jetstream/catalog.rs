@@ -13,7 +13,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use zmesh_base::feature::Feature;
 use zmesh_node::__private::has_leader;
 
@@ -33,6 +33,8 @@ use crate::replica::Client;
 /// The range of the pause before a Raft group is tried again.
 const RETRY_MIN: Duration = Duration::from_millis(10);
 const RETRY_MAX: Duration = Duration::from_millis(250);
+/// How long a message that may not be meant for a stream waits for a refresh.
+const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
 /// The pause after a refusal, which is likely to last.
 const REFUSAL_PAUSE: Duration = Duration::from_secs(5);
 
@@ -42,6 +44,8 @@ pub(super) struct StreamCatalog {
     found: OnceLock<StreamLog>,
     parts: Vec<CatalogPart>,
     has_streams: AtomicBool,
+    /// Whether a refresh has failed or was late, and none has succeeded since.
+    is_cut_off: AtomicBool,
     index: Mutex<StreamIndex>,
     changes: watch::Sender<()>,
 }
@@ -81,8 +85,8 @@ pub(in crate::nats) struct KnownStream {
 impl StreamCatalog {
     pub(super) fn new(log: Log) -> Self {
         let parts = (0..log::GROUPS_MAX).map(|_| CatalogPart::default()).collect();
-        let (found, has_streams, index) = Default::default();
-        Self { log, found, parts, has_streams, index, changes: watch::Sender::new(()) }
+        let (found, has_streams, is_cut_off, index) = Default::default();
+        Self { log, found, parts, has_streams, is_cut_off, index, changes: watch::Sender::new(()) }
     }
 
     /// Returns the log with the node's own rights, if the mesh is known to have one.
@@ -181,6 +185,23 @@ impl StreamCatalog {
             result = result.and(refreshed);
         }
         result
+    }
+
+    /// Refreshes the available Raft groups. A log that has fallen silent delays only the first call.
+    pub(super) async fn try_refresh(self: &Arc<Self>) {
+        if self.is_cut_off.load(Ordering::Relaxed) {
+            return;
+        }
+        let refreshed = timeout(REFRESH_TIMEOUT, self.refresh_where(is_available)).await;
+        if !matches!(refreshed, Ok(Ok(()))) && !self.is_cut_off.swap(true, Ordering::Relaxed) {
+            let catalog = Arc::clone(self);
+            tokio::spawn(async move {
+                while let Err(error) = catalog.refresh_where(is_available).await {
+                    sleep(if error.is_temporary() { RETRY_MAX } else { REFUSAL_PAUSE }).await;
+                }
+                catalog.is_cut_off.store(false, Ordering::Relaxed);
+            });
+        }
     }
 
     /// Waits until the mesh has a log, and starts to follow its Raft groups.

@@ -13,8 +13,6 @@ use super::error::{ApiError, ApiResult};
 use crate::nats::info::{API_LEVEL, VERSION};
 
 pub(super) const DESCRIPTION_BYTES_MAX: usize = 4 << 10;
-/// The most subjects of a stream, or filters of a consumer. All pairs are compared.
-pub(super) const PATTERNS_MAX: usize = 1_024;
 const METADATA_BYTES_MAX: usize = 128 << 10;
 /// The largest request. Its tree takes many times as much.
 const REQUEST_BYTES_MAX: usize = 256 << 10;

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::Semaphore;
-use tokio::time::{sleep, timeout, timeout_at};
+use tokio::time::{sleep, timeout_at};
 
 use super::api::ApiCall;
 use super::appender::StreamAppender;
-use super::catalog::{KnownStream, StreamCatalog, is_available};
+use super::catalog::{KnownStream, StreamCatalog};
 use super::dispatcher::{DispatcherInput, ReceivedAck};
 use super::dispatchers::ConsumerDispatchers;
 use super::pull::PullRequest;
@@ -28,8 +28,7 @@ use crate::time::Time;
 /// For how long after its start a port holds messages back until it knows the streams.
 const START_TIMEOUT: Duration = Duration::from_secs(2);
 const START_CHECK_INTERVAL: Duration = Duration::from_millis(5);
-/// How long a request that nobody has taken waits for news of its stream.
-const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
+
 /// The memory of a queued message, and that of a request with a task, apart from their texts.
 const MESSAGE_BYTES: usize = 512;
 const CALL_BYTES: usize = 8 << 10;
@@ -95,8 +94,7 @@ impl JetStream {
 
     /// Learns of the streams that were just created at other ports, as far as the log is available.
     pub(in crate::nats) async fn refresh(&self) {
-        let _failed_or_late =
-            timeout(REFRESH_TIMEOUT, self.catalog.refresh_where(is_available)).await;
+        self.catalog.try_refresh().await;
     }
 
     /// Ends the pull requests of a client whose port stops, so that it repeats them at another.

@@ -10,10 +10,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::error::{ApiError, ApiResult, reject};
-use super::json::{self, ApiMetadata, DESCRIPTION_BYTES_MAX, PATTERNS_MAX, is_default};
+use super::json::{self, ApiMetadata, DESCRIPTION_BYTES_MAX, is_default};
 use super::names;
 use super::times::{self, MILLISECOND, SECOND};
-use crate::log::subjects::filter::overlap;
+use crate::log::subjects::filter::{PATTERNS_MAX, overlap};
 use crate::log::subjects::{SubjectOptions, SubjectRetention};
 
 const DUPLICATE_WINDOW: i64 = 120 * SECOND;

@@ -6,7 +6,7 @@
 use serde::Deserialize;
 
 use super::super::error::{ApiError, ApiResult, reject};
-use super::super::json::{self, DESCRIPTION_BYTES_MAX, PATTERNS_MAX};
+use super::super::json::{self, DESCRIPTION_BYTES_MAX};
 use super::super::names;
 use super::super::route::ApiPath;
 use super::super::stream_config::{StreamConfig, StreamConsumerLimits, StreamRetention};
@@ -15,7 +15,7 @@ use super::{
     AckPolicy, ConsumerConfig, DEAD_LETTERS, DeliverPolicy, ORDERED_BY_SUBJECT, ReplayPolicy,
     WAITING_MAX,
 };
-use crate::log::subjects::filter::matches;
+use crate::log::subjects::filter::{PATTERNS_MAX, matches};
 
 const ACK_WAIT: i64 = 30 * SECOND;
 const ACK_PENDING_MAX: i64 = 1_000;
