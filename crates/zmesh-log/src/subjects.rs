@@ -63,9 +63,10 @@ pub(crate) struct IndexHead {
     pub(crate) gap_bytes: u64,
     /// Rises whenever the ports must read the topic's catalog entry again.
     pub(crate) revision: u64,
-    /// Whether there was work, and the sum of the consumer groups' ids, at that revision.
+    /// Whether there was work, and the sum and number of the consumer groups' ids, at that revision.
     pub(crate) has_work: bool,
     pub(crate) group_ids: u64,
+    pub(crate) group_count: u64,
     /// Whether the limits were lowered, and the records beyond them have yet to go.
     pub(crate) has_lower_limits: bool,
     pub(crate) purges: Vec<PendingPurge>,

@@ -76,6 +76,7 @@ impl Groups {
             }
             it.created = now.time - now.ahead;
             it.delivered_end = it.backlog.first().copied().unwrap_or(next);
+            it.finished_end = it.delivered_end;
             Arc::new(group)
         }));
         group.configure(options, policy).map_err(|_| Refusal::Options)?;
@@ -84,6 +85,11 @@ impl Groups {
         let has_other_filter = it.is_counted && it.terms.filter != terms.filter;
         it.is_counted &= !has_other_filter;
         (it.terms, it.active_at) = (terms, now.time);
+        // The new filter may match what the old one has passed since the last delivery.
+        let resumed = (has_other_filter && it.backlog.is_empty()).then_some(it.delivered_end);
+        if group.order.as_ref().is_none_or(|order| order.undelivered() == 0) {
+            group.next = resumed.unwrap_or(group.next);
+        }
         Ok(has_other_filter)
     }
 

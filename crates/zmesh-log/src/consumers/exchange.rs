@@ -5,12 +5,13 @@
 use std::sync::Arc;
 
 use super::group::{ANYONE, GroupState};
+use super::selection::GroupSelection;
 use super::{BATCH_MAX, Bounds, Groups, Settlement, Verdict};
 use crate::log::AGE_MAX;
 use crate::log::subjects::{AckMode, OffsetVerdict, RecordDemand, TakenRecord, TakenRecords};
 use crate::log::table::ExchangeRecords;
 use crate::replica::Logged;
-use crate::subjects::SubjectIndex;
+use crate::subjects::{IndexRow, SubjectIndex};
 
 impl Groups {
     pub(crate) fn exchange(
@@ -26,7 +27,7 @@ impl Groups {
         let (group, mut taken) = (Arc::make_mut(group), TakenRecords::default());
         group.set_time(now.time);
         group.ahead = Some(now.ahead);
-        command.verdicts.iter().for_each(|(offset, verdict)| group.judge(*offset, *verdict));
+        command.verdicts.iter().for_each(|(offset, verdict)| group.judge(*offset, *verdict, index));
         if let Some(demand) = command.demand.filter(|it| it.records > 0 && !is_paused) {
             group.hand_out(demand, index, bounds, &mut taken);
         }
@@ -95,11 +96,18 @@ impl GroupState {
         }
     }
 
-    fn judge(&mut self, offset: u64, verdict: OffsetVerdict) {
-        let terms = &self.selection_mut().terms;
+    fn judge(&mut self, offset: u64, verdict: OffsetVerdict, index: &SubjectIndex) {
+        let is_open = self.last_delivery(offset).is_some();
+        let GroupSelection { terms, delivered_end, finished, .. } = self.selection_mut();
         let verdict = match verdict {
             OffsetVerdict::GiveUp if !terms.forgets_dead => Verdict::Bury,
             OffsetVerdict::Ack | OffsetVerdict::GiveUp => {
+                // The last attempt may succeed after the record was given up.
+                let is_own = |row: IndexRow| terms.filter.matches(index.rows.name(row.subject));
+                if !is_open && offset < *delivered_end && index.rows.get(offset).is_some_and(is_own)
+                {
+                    finished.push(offset);
+                }
                 if terms.acks == AckMode::Cumulative {
                     let earlier = (self.in_flight.range(..offset).map(|it| *it.0))
                         .chain(self.available.range(..offset).map(|it| *it.0))

@@ -61,7 +61,10 @@ impl TopicState {
         }
         if has_other_retention {
             edit.index.head.purges.retain(|it| it.rule != PurgeRule::Unneeded);
-            self.drop_unneeded(wall);
+            // Without a consumer group, the records wait for the first one.
+            if !self.groups.is_empty() {
+                self.drop_unneeded(wall);
+            }
         }
     }
 
@@ -91,7 +94,8 @@ impl TopicState {
         if std::mem::replace(&mut head.has_work, has_work) != has_work || has_other_groups {
             head.revision = head.revision.wrapping_add(1);
         }
-        if has_other_groups {
+        let count = edit.groups.len() as u64;
+        if std::mem::replace(&mut head.group_count, count) >= count && has_other_groups {
             self.drop_unneeded(wall);
         }
         self.reclaim(now.time);

@@ -497,3 +497,40 @@ fn claim_of_a_dead_caller_expires_after_its_deadline() {
     world.pass(2_000);
     assert!(world.run(claim("u", "*.b")).is_some());
 }
+
+#[test]
+fn work_queue_strands_no_job_at_a_wider_filter_or_a_late_ack() {
+    let mut options = SubjectOptions::default();
+    options.retention = SubjectRetention::WorkQueue;
+    let (mut world, mut replaces) = (World::indexed(&options), None);
+    world.offer(vec![plain("a.x".into(), 1)]);
+    for filter in [3, 0] {
+        let mut definition = Box::<GroupDefinition>::default();
+        (definition.terms.filter, definition.terms.forgets_dead) = (filter_of(filter), true);
+        definition.options.tries_max = 1;
+        let (start, replaces) = (GroupStart::Offset(0), replaces.replace(definition.clone()));
+        world.run(DefineGroup {
+            topic: valid("t"),
+            group: valid("g"),
+            start,
+            definition,
+            replaces,
+        });
+    }
+    let demand = Some(RecordDemand { records: 1, bytes: 0, record_overhead: 0, takes_one: true });
+    let exchange = |verdicts| ExchangeRecords {
+        topic: valid("t"),
+        group: valid("g"),
+        id: 0,
+        verdicts,
+        demand,
+    };
+    assert_eq!(world.run(exchange(vec![])).unwrap().records.len(), 1);
+    world.pass(60_000);
+    assert_eq!(
+        (world.run(exchange(vec![])).unwrap().exhausted.len(), world.contents().len()),
+        (1, 1)
+    );
+    world.run(exchange(vec![(0, OffsetVerdict::Ack)]));
+    assert_eq!(world.contents(), []);
+}
