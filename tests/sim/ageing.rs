@@ -20,17 +20,23 @@ use zmesh::keys::{PublicKey, Role};
 use zmesh::kv::{Kv, Limits, Operation};
 use zmesh::link::greeting::Heartbeat;
 use zmesh::log::groups::{Backoff, GroupOptions, GroupPolicy, Start};
+use zmesh::log::subjects::{
+    AppendTerms, ID_HEADER, SubjectFilter, SubjectOptions, SubjectRetention, TTL_HEADER,
+};
 use zmesh::log::{Log, QueueOptions, Record, TopicOptions};
 use zmesh::node::Builder;
 use zmesh::replica::session::IdempotencyKey;
-use zmesh::replica::{ClientError, Options, ReplicaSettings, StatePart, understand_only};
+use zmesh::replica::{Client, ClientError, Options, ReplicaSettings, StatePart, understand_only};
 use zmesh::transport::Address;
 use zmesh::transport::memory::Network;
 use zmesh::wal::{self, Disk, MemoryDisk};
-use zmesh::{Node, NodeId, Wall};
+use zmesh::{Headers, Node, NodeId, Wall};
 use zmesh_base::account::StatePlan;
 use zmesh_base::feature::Feature;
 use zmesh_node::__private::state_account;
+use zmesh_node::log::subjects::{GroupDefinition, GroupStart};
+use zmesh_node::log::table::DefineGroup;
+use zmesh_protocol::codec::Row;
 
 const DAY: Duration = Duration::from_secs(60);
 const TIMEOUT: Duration = Duration::from_secs(600);
@@ -229,6 +235,50 @@ impl Year {
         }
     }
 
+    /// Behind a record that stays, subjects expire or are overwritten, and each append is repeated.
+    /// A watcher leaves its consumer group behind.
+    async fn bucket_is_updated(&self, day: u32) {
+        let (bucket, mut options) = (self.log().topic("bucket"), SubjectOptions::default());
+        (options.subject_records, options.id_window) = (Some(1), DAY * 2);
+        bucket.configure_subjects(options).await.unwrap();
+        if day == 1 {
+            bucket.append(Record::with_key("constant", "x")).await.unwrap();
+        }
+        let session = |step: u32| {
+            let subject = format!("sessions.{day}.{}", step / 2);
+            let headers = Headers::from_pairs([(ID_HEADER, &*subject), (TTL_HEADER, "90000")]);
+            let record = Record::with_key(subject.clone(), "x").with_headers(headers.unwrap());
+            (record, AppendTerms::default())
+        };
+        bucket.append_each((0..20).map(session).collect()).await.unwrap();
+        bucket.append(Record::with_key("latest", vec![0; 30_000])).await.unwrap();
+
+        let mut definition = Box::<GroupDefinition>::default();
+        definition.terms.idle_timeout = Some(DAY * 2);
+        let [topic, group] =
+            ["bucket".to_owned(), format!("w{day}")].map(|it| Bytes::from(it).try_into().unwrap());
+        let watch =
+            DefineGroup { topic, group, start: GroupStart::LastOfEach, definition, replaces: None };
+        let client = Client::new(&self.client, zmesh::log::service(0));
+        until_ok(async || client.command(watch.request().unwrap()).await).await;
+    }
+
+    /// A consumer group with a filter works off its jobs, behind one that matches no filter.
+    async fn stream_is_worked_off(&self, day: u32) {
+        let (stream, mut options) = (self.log().topic("stream"), SubjectOptions::default());
+        options.retention = SubjectRetention::WorkQueue;
+        stream.configure_subjects(options).await.unwrap();
+        let (group, filter) = (stream.group("workers"), SubjectFilter::new(["mail.*"]));
+        if day == 1 {
+            let (options, policy) = Default::default();
+            group.create_filtered(filter, Start::First, options, policy).await.unwrap();
+            stream.append(Record::with_key("fax", "x")).await.unwrap();
+        }
+        stream.append(Record::with_key(format!("mail.{day}"), vec![0; 30_000])).await.unwrap();
+        let mut worker = group.member(format!("w{day}")).join().await.unwrap();
+        worker.next().await.unwrap().ack().await.unwrap();
+    }
+
     /// A topic with a short age limit exists half of the time, until the day ends.
     async fn scratch_topic_flickers(&self, end: Instant) {
         let (scratch, turn) = (self.log().topic("scratch"), DAY / 20);
@@ -318,7 +368,7 @@ impl Year {
     }
 }
 
-/// Repeats a change of the members while the cluster is not ready for it.
+/// Repeats a change while the cluster is not ready for it.
 async fn until_ok<T>(change: impl AsyncFn() -> Result<T, ClientError>) {
     let deadline = Instant::now() + TIMEOUT;
     while let Err(error) = change().await {
@@ -361,6 +411,8 @@ async fn age(jobs: u32) -> BTreeMap<&'static str, String> {
         if has_queues {
             year.queue_is_worked_off(day).await;
             year.reports_are_built(day).await;
+            year.bucket_is_updated(day).await;
+            year.stream_is_worked_off(day).await;
         }
         year.tokens_are_issued(day).await;
         year.programs_start(day).await;

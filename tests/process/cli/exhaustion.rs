@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use zmesh::kv::{Kv, Limits, Operation};
+use zmesh::log::subjects::{PurgeRange, SubjectFilter, SubjectOptions};
 use zmesh::log::{Log, Record, TopicOptions};
 use zmesh::replica::Acks;
 use zmesh::replica::session::IdempotencyKey;
@@ -178,6 +179,29 @@ async fn idempotency_keys_are_refused_rather_than_forgotten_early() {
         Member::start(member.kill(), &["--memory-max", "128MiB", "--idempotency-ttl", "1s"]);
     let kv = member.kv();
     until("memory for a key", async || pay(&kv, u64::MAX).await.ok()).await;
+    member.kill();
+}
+
+#[tokio::test]
+#[ignore = "full tier: fills the memory"]
+async fn subjects_are_refused_before_memory_runs_out_and_can_be_purged() {
+    let member = small_member(&["--memory-max", "128MiB"]);
+    until("the ceiling", async || member.kv().usage().await.ok()?.ceiling).await;
+    let topic = member.log().topic("devices");
+    topic.configure_subjects(SubjectOptions::default()).await.unwrap();
+    let append = async |batch| {
+        let records = (0..20).map(|number| Record::with_key(format!("{batch}.{number}"), "x"));
+        topic.append_batch(Vec::from_iter(records)).await.map(drop).map_err(|it| it.code())
+    };
+    assert!(until_refused(append).await > 2_000);
+    let records = topic.subject_status().await.unwrap().records;
+
+    let member = member.restart();
+    let topic = member.log().topic("devices");
+    assert!(topic.last_of("0.0").await.unwrap().is_some());
+    let purged = topic.purge(SubjectFilter::default(), PurgeRange::Keep(1)).await.unwrap();
+    assert_eq!(purged, records - 1);
+    until("memory for a subject", async || topic.append(Record::new("x")).await.ok()).await;
     member.kill();
 }
 
@@ -362,6 +386,25 @@ async fn retention_frees_a_disk_that_another_program_has_filled() {
     for _ in 0..50 {
         events.append(Record::new(vec![7; 200_000])).await.unwrap();
     }
+    member.kill();
+}
+
+#[tokio::test]
+#[ignore = "needs root, to mount a small disk"]
+async fn purged_subject_gives_its_space_back_behind_a_record_that_stays() {
+    let (_disk, member) = member_on_small_disk();
+    let topic = member.log().topic("events");
+    topic.configure_subjects(SubjectOptions::default()).await.unwrap();
+    topic.append(Record::with_key("kept", "x")).await.unwrap();
+    let rounds = member.fill_disk(&["events"]).await;
+
+    let member = member.restart();
+    let topic = member.log().topic("events");
+    topic.purge(SubjectFilter::new(["events"]), PurgeRange::Keep(0)).await.unwrap();
+    for _ in 0..rounds / 2 {
+        topic.append(Record::new(vec![7; 200_000])).await.unwrap();
+    }
+    assert!(topic.last_of("kept").await.unwrap().is_some());
     member.kill();
 }
 

@@ -122,14 +122,18 @@ impl Story {
             let logs = Vec::from_iter((0..groups).map(|it| Client::new(&node, log::service(it))));
             let mut keys = Traffic::<KvMachine>::without(omitted);
             let mut topics = Traffic::<LogMachine>::without(omitted);
+            let mut indexed = Traffic::<LogMachine>::without(omitted);
+            let indexed_log = &logs[usize::from(log::group_of("s", groups))];
+            indexed.submit(indexed_log, "index_command", "s", rng.u64(..)).await;
             for text in ["second_command"].into_iter().chain(std::iter::repeat("command")) {
                 let topic = ["t", "t", "u", "v"][rng.usize(..4)];
                 let log = &logs[usize::from(log::group_of(topic, groups))];
-                let (of_keys, of_topics) = tokio::join!(
+                let (of_keys, of_topics, of_index) = tokio::join!(
                     keys.submit(&store, text, topic, rng.u64(..)),
                     topics.submit(log, "command", topic, rng.u64(..)),
+                    indexed.submit(indexed_log, "indexed_command", "s", rng.u64(..)),
                 );
-                trace.line(format_args!("{topic}: {of_keys:?} {of_topics:?}"));
+                trace.line(format_args!("{topic}: {of_keys:?} {of_topics:?}, s: {of_index:?}"));
                 sleep(ms(rng.u64(1..20))).await;
             }
         })

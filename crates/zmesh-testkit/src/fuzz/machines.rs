@@ -30,6 +30,9 @@ const BULK_COMMANDS: usize = 1_100;
 
 /// A state machine whose inputs are generated.
 pub trait Fuzzed: Default + Machine {
+    /// For rows that need a state of their own: an entry that creates it, and the entries that use it.
+    const FOCUS: Option<[&'static str; 2]> = None;
+
     /// Its tables: the name of each, and the names and opcodes of its rows.
     fn tables() -> Vec<RowTable>;
 
@@ -92,6 +95,11 @@ impl Fuzzed for KvMachine {
 }
 
 impl Fuzzed for LogMachine {
+    const FOCUS: Option<[&'static str; 2]> = Some([
+        "#0 #33 #1 len8('t') u64(0) u64(0) subject_options #0",
+        "entry | 3* #0 indexed_command",
+    ]);
+
     fn tables() -> Vec<RowTable> {
         vec![
             table("LogCommand", LogCommand::ROWS),
@@ -108,7 +116,12 @@ impl Fuzzed for LogMachine {
 
     fn successes(rows: Vec<Symbol>, response: &Bytes) -> Vec<Symbol> {
         // The refusals of the log, and of a consumer group.
-        if matches!(response[..], [255, ..] | [8, 1, ..]) { Vec::new() } else { rows }
+        let is_refused = matches!(response[..], [255, ..] | [8, 1, ..]);
+        let is_void = matches!(
+            (&rows[..], &response[..]),
+            (["DefineGroup"], [_, 1..=3]) | (["ExchangeRecords" | "RemoveGroup"], [_, 0])
+        );
+        if is_refused || is_void { Vec::new() } else { rows }
     }
 }
 
@@ -148,16 +161,22 @@ impl<M: Fuzzed> Default for Twins<M> {
 
 impl<M: Fuzzed> Twins<M> {
     /// Runs the steps of an input. If its first byte is a multiple of 64, they meet a large state.
+    /// A third of the inputs have the [focus](Fuzzed::FOCUS).
     pub fn run(&mut self, data: &[u8]) {
         self.submit("#0 first_command");
         self.submit("#0 second_command");
+        let focus = M::FOCUS.zip(data.first().filter(|first| **first % 3 == 1));
+        let entries = focus.map_or("entry", |([opening, entries], seed)| {
+            self.propose(opening, &mut fastrand::Rng::with_seed((*seed).into()));
+            entries
+        });
         if data.first().is_some_and(|first| first.is_multiple_of(64)) {
             (0..BULK_COMMANDS).for_each(|_| drop(self.submit("#0 bulk_command")));
         }
         for seed in data.as_chunks::<STEP_BYTES>().0 {
             let rng = &mut fastrand::Rng::with_seed(u32::from_le_bytes(*seed).into());
             match rng.u8(..100) {
-                0..70 => self.propose(rng),
+                0..70 => self.propose(entries, rng),
                 70..90 => self.query(rng),
                 90..96 => self.pass_time(rng),
                 96..99 => self.restore(),
@@ -194,8 +213,8 @@ impl<M: Fuzzed> Twins<M> {
         self.trace.iter().map(|(verb, rows, bytes)| format!("{verb} {rows:?} {bytes:?}")).collect()
     }
 
-    fn propose(&mut self, rng: &mut fastrand::Rng) {
-        let (mut rows, mut entry) = self.generate("entry", rng);
+    fn propose(&mut self, text: &'static str, rng: &mut fastrand::Rng) {
+        let (mut rows, mut entry) = self.generate(text, rng);
         match rng.u8(..40) {
             0 | 1 => (rows, entry) = (Vec::new(), damaged(&entry, rng)),
             // A retry.
