@@ -18,7 +18,8 @@
 //!   write.
 //! - [`Topic::tail`] yields only committed records, in order, without duplicates or gaps. A
 //!   [compacted](Compaction) topic is the exception: it may omit records that were superseded by a
-//!   later record with the same key. The latest record of each key is retained.
+//!   later record with the same key. The latest record of each key is retained. A topic with a
+//!   [subject index](subjects) omits the records that it has removed.
 //! - [`Cursor::store`], [`Topic::trim`], [`delete`](Topic::delete) and other writes return once
 //!   they are durable on a quorum and applied, and take effect exactly once.
 //!
@@ -63,6 +64,18 @@ pub mod groups {
     pub use zmesh_node::log::groups::{GroupAges, JobFailure};
     #[cfg(feature = "replica")]
     pub use zmesh_server::log::groups::{AlarmChange, GroupAlarm, Groups};
+}
+
+/// Topics with a subject index, which know each record by its key.
+///
+/// The key of a record is its *subject*: words separated by dots. Such a topic finds the last record of
+/// a subject, removes single records, and keeps its limits exactly. Its consumer groups can have
+/// filters. Start with [`Topic::configure_subjects`].
+pub mod subjects {
+    pub use zmesh_node::log::subjects::{
+        AppendOutcome, AppendTerms, ID_HEADER, PurgeRange, RecordCause, Rollup, SubjectFilter,
+        SubjectOptions, SubjectRetention, SubjectStatus, TTL_HEADER,
+    };
 }
 
 #[doc(hidden)]

@@ -52,6 +52,7 @@ mod serve;
 mod sessions;
 mod sites;
 mod storage;
+mod subjects;
 mod sync_modes;
 mod tcp;
 mod tidy;

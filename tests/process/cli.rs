@@ -38,6 +38,7 @@ mod permissions;
 mod publish;
 mod sites;
 mod store;
+mod subjects;
 #[cfg(feature = "tcp")]
 mod tcp;
 #[cfg(target_os = "linux")]

@@ -40,6 +40,7 @@ axis!(Data {
     PendingRecord: "Record in the outbox",
     Topic: "Topic",
     CompactedTopic: "Compacted topic",
+    IndexedTopic: "Topic with a subject index and a filter",
     ConsumerGroup: "Consumer group",
     Cursor: "Cursor",
     ScheduledRecord: "Scheduled record",
@@ -137,7 +138,7 @@ fn outcome(data: Data, operation: Operation) -> Outcome {
             Dump | PrefixDump | Restore | Merge => LeftOut(Omission::LeasedKey),
             Failover | CatchUp | Upgrade | Recovery | FullStore => Kept,
         },
-        Data::Queue | Data::ScheduledRecord | Data::Topic => of_log(Kept),
+        Data::IndexedTopic | Data::Queue | Data::ScheduledRecord | Data::Topic => of_log(Kept),
         Data::CompactedTopic => of_log(LeftOut(Omission::Offsets)),
         Data::ConsumerGroup | Data::Cursor => of_log(Kept),
     }

@@ -10,6 +10,7 @@ use zmesh::document::Documents;
 use zmesh::jobs::{Jobs, Timing};
 use zmesh::kv::{Backlog, Entry, KeyRange};
 use zmesh::log::groups::{GroupError, GroupOptions, GroupPolicy};
+use zmesh::log::subjects::{PurgeRange, SubjectFilter, SubjectOptions};
 use zmesh::log::{Compaction, QueueOptions, ReadLimits, Record, Start, Topic, TopicOptions};
 use zmesh_base::feature::Feature;
 use zmesh_node::log::consumers::table::ListDeleted;
@@ -59,6 +60,7 @@ enum Recipe {
     Document,
     Feed,
     FollowUp,
+    IndexedTopic,
     JobResult,
     LeasedKey,
     Lock,
@@ -134,6 +136,7 @@ impl Data {
             Recipe::FollowUp => {
                 drop(to.kv.txn().then_schedule(&topic, Record::new("later"), TTL).await?)
             }
+            Recipe::IndexedTopic => write_indexed(&topic).await?,
             Recipe::JobResult => write_result(&Jobs::of(&to.kv, &topic)).await?,
             Recipe::PeriodicJob => write_periodic(&Jobs::of(&to.kv, &topic)).await?,
             Recipe::Queue => write_queue(&topic).await?,
@@ -170,6 +173,7 @@ impl Data {
         let name = self.name(set);
         match self.recipe() {
             Recipe::CompactedTopic | Recipe::JobResult | Recipe::LeasedKey | Recipe::Lock => {}
+            Recipe::IndexedTopic => start_indexed(&to.log.topic(name), &["b", "a"]).await?,
             // A merge does not replace one that exists.
             Recipe::PeriodicJob => {}
             Recipe::Feed | Recipe::FollowUp | Recipe::PendingRecord | Recipe::Script => {}
@@ -234,6 +238,7 @@ impl Data {
             Recipe::FollowUp => {
                 from.kv.scheduled_counts().await.unwrap().get(&name).map(|it| of(it.to_string()))
             }
+            Recipe::IndexedTopic => read_indexed(&existing(from, &name).await?).await,
             Recipe::JobResult => read_result(from, &name).await,
             Recipe::PeriodicJob => read_periodic(from, &name).await.map(of),
             Recipe::Queue => read_queue(&existing(from, &name).await?).await.map(of),
@@ -283,6 +288,7 @@ impl Data {
             Recipe::Feed | Recipe::PendingRecord => Feature::Outbox,
             Recipe::FollowUp => Feature::JobTransactions,
             Recipe::JobResult | Recipe::PeriodicJob => Feature::JobControl,
+            Recipe::IndexedTopic => Feature::Subjects,
             Recipe::Queue => Feature::Queues,
             Recipe::Redis { .. } => Feature::RedisBatches,
             Recipe::ScheduledRecord => Feature::ScheduledRecords,
@@ -320,6 +326,7 @@ impl Data {
             Self::Topic => Recipe::Topic,
             Self::CompactedTopic => Recipe::CompactedTopic,
             Self::ConsumerGroup => Recipe::ConsumerGroup,
+            Self::IndexedTopic => Recipe::IndexedTopic,
             Self::Cursor => Recipe::Cursor,
             Self::ScheduledRecord => Recipe::ScheduledRecord,
         }
@@ -387,6 +394,30 @@ async fn write_group(topic: &Topic) -> Result<(), Box<dyn Error>> {
     consumer.next().await?.ack().await?;
     consumer.next().await?.bury().await?;
     Ok(consumer.leave().await?)
+}
+
+/// Creates a topic that keeps one record of each subject.
+async fn start_indexed(topic: &Topic, subjects: &[&'static str]) -> Result<(), Box<dyn Error>> {
+    let mut options = SubjectOptions::default();
+    (options.subject_records, options.default_subject) = (Some(1), "other".into());
+    topic.configure_subjects(options).await?;
+    topic.append_batch(subjects.iter().map(|it| Record::with_key(*it, "value")).collect()).await?;
+    Ok(())
+}
+
+/// Leaves gaps at the start, in the middle and at the end.
+async fn write_indexed(topic: &Topic) -> Result<(), Box<dyn Error>> {
+    start_indexed(topic, &["b", "a", "b", "b", "c"]).await?;
+    topic.purge(SubjectFilter::default(), PurgeRange::At(4)).await?;
+    let (filter, (options, policy)) = (SubjectFilter::new(["b"]), Default::default());
+    Ok(topic.group(READER).create_filtered(filter, Start::First, options, policy).await?)
+}
+
+async fn read_indexed(topic: &Topic) -> Option<Reading> {
+    let (index, group) = (topic.subject_status().await.ok()?, topic.groups().await.ok()?.pop()?);
+    let mut reading = read_topic(topic).await;
+    reading.content += &format!(" {:?}", (index.options, index.next, index.bytes, group.lag));
+    Some(reading)
 }
 
 /// Declares a job for leap days, so that it does not run during a test.

@@ -29,6 +29,7 @@ mod queue;
 mod read;
 mod results;
 mod scheduled;
+mod subjects;
 mod topics;
 mod unprocessed;
 
@@ -61,6 +62,9 @@ pub(crate) enum Command {
     /// Make a topic a job queue, which keeps a record until it is processed.
     #[command(subcommand)]
     Queue(queue::Command),
+    /// Index a topic by its keys, to find, limit and remove the records of each subject.
+    #[command(subcommand)]
+    Subjects(subjects::Command),
     /// List, set and clear the cursors of a topic.
     #[command(subcommand)]
     Cursors(cursors::Command),
@@ -92,6 +96,7 @@ pub(crate) async fn run(command: &Command, context: &Context) -> Result<(), Fail
         Command::Read(args) => read::read(args, context).await.map_err(Failure::unread),
         Command::Result(args) => results::run(args, context).await.map_err(Failure::unread),
         Command::Scheduled(command) => scheduled::run(command, context).await,
+        Command::Subjects(command) => subjects::run(command, context).await,
         Command::Tail(args) => read::tail(args, context).await.map_err(Failure::unread),
         Command::Topics(args) => topics::list(args, context).await.map_err(Failure::unread),
         Command::Trim(args) => discard::trim(args, context).await,

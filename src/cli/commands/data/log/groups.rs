@@ -8,6 +8,7 @@ use zmesh::config::Period;
 use zmesh::log::Topic;
 use zmesh::log::groups::{Backoff, Bounds, Group, GroupPolicy, PolicyStatus, Start};
 use zmesh::log::groups::{GroupError, GroupOptions, GroupStatus, MemberStatus};
+use zmesh::log::subjects::SubjectFilter;
 
 use super::dead_letters::{self, DropArgs, OffsetArgs, Settle};
 use super::from::StartPosition;
@@ -92,6 +93,9 @@ pub(crate) struct CreateArgs {
     /// Deliver the records of each key one at a time, in order; a dead letter blocks its key.
     #[arg(long)]
     ordered_by_key: bool,
+    /// Deliver only the records whose subjects match; repeatable. See `zmesh log subjects`.
+    #[arg(long, value_name = "PATTERN")]
+    filter: Vec<String>,
     #[command(flatten)]
     options: GroupOptionArgs,
     #[command(flatten)]
@@ -236,7 +240,9 @@ async fn count_lags(
     within: Duration,
 ) -> Result<(), GroupError> {
     let view = topic.view().await?;
-    if groups.iter().all(|status| status.next >= view.next) {
+    // A subject index knows the exact lag.
+    if groups.iter().all(|status| status.next >= view.next) || topic.subject_status().await.is_ok()
+    {
         return Ok(());
     }
     let next: Vec<u64> = groups.iter().map(|status| status.next).collect();
@@ -256,7 +262,11 @@ async fn create(args: &CreateArgs, context: &Context) -> Result<(), Failure> {
     let group = topic.group(args.group.clone());
     let creating = async {
         let start = args.from.resolve(&topic).await?;
-        group.create_with(start, options, policy).await
+        if args.filter.is_empty() {
+            group.create_with(start, options, policy).await
+        } else {
+            group.create_filtered(SubjectFilter::new(&args.filter), start, options, policy).await
+        }
     };
     session.change(creating).await?;
     print_done(&args.group, context)

@@ -86,7 +86,13 @@ async fn all(log: &Log, prefix: &str, within: Duration) -> Result<Vec<Row>, zmes
         let (topic, view) = (log.topic(row.topic.clone()), row.view);
         counting.spawn(async move {
             if view.options.compaction.is_none() {
-                let status = tokio::time::timeout(within, topic.queue_status()).await;
+                let (status, index) = tokio::join!(
+                    tokio::time::timeout(within, topic.queue_status()),
+                    tokio::time::timeout(within, topic.subject_status())
+                );
+                if let Ok(Ok(index)) = index {
+                    return (number, Some(RecordCount { records: index.records, is_limit: false }));
+                }
                 if !matches!(status, Ok(Ok(status)) if status.options.until_consumed) {
                     return (number, None);
                 }

@@ -1,0 +1,309 @@
+//! Topics with a subject index, through the native client and in every kind of copy.
+
+use std::time::Duration;
+
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+use zmesh::Headers;
+use zmesh::dump::{Export, Import, ImportError, Reader};
+use zmesh::log::groups::{Group, GroupOptions, GroupPolicy};
+use zmesh::log::subjects::{AppendOutcome, AppendTerms, ID_HEADER, PurgeRange, TTL_HEADER};
+use zmesh::log::subjects::{SubjectFilter, SubjectOptions, SubjectRetention};
+use zmesh::log::{ReadLimits, Record, Refusal, Start, Stored, Topic};
+use zmesh::mirror::{self, ClusterMirror, Mirror, MirrorError, What};
+use zmesh::testing::TestCluster;
+use zmesh_node::log::request;
+use zmesh_node::log::table::ListFiltered;
+use zmesh_testkit::waiting::{DEADLINE, until};
+
+/// The topics that [`fill`] creates.
+const TOPICS: [&str; 5] = ["emptied", "interest", "sealed", "unused", "work"];
+
+async fn start() -> TestCluster {
+    TestCluster::builder(1).log_groups(2).start().await.unwrap()
+}
+
+async fn indexed(
+    cluster: &TestCluster,
+    name: &str,
+    set: impl FnOnce(&mut SubjectOptions),
+) -> Topic {
+    let topic = cluster.log().with_timeout(DEADLINE).topic(name);
+    let mut options = SubjectOptions::default();
+    options.id_window = Duration::from_secs(600);
+    set(&mut options);
+    topic.configure_subjects(options).await.unwrap();
+    topic
+}
+
+async fn append(topic: &Topic, subjects: &str) -> u64 {
+    let records = subjects.split_whitespace().map(|it| Record::with_key(it.to_owned(), "value"));
+    topic.append_batch(records.collect()).await.unwrap().first
+}
+
+async fn append_if(topic: &Topic, header: (&str, &str), subject_end: Option<u64>) -> AppendOutcome {
+    let record =
+        Record::with_key("one", "value").with_headers(Headers::from_pairs([header]).unwrap());
+    let mut terms = AppendTerms::default();
+    terms.subject_end = subject_end;
+    topic.append_each(vec![(record, terms)]).await.unwrap().remove(0)
+}
+
+async fn purge(topic: &Topic, pattern: &str) -> u64 {
+    topic.purge(SubjectFilter::new([pattern]), PurgeRange::Keep(0)).await.unwrap()
+}
+
+async fn filtered(topic: &Topic, name: &str, pattern: &str, is_ordered: bool) -> Group {
+    let (group, filter) = (topic.group(name), SubjectFilter::new([pattern]));
+    let policy = GroupPolicy::default().ordered_by_key(is_ordered);
+    group.create_filtered(filter, Start::First, GroupOptions::default(), policy).await.unwrap();
+    group
+}
+
+async fn records(topic: &Topic) -> Vec<(Stored, Headers)> {
+    let (first, mut all) = (topic.view().await.unwrap().first, Vec::<(Stored, _)>::new());
+    loop {
+        let from = all.last().map_or(first, |last| last.0.offset + 1);
+        let (page, headers) = topic.read_with_headers(from, ReadLimits::default()).await.unwrap();
+        if page.records.is_empty() {
+            return all;
+        }
+        all.extend(page.records.into_iter().zip(headers));
+    }
+}
+
+async fn offsets(topic: &Topic) -> Vec<u64> {
+    records(topic).await.iter().map(|it| it.0.offset).collect()
+}
+
+/// Acknowledges the next records, and returns their offsets.
+async fn consume(group: &Group, count: usize) -> Vec<u64> {
+    let (mut consumer, mut all) =
+        (group.member("ada").prefetch(1).join().await.unwrap(), Vec::new());
+    for _ in 0..count {
+        let delivery = timeout(DEADLINE, consumer.next()).await.unwrap().unwrap();
+        all.push(delivery.offset);
+        delivery.ack().await.unwrap();
+    }
+    consumer.leave().await.unwrap();
+    all
+}
+
+/// Creates topics with each retention, and with gaps at the start, in the middle and at the end.
+async fn fill(cluster: &TestCluster) {
+    let emptied =
+        indexed(cluster, "emptied", |it| (it.records, it.age) = (Some(9), Some(DEADLINE))).await;
+    append(&emptied, "a a a").await;
+    purge(&emptied, ">").await;
+    indexed(cluster, "unused", |it| it.captures = vec!["unused.>".into()]).await;
+
+    let sealed = indexed(cluster, "sealed", |_| {}).await;
+    append(&sealed, &"x a x".repeat(1_100)).await;
+    purge(&sealed, "x").await;
+    indexed(cluster, "sealed", |it| (it.is_sealed, it.note) = (true, "note".into())).await;
+
+    let interest =
+        indexed(cluster, "interest", |it| it.retention = SubjectRetention::Interest).await;
+    let all = filtered(&interest, "all", "*", false).await;
+    filtered(&interest, "some", "b", true).await;
+    append(&interest, "a b a b a no.group").await;
+    assert_eq!(consume(&all, 3).await, [0, 1, 2]);
+    interest.cursor("reader").store(4).await.unwrap();
+
+    let work = indexed(cluster, "work", |it| it.retention = SubjectRetention::WorkQueue).await;
+    append_if(&work, (ID_HEADER, "first"), None).await;
+    append(&work, "a.1 b a.2 a.1 b").await;
+    assert_eq!(consume(&filtered(&work, "a", "a.*", true).await, 1).await, [1]);
+    assert_eq!(consume(&filtered(&work, "b", "b", false).await, 2).await, [2, 5]);
+}
+
+/// What every copy must preserve.
+async fn content(cluster: &TestCluster) -> Vec<String> {
+    let mut all = Vec::new();
+    for name in TOPICS {
+        let topic = cluster.log().with_timeout(DEADLINE).topic(name);
+        let it = topic.subject_status().await.unwrap();
+        let counts = (it.first, it.next, it.records, it.bytes, it.subjects, it.groups);
+        all.push(format!("{name} {counts:?} {:?} {:?}", topic.cursors("", 9).await, it.options));
+        all.push(format!("{name} {:?}", topic.view().await.unwrap().options));
+        all.extend(records(&topic).await.iter().map(|it| format!("{name} {it:?}")));
+        let from = bytes::Bytes::new().try_into().unwrap();
+        let query = ListFiltered { topic: topic.name_bytes().try_into().unwrap(), from, limit: 9 };
+        for it in request::query(&topic.client().await.unwrap(), query).await.unwrap() {
+            all.push(format!(
+                "{name} {} {} {:?}",
+                it.name,
+                it.waiting + it.unfinished,
+                it.definition
+            ));
+        }
+    }
+    all
+}
+
+/// Checks that a cluster has the content of [`fill`], and continues where that ended.
+async fn assert_continues(cluster: &TestCluster, expected: &[String]) {
+    let found = content(cluster).await;
+    found.iter().zip(expected).for_each(|(found, expected)| assert_eq!(found, expected));
+    assert_eq!(found.len(), expected.len());
+    let [emptied, interest, _, _, work] = TOPICS.map(|name| cluster.log().topic(name));
+    assert_eq!(append(&emptied, "a").await, 3);
+    assert_eq!(consume(&interest.group("some"), 2).await, [1, 3]);
+    assert_eq!(offsets(&interest).await, [3, 4]);
+    assert_eq!(append_if(&work, (ID_HEADER, "first"), None).await, AppendOutcome::Duplicate(0));
+    assert_eq!(append(&work, "b").await, 6);
+    assert_eq!(consume(&work.group("a"), 2).await, [3, 4]);
+    assert_eq!(consume(&work.group("b"), 1).await, [6]);
+    assert_eq!(offsets(&work).await, [0]);
+}
+
+async fn dump(cluster: &TestCluster) -> Vec<u8> {
+    let (mut text, export) = (Vec::new(), Export::new(cluster.client(), "zmesh"));
+    let report = export.write_with_report(&mut text, &mut |_, _, _| {}).await.unwrap();
+    assert_eq!((report.renumbered_topics, report.removed_records), (0, 0));
+    text
+}
+
+/// Merges a dump, whose input ends after `bytes`. Returns the number of records that it left out.
+async fn merge(cluster: &TestCluster, text: &[u8], bytes: usize) -> Result<u64, ImportError> {
+    let counts = Reader::new(text)?.check(&mut |_| {})?;
+    let mut import = Import::new(cluster.client()).merge();
+    import.check(|| Reader::new(text)).await?;
+    import.run(Reader::new(&text[..bytes])?, counts, &mut |_, _, _| {}).await?;
+    assert_eq!(import.written(), counts);
+    Ok(import.removed_records())
+}
+
+#[tokio::test]
+async fn records_are_found_and_removed_by_subject() {
+    let cluster = start().await;
+    let topic = indexed(&cluster, "t", |it| it.subject_records = Some(2)).await;
+    append(&topic, "a.1 a.1 a.2 a.1 b").await;
+    let counts = topic.subject_counts(SubjectFilter::new(["a.*"])).await.unwrap();
+    assert_eq!(counts, [("a.1".into(), 2), ("a.2".into(), 1)]);
+    assert_eq!(topic.last_of("a.>").await.unwrap().unwrap().0.offset, 3);
+    assert_eq!((purge(&topic, "b").await, offsets(&topic).await), (1, vec![1, 2, 3]));
+
+    let mut tail = topic.tail(Start::Offset(4));
+    assert_eq!(append_if(&topic, (ID_HEADER, "x"), Some(0)).await, AppendOutcome::Stored(5));
+    assert_eq!(tail.next().await.unwrap().offset, 5);
+    assert_eq!(append_if(&topic, (ID_HEADER, "x"), None).await, AppendOutcome::Duplicate(5));
+    assert_eq!(
+        append_if(&topic, (ID_HEADER, "y"), Some(0)).await,
+        AppendOutcome::WrongSubjectEnd(6)
+    );
+    assert_eq!(append_if(&topic, (TTL_HEADER, "20"), Some(6)).await, AppendOutcome::Stored(6));
+    until("the expiry", async || (offsets(&topic).await == [1, 2, 3, 5]).then_some(())).await;
+}
+
+#[tokio::test]
+async fn ordered_workers_get_what_transactions_append_to_their_subjects() {
+    let cluster = start().await;
+    let topic = indexed(&cluster, "t", |it| it.retention = SubjectRetention::WorkQueue).await;
+    let (group, (done, mut jobs)) =
+        (filtered(&topic, "g", "a.*", true).await, mpsc::unbounded_channel());
+    let worker = group.worker("w").concurrency(4).start(move |job| {
+        done.send(job.offset).unwrap();
+        async { Ok(()) }
+    });
+    let (worker, kv) = (worker.await.unwrap(), cluster.kv());
+    for subject in ["a.0", "a.1", "other"].repeat(10) {
+        kv.txn().then_append(&topic, Record::with_key(subject, "value")).await.unwrap();
+    }
+    let mut next = [0, 1];
+    for _ in 0..20 {
+        let offset = timeout(DEADLINE, jobs.recv()).await.unwrap().unwrap();
+        *next.iter_mut().find(|it| **it == offset).expect("the next job of a subject") += 3;
+    }
+    worker.drain().await.unwrap();
+    let left = Vec::from_iter((2..30).step_by(3));
+    until("the other jobs", async || (offsets(&topic).await == left).then_some(())).await;
+}
+
+/// A record can be removed between its assignment and its read, with nothing after it.
+#[tokio::test]
+async fn consumer_outlives_the_removal_of_its_records() {
+    let cluster = start().await;
+    let topic = indexed(&cluster, "t", |_| {}).await;
+    append(&topic, "keeps.the.start").await;
+    let mut consumer = filtered(&topic, "g", "*", false).await.member("ada").join().await.unwrap();
+    let producing = async {
+        for _ in 0..100 {
+            append(&topic, "gone").await;
+            purge(&topic, "gone").await;
+        }
+        append(&topic, "last").await;
+    };
+    let consuming = async { while consumer.next().await.unwrap().offset < 101 {} };
+    timeout(DEADLINE, async { tokio::join!(producing, consuming) }).await.unwrap();
+}
+
+#[tokio::test]
+async fn index_survives_a_restart() {
+    let mut cluster = start().await;
+    fill(&cluster).await;
+    let expected = content(&cluster).await;
+    cluster.kill(0);
+    cluster.restart(0).await.unwrap();
+    assert_continues(&cluster, &expected).await;
+}
+
+#[tokio::test]
+async fn restore_keeps_offsets_times_and_groups_even_if_interrupted() {
+    let source = start().await;
+    fill(&source).await;
+    let (expected, text) = (content(&source).await, dump(&source).await);
+    for interruptions in [vec![], vec![text.len() * 3 / 4, text.len() - 800, text.len() - 10]] {
+        let target = start().await;
+        for bytes in interruptions {
+            let error = merge(&target, &text, bytes).await.unwrap_err();
+            assert!(matches!(error, ImportError::Dump(_)), "{error}");
+        }
+        assert_eq!(merge(&target, &text, text.len()).await.unwrap(), 0);
+        assert_continues(&target, &expected).await;
+        // Another merge revives none of the records that were finished since.
+        let continued = content(&target).await;
+        assert_eq!(merge(&target, &text, text.len()).await.unwrap(), 3);
+        assert!(content(&target).await == continued);
+    }
+}
+
+#[tokio::test]
+async fn conflicting_restore_writes_nothing() {
+    let (source, target) = tokio::join!(start(), start());
+    fill(&source).await;
+    let text = dump(&source).await;
+    append(&target.log().topic("work"), "plain").await;
+    let error = merge(&target, &text, text.len()).await.unwrap_err();
+    assert!(matches!(error, ImportError::TopicDiffers { .. }), "{error}");
+    indexed(&target, "rival", |it| it.captures = vec!["unused.a".into()]).await;
+    let error = merge(&target, &text, text.len()).await.unwrap_err();
+    assert_eq!(error.to_string(), Refusal::SubjectsOverlap.to_string());
+    assert_eq!(target.log().topics("", "", 9).await.unwrap().len(), 2);
+}
+
+#[tokio::test]
+async fn only_a_standby_of_the_whole_cluster_copies_an_index() {
+    let (source, target) = tokio::join!(start(), start());
+    let (from, to) = (source.client(), target.client());
+    let early = indexed(&source, "early", |_| {}).await;
+    append(&early, "a b a b").await;
+    let error = Mirror::new(from, to, What::Topic("early".to_owned())).run().await;
+    assert!(matches!(error, MirrorError::Indexed(_)), "{error}");
+    assert!(target.log().topics("", "", 9).await.unwrap().is_empty());
+
+    let (standby, mut running) = (ClusterMirror::new(from, to), JoinSet::new());
+    running.spawn(async move { standby.run().await });
+    let copy = target.log().topic("early");
+    let has = async |records| copy.subject_status().await.ok().filter(|it| it.records == records);
+    until("the copy", async || has(4).await).await;
+    fill(&source).await;
+    purge(&early, "b").await;
+    until("the removal", async || has(2).await).await;
+    let comparison = mirror::compare(from, to).await.unwrap();
+    assert!(comparison.differing.is_empty(), "{comparison:?}");
+    mirror::promote_all(to).await.unwrap();
+    assert_eq!(offsets(&copy).await, [0, 2]);
+    assert_continues(&target, &content(&source).await).await;
+}

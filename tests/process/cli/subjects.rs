@@ -1,0 +1,34 @@
+//! `zmesh log subjects`, and what the other commands say about such a topic.
+
+use super::nodes::{Served, done};
+
+#[test]
+fn records_are_found_and_removed_by_subject() {
+    let served = Served::start(&["--data-dir", "data", "--log-groups", "1"]);
+    let words = |line: &'static str| Vec::from_iter(["log"].into_iter().chain(line.split(' ')));
+    let (log, json) = (|line| served.run(&words(line)), |line| served.json(&words(line)));
+    let says = |line, exit, text| {
+        let run = log(line);
+        assert!(run.exit == exit && run.stderr.contains(text), "{run:?}");
+    };
+    log("subjects configure t --subject-records 2 --records 1");
+    let options = &json("subjects configure t --records 0")["options"];
+    assert!(options["subject_records"] == 2 && options["records"].is_null(), "{options}");
+    assert_eq!(log("subjects append t a.1 first --record-id x"), done("OK offset 0\n"));
+    assert_eq!(json("subjects append t a.1 again --record-id x")["duplicate"], true);
+    says("subjects append t a.1 second --if-absent", 1, "has offset 0");
+    log("append t --key a.2 1 2 3");
+    log("append t --key b 4 5");
+    assert_eq!(log("subjects last t a.*"), done("3\n"));
+    assert_eq!(json("subjects list t *.2")["records"], 2);
+
+    assert_eq!(log("groups create t g --filter *.2"), done("OK\n"));
+    assert_eq!(log("subjects purge t").exit, 2);
+    says("subjects purge t b", 0, "removes up to 2 records");
+    says("subjects last t b", 1, "NOT_FOUND");
+    assert_eq!(json("groups list t")["lag"], 2);
+    assert_eq!(log("subjects purge t --offset 2 --yes"), done("OK 1 record removed\n"));
+    assert_eq!((log("read t"), log("read t --from -1")), (done("first\n3\n"), done("3\n")));
+    says("subjects configure t --records 1", 0, "removes up to 2 records");
+    assert_eq!(json("subjects show t")["records"], 1);
+}
