@@ -1,0 +1,74 @@
+"""The differential test, with nats-server as the oracle. SEEDS sets the number of random scenarios."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import ExitStack
+
+import pytest
+from comparison import Comparison
+from malformed import MALFORMED
+from servers import CANDIDATE, Cluster
+from wire import Connection
+from workload import Step, Workload, api, define_consumer
+
+ORACLE_PORT = 4220
+# Three members must behave like a single server.
+PORTS = [4221, 4222, 4223] if CANDIDATE == "zmesh" else [4221]
+STEPS = 120
+
+
+@pytest.fixture(scope="module")
+def _servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+    directory = tmp_path_factory.mktemp("oracle")
+    with (
+        Cluster("nats-server", directory, [ORACLE_PORT]) as oracle,
+        Cluster(CANDIDATE, directory, PORTS) as candidate,
+    ):
+        oracle.await_ready()
+        candidate.await_ready()
+        yield
+
+
+@pytest.fixture
+def both(_servers: None) -> Iterator[Comparison]:
+    with ExitStack() as stack:
+        oracle, *candidate = (stack.enter_context(Connection(it)) for it in (ORACLE_PORT, *PORTS))
+        yield Comparison(oracle, candidate)
+
+
+@pytest.mark.parametrize("seed", range(int(os.environ.get("SEEDS", "40"))))
+def test_random_requests_have_the_same_effects(both: Comparison, seed: int) -> None:
+    workload = Workload(seed)
+    for _ in range(STEPS):
+        step = workload.next(both.state, list(both.oracle.ack_subjects))
+        print(step)
+        found = both.run(step)
+        assert not found, "\n".join([f"{step} (replay with -k 'effects[{seed}]')", *found])
+
+
+@pytest.mark.parametrize("step", MALFORMED, ids=str)
+def test_malformed_request_gets_the_same_error_and_changes_nothing(both: Comparison, step: Step) -> None:
+    stream = {"name": "S", "subjects": ["s.>"], "allow_direct": True, "allow_rollup_hdrs": True}
+    for setup in api("STREAM.CREATE.S", stream), Step("s.a", "data"), define_consumer("A", {}):
+        assert not both.run(setup)
+    found = both.run(step) + both.run(api("STREAM.NAMES"))
+    assert not found, "\n".join(found)
+
+
+def test_work_queue_strands_no_job(both: Comparison) -> None:
+    """The job precedes a wider filter, and is acknowledged after its last attempt."""
+    pull = api("CONSUMER.MSG.NEXT.S.A", {"batch": 1, "no_wait": True})
+    for step in (
+        api("STREAM.CREATE.S", {"name": "S", "subjects": ["s.>"], "retention": "workqueue"}),
+        define_consumer("A", {"filter_subject": "s.b", "max_deliver": 1}),
+        Step("s.a", "job"),
+        define_consumer("A", {"filter_subject": "s.*", "max_deliver": 1}),
+        pull,
+        Step("ACK.A.1", "-NAK"),
+        pull,
+        Step("ACK.A.1", "+ACK"),
+    ):
+        assert not both.run(step), step
+    assert both.state["stream"]["state"]["messages"] == 0
