@@ -41,6 +41,10 @@ async fn settle(node: &Node) -> Result<(), Failure> {
         drop(Jobs::of(&kv, &log.topic(job.topic)).periodic_record(&job.name, yearly, record).await);
     }
     for topic in topics(node).await? {
+        if let Ok(mut index) = topic.subject_status().await {
+            index.options.is_sealed = false;
+            topic.configure_subjects(index.options).await?;
+        }
         topic.configure(TopicOptions { records: Some(1 << 20), ..TopicOptions::default() }).await?;
     }
     sleep(TIMEOUT).await;
