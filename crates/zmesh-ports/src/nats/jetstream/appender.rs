@@ -30,12 +30,12 @@ const APPEND_BYTES: usize = 256 << 10;
 const RECORD_BYTES: usize = 32;
 
 /// A topic, and who appends to it: a client, or else the node.
-type AppendLane = (Bytes, Option<Identity>);
+type AppendQueueKey = (Bytes, Option<Identity>);
 
 pub(super) struct StreamAppender {
     pub(super) router: Arc<Router>,
     pub(super) catalog: Arc<StreamCatalog>,
-    queues: Mutex<BTreeMap<AppendLane, VecDeque<CapturedMessage>>>,
+    queues: Mutex<BTreeMap<AppendQueueKey, VecDeque<CapturedMessage>>>,
 }
 
 struct CapturedMessage {
@@ -97,15 +97,15 @@ impl StreamAppender {
         captured: CapturedMessage,
     ) {
         let (mut queues, topic) = (self.queues.lock(), &captured.stream.topic);
-        let queue = queues.entry((Bytes::clone(topic), identity)).or_insert_with_key(|lane| {
-            tokio::spawn(Arc::clone(self).drain(lane.clone(), log.topic(topic.clone())));
+        let queue = queues.entry((Bytes::clone(topic), identity)).or_insert_with_key(|key| {
+            tokio::spawn(Arc::clone(self).drain(key.clone(), log.topic(topic.clone())));
             VecDeque::new()
         });
         queue.push_back(captured);
     }
 
-    async fn drain(self: Arc<Self>, lane: AppendLane, topic: StreamTopic) {
-        while let Some(batch) = self.next_batch(&lane) {
+    async fn drain(self: Arc<Self>, key: AppendQueueKey, topic: StreamTopic) {
+        while let Some(batch) = self.next_batch(&key) {
             let mut results = self.store(&topic, &batch[0].stream, &batch).await;
             // The stream may have been recreated or reconfigured at another port a moment ago.
             if results.iter().all(|it| matches!(it, Some(Err(error)) if !error.is_temporary()))
@@ -122,11 +122,11 @@ impl StreamAppender {
     }
 
     /// Takes at least one message, or else removes the queue.
-    fn next_batch(&self, lane: &AppendLane) -> Option<Vec<CapturedMessage>> {
+    fn next_batch(&self, key: &AppendQueueKey) -> Option<Vec<CapturedMessage>> {
         let mut queues = self.queues.lock();
-        let queue = queues.get_mut(lane)?;
+        let queue = queues.get_mut(key)?;
         let Some(first) = queue.front() else {
-            queues.remove(lane);
+            queues.remove(key);
             return None;
         };
         let mut bytes = 0;
