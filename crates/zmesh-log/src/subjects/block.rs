@@ -58,7 +58,6 @@ impl RowLifetime {
         Self(millis.clamp(1, u64::MAX / 4) << 1 | u64::from(is_marker))
     }
 
-    /// A marker is exempt from the age limit too.
     pub(crate) fn is_marker(self) -> bool {
         self.0 & 1 == 1
     }
@@ -66,7 +65,7 @@ impl RowLifetime {
 
 impl IndexRow {
     /// When its own TTL ends.
-    pub(crate) fn expiry(&self) -> Option<u64> {
+    pub(super) fn expiry(&self) -> Option<u64> {
         (self.lifetime.0 > 1).then(|| self.time.saturating_add(self.lifetime.0 >> 1))
     }
 

@@ -165,10 +165,7 @@ impl<'a> IndexEdit<'a> {
         while let Some((_, offset)) = self.index.next_expiry().filter(|it| it.0 <= self.now)
             && self.spend()
         {
-            let is_exempt = |row: IndexRow| {
-                row.lifetime.is_marker() && row.expiry().is_none_or(|it| it > self.now)
-            };
-            if self.index.rows.get(offset).is_some_and(is_exempt) {
+            if self.index.rows.get(offset).is_some_and(|row| row.lifetime == RowLifetime::FOREVER) {
                 self.index.head.aged_from = offset + 1;
             } else if let Some((row, subject)) = self.remove(offset) {
                 self.note_expiry(&row, subject);
