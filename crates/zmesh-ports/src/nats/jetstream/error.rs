@@ -96,6 +96,7 @@ impl From<Problem> for ApiError {
 }
 
 impl From<log::Error> for ApiError {
+    #[expect(clippy::wildcard_enum_match_arm, reason = "JetStream has no code for the others")]
     fn from(error: log::Error) -> Self {
         match &error {
             log::Error::Refused(
@@ -112,7 +113,7 @@ impl From<log::Error> for ApiError {
             log::Error::Refused(Refusal::TopicsFull { .. }) => {
                 Self::fixed(400, 10027, "maximum number of streams reached")
             }
-            _other => Problem::from(error).into(),
+            _ => Problem::from(error).into(),
         }
     }
 }
