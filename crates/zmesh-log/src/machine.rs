@@ -177,7 +177,7 @@ impl LogMachine {
         let Append { topic: name, expected, must_exist, timestamp, count, records } = append;
         let (options, next) = match self.topics.get(&name) {
             Some(topic) if topic.is_full() => return Err(Refusal::TopicFull),
-            Some(topic) => (topic.options, topic.end()),
+            Some(topic) => (topic.admission(), topic.end()),
             None if must_exist => return Err(Refusal::TopicUnknown),
             None => (TopicOptions::default(), 0),
         };

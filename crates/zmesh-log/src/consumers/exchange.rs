@@ -34,7 +34,7 @@ impl Groups {
         (taken.has_more, taken.deliveries) =
             (!is_paused && group.has_any(bounds), group.deliveries);
         let it = group.selection_mut();
-        it.active_at = now.time;
+        (it.active_at, it.is_bound) = (now.time, command.demand.is_some());
         for (time, is_now) in [
             (&mut it.asked_at, command.demand.is_some()),
             (&mut it.acked_at, !command.verdicts.is_empty()),

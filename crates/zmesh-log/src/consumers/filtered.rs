@@ -17,6 +17,10 @@ use crate::position::hash;
 use crate::replica::Logged;
 use crate::subjects::{IndexRows, millis};
 
+/// A port reports when the last subscriber of a consumer group leaves. One that has fallen silent may
+/// only pause, and its subscribers would never learn of the deletion.
+const SILENT_PORT_MS: u64 = 60_000;
+
 impl Groups {
     /// Counts a new row, and returns whether some consumer group needs it.
     pub(crate) fn row_added(&mut self, offset: u64, subject: &[u8]) -> bool {
@@ -53,6 +57,8 @@ impl Groups {
             if group.selection.is_none() {
                 let new = GroupSelection { created: wall, ..GroupSelection::default() };
                 group.selection = Some(new.moved(group.next));
+                let oldest = group.available.keys().next().copied();
+                group.selection_mut().finished_end = oldest.unwrap_or(group.next);
             }
             if !group.selection_mut().is_counted {
                 group.recount(rows);
@@ -157,7 +163,12 @@ impl GroupState {
 
     fn idle_at(&self) -> Option<u64> {
         let it = self.selection.as_ref().filter(|it| !it.is_paused && self.members.is_empty())?;
-        Some(it.active_at.saturating_add(millis(it.terms.idle_timeout?)))
+        let idle_at = it.active_at.saturating_add(millis(it.terms.idle_timeout?));
+        if it.terms.pushes_to.is_empty() {
+            // A worker does not pull while it works.
+            return (self.in_flight.is_empty() && self.delayed.is_empty()).then_some(idle_at);
+        }
+        Some(idle_at.saturating_add(if it.is_bound { SILENT_PORT_MS } else { 0 }))
     }
 
     fn needs(&self, offset: u64, subject: &[u8]) -> bool {

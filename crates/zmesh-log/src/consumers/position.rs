@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::group::{DeliveryHistory, GroupState};
 use super::order::KeyOrder;
-use super::{Bounds, Groups};
+use super::{Bounds, Groups, PENDING_MAX};
 use crate::position::GroupPosition;
 
 impl Groups {
@@ -24,10 +24,12 @@ impl Groups {
             }
             None => (alive.copied().collect(), Vec::new()),
         };
+        // If a backlog does not fit into the open offsets, the copy delivers all from its start.
+        let mut backlog = group.selection.iter().flat_map(|it| &it.backlog).copied();
+        let room = (PENDING_MAX as usize).saturating_sub(open.len() + group.dead.len());
+        open.extend(backlog.by_ref().take(room));
+        let next = backlog.next().unwrap_or(next);
         open.sort_unstable();
-        // A position has no backlog, so the copy delivers all from its start.
-        let next =
-            group.selection.as_ref().and_then(|it| it.backlog.first()).map_or(next, |it| *it);
         let (name, dead) = (name.clone(), group.dead_letters(0, usize::MAX));
         Some(GroupPosition { name, options, policy, next, open, dead, keys, finished })
     }

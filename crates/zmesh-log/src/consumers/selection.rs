@@ -30,6 +30,8 @@ pub(super) struct GroupSelection {
     /// Whether `waiting` is right. If not, the end of the command counts it.
     pub(super) is_counted: bool,
     pub(super) is_paused: bool,
+    /// Whether the last exchange had a demand, which shows that somebody listens.
+    pub(super) is_bound: bool,
     /// The records that have used up their attempts, until the next exchange.
     pub(super) exhausted: Vec<DeadLetter>,
     /// The offsets before the start that are delivered first.

@@ -58,6 +58,9 @@ impl GroupState {
         for _ in 0..TICK_TIMERS {
             let Some(GroupClock { now, queue }) = &self.clock else { return };
             let Some(&(_, timer)) = queue.first().filter(|(time, _)| time <= now) else { return };
+            if let Some(it) = self.selection.as_mut().filter(|it| it.terms.pushes_to.is_empty()) {
+                it.active_at = *now;
+            }
             self.fire(timer);
         }
     }

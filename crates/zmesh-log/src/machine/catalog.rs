@@ -87,7 +87,8 @@ impl LogMachine {
         let others =
             self.catalog.versions.keys().filter(|name| **name != *query.topic && is_served(name));
         let mut indexes = others.filter_map(|name| self.topics.get(name)?.subjects.as_ref());
-        indexes.any(|index| any_overlap(&index.head.options.captures, &query.patterns))
+        is_served(&query.topic)
+            && indexes.any(|index| any_overlap(&index.head.options.captures, &query.patterns))
     }
 
     pub(super) fn claim_subjects(&mut self, command: ClaimSubjects) -> Option<u64> {

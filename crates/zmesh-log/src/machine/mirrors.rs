@@ -263,7 +263,12 @@ impl LogMachine {
                 // Consumers that are waiting join again.
                 is_held || !topic.groups.has_delivered(&position.name)
             };
-            let is_set = may_set && topic.groups.place(index, topic.bounds(), position);
+            let mut bounds = topic.bounds();
+            // With a subject index, a consumer group may start beyond the end.
+            if topic.subjects.is_some() {
+                bounds.next = bounds.next.max(position.next);
+            }
+            let is_set = may_set && topic.groups.place(index, bounds, position);
             if is_set && topic.is_mirror() {
                 topic.copied.groups.insert(position.name.clone());
             }

@@ -144,7 +144,7 @@ impl LogMachine {
         let ScheduleRecords { topic: ref name, must_exist, due, count, ref records } = *command;
         let (options, next_id) = match self.topics.get(&**name) {
             Some(topic) if topic.is_mirror() => return Err(Refusal::Mirror),
-            Some(topic) => (topic.options, topic.schedule.next_id),
+            Some(topic) => (topic.admission(), topic.schedule.next_id),
             None if must_exist => return Err(Refusal::TopicUnknown),
             None => (TopicOptions::default(), 0),
         };

@@ -128,6 +128,16 @@ impl TopicState {
         TopicOptions { age, bytes, records, ..self.options }
     }
 
+    /// The options that a new record must pass. One that exceeds the index's bytes would displace all.
+    pub(crate) fn admission(&self) -> TopicOptions {
+        let Some(options) = self.subjects.as_ref().map(|it| &it.head.options) else {
+            return self.options;
+        };
+        let room = options.bytes.map(|it| it.saturating_sub(options.record_overhead.into()));
+        let room = room.and_then(|it| u32::try_from(it).ok()).unwrap_or(u32::MAX);
+        TopicOptions { record_bytes_max: self.options.record_bytes_max.min(room), ..self.options }
+    }
+
     /// Removes from the `count` records of a log entry those that were refused.
     pub(crate) fn accepted(&self, entry: u64, count: u32, records: Bytes) -> (u32, Bytes) {
         let all = self.subjects.iter().flat_map(|it| it.refused.range((entry, 0)..=(entry, count)));

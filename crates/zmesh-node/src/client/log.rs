@@ -44,7 +44,6 @@ pub mod groups {
 }
 
 pub use bookmark::{Bookmark, InvalidBookmark};
-pub use client::{ScheduleCommand, define_subjects, log_clients};
 #[doc(hidden)]
 pub use client::consumers::claim::{Claim, ClaimedJob, GroupId};
 pub(crate) use client::typed;
@@ -52,6 +51,7 @@ pub use client::{
     Accepted, Appended, Cursor, Lag, Log, OnLag, ReadLimits, Records, Stored, Tail, Topic,
 };
 pub use client::{Appending, Scheduled, ScheduledRecord, Scheduling};
+pub use client::{ScheduleCommand, define_subjects, log_clients};
 pub use command::query::{PAGE_ROWS_MAX, Query, Read};
 pub use command::refusal::Refusal;
 pub use command::valid_name::{NamePrefix, ValidName};

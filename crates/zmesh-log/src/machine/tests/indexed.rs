@@ -534,3 +534,58 @@ fn work_queue_strands_no_job_at_a_wider_filter_or_a_late_ack() {
     world.run(exchange(vec![(0, OffsetVerdict::Ack)]));
     assert_eq!(world.contents(), []);
 }
+
+#[test]
+fn plain_append_beyond_the_bytes_displaces_nothing() {
+    let mut options = SubjectOptions::default();
+    options.bytes = Some(100);
+    let mut world = World::indexed(&options);
+    world.offer(vec![plain("a".into(), 1)]);
+    let refused = world.apply(&Command::Append(append("t", 0, &[&"x".repeat(101)])));
+    assert_eq!(refused, Answer::Refused(Refusal::TooLarge { limit: 100 }));
+    assert_eq!(world.contents().len(), 1);
+}
+
+#[test]
+fn topic_that_was_moved_aside_overlaps_nothing() {
+    let mut options = SubjectOptions::default();
+    options.captures = vec![name("a.*")];
+    let world = World::indexed(&options);
+    let overlaps =
+        |topic| world.get(FindOverlap { topic: valid(topic), patterns: vec![name("a.b")] });
+    assert_eq!(["u", "t", "t.replaced-1"].map(overlaps), [true, false, false]);
+}
+
+#[test]
+fn idle_timeout_waits_for_a_worker_and_for_a_silent_port() {
+    for (pushes_to, seconds) in [("", 36), ("inbox", 65)] {
+        let mut world = World::indexed(&SubjectOptions::default());
+        world.offer(vec![plain("a".into(), 1)]);
+        let mut definition = Box::<GroupDefinition>::default();
+        definition.policy = definition.policy.backoff(Backoff::new(Duration::ZERO));
+        definition.terms.pushes_to = name(pushes_to);
+        definition.terms.idle_timeout = Some(Duration::from_secs(5));
+        let start = GroupStart::Offset(0);
+        world.run(DefineGroup {
+            topic: valid("t"),
+            group: valid("g"),
+            start,
+            definition,
+            replaces: None,
+        });
+        let demand =
+            Some(RecordDemand { records: 1, bytes: 0, record_overhead: 0, takes_one: true });
+        world.run(ExchangeRecords {
+            topic: valid("t"),
+            group: valid("g"),
+            id: 0,
+            verdicts: vec![],
+            demand,
+        });
+        let is_gone = |_: &u64| {
+            world.pass(1_000);
+            world.machine.consumer_groups == 0
+        };
+        assert_eq!((1..100).find(is_gone), Some(seconds));
+    }
+}

@@ -3,14 +3,16 @@
 //! Each stream has a queue for each identity, and a task while that has messages. The task has one
 //! append in flight, which keeps the order; what arrives meanwhile forms the next append.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use tokio::time::sleep;
 
 use super::backend::{StreamLog, StreamTopic};
-use super::catalog::{KnownStream, StreamCatalog};
+use super::catalog::{KnownStream, StreamCatalog, is_available};
 use super::error::{ApiError, ApiResult, reject};
 use super::publication::{self, INVALID_SCHEDULER};
 use super::requester::StreamRequester;
@@ -24,10 +26,14 @@ use crate::log::subjects::{AppendOutcome, PurgeRange, RecordSearch, SubjectFilte
 use crate::log::table::PurgeRecords;
 use crate::memory::{Priority, Reservation};
 use crate::nats::router::Router;
+use crate::port::problem::Problem;
 
 /// The size up to which messages are merged, counting this much more for each.
 const APPEND_BYTES: usize = 256 << 10;
 const RECORD_BYTES: usize = 32;
+/// How long messages wait for a leader. Their connections carry other messages too, which would stall.
+const OUTAGE_WAIT: Duration = Duration::from_secs(3);
+const OUTAGE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A topic, and who appends to it: a client, or else the node.
 type AppendQueueKey = (Bytes, Option<Identity>);
@@ -36,6 +42,8 @@ pub(super) struct StreamAppender {
     pub(super) router: Arc<Router>,
     pub(super) catalog: Arc<StreamCatalog>,
     queues: Mutex<BTreeMap<AppendQueueKey, VecDeque<CapturedMessage>>>,
+    /// The Raft groups that have had no leader for too long.
+    outages: Mutex<BTreeSet<usize>>,
 }
 
 struct CapturedMessage {
@@ -55,7 +63,7 @@ type StoreResult = Option<ApiResult<AppendOutcome>>;
 
 impl StreamAppender {
     pub(super) fn new(router: Arc<Router>, catalog: Arc<StreamCatalog>) -> Self {
-        Self { router, catalog, queues: Mutex::default() }
+        Self { router, catalog, queues: Mutex::default(), outages: Mutex::default() }
     }
 
     /// Stores a client's message, and acknowledges it.
@@ -106,7 +114,7 @@ impl StreamAppender {
 
     async fn drain(self: Arc<Self>, key: AppendQueueKey, topic: StreamTopic) {
         while let Some(batch) = self.next_batch(&key) {
-            let mut results = self.store(&topic, &batch[0].stream, &batch).await;
+            let mut results = self.store_unless_down(&topic, &batch).await;
             // The stream may have been recreated or reconfigured at another port a moment ago.
             if results.iter().all(|it| matches!(it, Some(Err(error)) if !error.is_temporary()))
                 && let Ok(current) = self.catalog.current(&topic).await
@@ -138,6 +146,39 @@ impl StreamAppender {
         });
         let count = merged.count().max(1);
         Some(queue.drain(..count).collect())
+    }
+
+    async fn store_unless_down(
+        &self,
+        topic: &StreamTopic,
+        batch: &[CapturedMessage],
+    ) -> Vec<StoreResult> {
+        if is_available(&topic.client) {
+            self.outages.lock().remove(&topic.raft_group);
+        } else if self.outages.lock().contains(&topic.raft_group) {
+            self.router.with(|hub| hub.outboxes.totals.dropped += batch.len() as u64);
+            return vec![Some(Err(Problem::busy("the stream has no leader").into())); batch.len()];
+        }
+        let outage = async {
+            let mut waited = Duration::ZERO;
+            while waited < OUTAGE_WAIT {
+                sleep(OUTAGE_CHECK_INTERVAL).await;
+                waited = if is_available(&topic.client) {
+                    Duration::ZERO
+                } else {
+                    waited + OUTAGE_CHECK_INTERVAL
+                };
+            }
+        };
+        tokio::select! {
+            biased;
+            results = self.store(topic, &batch[0].stream, batch) => return results,
+            () = outage => {}
+        }
+        if self.outages.lock().insert(topic.raft_group) {
+            tracing::warn!("NATS: the log has no leader, so streams store no messages");
+        }
+        vec![None; batch.len()]
     }
 
     async fn store(

@@ -47,6 +47,9 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 const KEEPALIVE_MIN: Duration = Duration::from_millis(20);
 /// How often a query for taken records may fail.
 const READ_FAILURES_MAX: u32 = 3;
+/// The leader's port hears of a message first, and would take all of a queue group's. So each port waits
+/// for a random part of this time.
+const SHARING_DELAY: Duration = Duration::from_millis(20);
 const NO_RECORDS: RecordDemand =
     RecordDemand { records: 0, bytes: 0, record_overhead: 0, takes_one: false };
 
@@ -239,8 +242,9 @@ impl ConsumerDispatcher {
         let released = self.unwanted.drain(..).rev().map(|offset| (offset, OffsetVerdict::Release));
         let verdicts = released.chain(self.acks.iter().filter_map(verdict)).collect();
         let (topic, group) = (self.topic.name.clone(), self.group.clone());
-        let command =
-            ExchangeRecords { topic, group, id, verdicts, demand: demand.or(Some(NO_RECORDS)) };
+        let in_use =
+            self.outlet.as_ref().is_some_and(ConsumerOutlet::is_used).then_some(NO_RECORDS);
+        let command = ExchangeRecords { topic, group, id, verdicts, demand: demand.or(in_use) };
         self.last_exchange = self.clock.now();
         let Some(taken) = request::command(&self.topic.client, command).await? else {
             self.is_stale = true;
@@ -290,10 +294,14 @@ impl ConsumerDispatcher {
                 group: self.group.clone(),
                 id: outlet.id,
             };
+            let is_shared = outlet.is_shared();
             self.poll = Some(Box::pin(async move {
                 loop {
                     match backend::wait(&client, query.clone()).await {
                         Ok(Some(false)) => {}
+                        Ok(Some(true)) if is_shared => {
+                            return sleep(SHARING_DELAY.mul_f64(fastrand::f64())).await;
+                        }
                         Ok(Some(true)) => return,
                         Ok(None) | Err(_) => return sleep(RETRY_PAUSE).await,
                     }

@@ -284,6 +284,11 @@ impl ConsumerOutlet {
         self.control_flow();
     }
 
+    /// Whether it pushes to a queue group.
+    pub(super) fn is_shared(&self) -> bool {
+        !self.config.deliver_group.is_empty()
+    }
+
     pub(super) fn is_used(&self) -> bool {
         self.pace.is_some() || !self.pulls.is_empty()
     }
