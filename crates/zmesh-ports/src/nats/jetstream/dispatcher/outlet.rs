@@ -125,7 +125,7 @@ impl ConsumerOutlet {
             } else if self.pulls.len() < limit {
                 self.pulls.push_back(pull);
             } else if !pull.request.has_heartbeats() {
-                // A client that expects heartbeats would retry at once. It misses them instead.
+                // A client that expects heartbeats would retry immediately, so it only misses them.
                 pull.requester.send_status(&status(409, "Exceeded MaxWaiting", &[]));
             }
         }
