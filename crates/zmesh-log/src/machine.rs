@@ -33,6 +33,7 @@ use crate::replica::{
     Logged, Machine, Stamp,
 };
 use crate::schedule::release;
+use crate::subjects::IndexPager;
 use crate::topic::{RecordLocation, TopicState};
 use catalog::SubjectCatalog;
 use copy::standby::LogStandby;
@@ -93,6 +94,7 @@ pub struct LogMachine {
     relayed: RelayState,
     schedules: Schedules,
     catalog: SubjectCatalog,
+    pager: IndexPager,
     standby: Option<LogStandby>,
     /// Measures record age: seconds elapsed while there was a leader and an age limit to enforce.
     pub(crate) clock: u32,
@@ -114,6 +116,11 @@ impl LogMachine {
     /// Creates a state machine with no topics.
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// An empty machine whose subject indexes may be larger than memory.
+    pub(crate) fn with_pager(pager: IndexPager) -> Self {
+        Self { pager, ..Self::default() }
     }
 
     /// The number of topics.
@@ -343,6 +350,7 @@ impl LogMachine {
         let is_indexed = topic.subjects.is_some();
         if is_indexed {
             topic.settle_index(self.time);
+            topic.subjects.iter_mut().for_each(|index| index.rows.page_out(&self.pager));
         }
         let is_ordered = !is_indexed && topic.groups.trim_ordered(topic.first);
         let after = topic.floor();
@@ -570,7 +578,7 @@ impl Machine for LogMachine {
     }
 
     fn restore(&mut self, input: &mut dyn Input) -> Result<(), InvalidSnapshot> {
-        *self = snapshot::read(input)?;
+        *self = snapshot::read(input, &self.pager)?;
         Ok(())
     }
 }

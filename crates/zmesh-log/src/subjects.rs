@@ -10,24 +10,32 @@
 //! offset     0  1  2  3  4     The topic starts at 2. Removing 3 would leave a gap.
 //! ```
 //!
-//! Pure and deterministic. Clones share their memory. Times are wall times of the replicated clock.
+//! Pure and deterministic, although most rows are in [pages]. Clones share their memory.
+//! Times are wall times of the replicated clock.
 
 mod block;
+mod blocks;
 mod column;
+mod entry;
 mod ids;
+mod pages;
 mod pieces;
 mod rows;
 mod search;
+#[cfg(test)]
+mod tests;
 
 use crate::codec::{Value, Wire};
 use crate::cow;
 use crate::log::subjects::{SubjectFilter, SubjectOptions};
 pub(crate) use block::{IndexRow, RowLifetime};
 use bytes::Bytes;
+pub(crate) use entry::StoredSubject;
 pub(crate) use ids::IdHash;
 use ids::RecentIds;
+pub(crate) use pages::IndexPager;
 pub(crate) use pieces::IndexPiece;
-pub(crate) use rows::{IndexRows, StoredSubject};
+pub(crate) use rows::IndexRows;
 
 /// The memory of an entry in one of the sets, besides its content.
 const ENTRY_BYTES: u64 = 64;

@@ -26,6 +26,7 @@ use crate::log::placement::service;
 use crate::machine::LogMachine;
 use crate::node::{Node, RegisterError};
 use crate::replica::{Replica, ReplicaError, ReplicaSettings};
+use crate::subjects::IndexPager;
 use crate::wal::{Disk, RealDisk};
 use cleaner::{Cleaner, CleanerStep, RoundError, RoundSurvivors};
 
@@ -93,7 +94,9 @@ pub fn try_start_on(
     group: u16,
     settings: ReplicaSettings,
 ) -> Result<Replica, RegisterError> {
-    let replica = Replica::try_start_on(disk, node, service(group), settings, LogMachine::new())?;
+    let machine =
+        LogMachine::with_pager(IndexPager::new(Arc::clone(&disk), settings.data_dir.clone()));
+    let replica = Replica::try_start_on(disk, node, service(group), settings, machine)?;
     let keys_max = (node.budget().limit() / BUDGET_BYTES_PER_KEY).clamp(1, KEYS_MAX);
     maintain(&replica, Upkeep::default(), keys_max);
     Ok(replica)

@@ -38,6 +38,7 @@ use crate::index::points::IndexPoint;
 use crate::log::name::{NAME_BYTES_MAX, is_name, put_name};
 use crate::log::options::TopicOptions;
 use crate::replica::InvalidSnapshot;
+use crate::subjects::IndexPager;
 use crate::topic::{SPAN_ENTRIES, TopicState};
 use sections::{OF_MACHINE, OF_TOPIC};
 
@@ -113,7 +114,10 @@ fn put_topic(out: &mut BytesMut, name: &[u8], topic: &TopicState) {
     out.put_u64_le(topic.points.len() as u64);
 }
 
-pub(crate) fn read(input: &mut dyn Read) -> Result<LogMachine, InvalidSnapshot> {
+pub(crate) fn read(
+    input: &mut dyn Read,
+    pager: &IndexPager,
+) -> Result<LogMachine, InvalidSnapshot> {
     let mut input = SnapshotInput(input);
     let version = input.u8()?;
     if ![VERSION, SECTIONS_VERSION].contains(&version) {
@@ -136,13 +140,14 @@ pub(crate) fn read(input: &mut dyn Read) -> Result<LogMachine, InvalidSnapshot> 
         if version == SECTIONS_VERSION {
             sections::read(OF_TOPIC, &mut input, &mut topic)?;
             schedule::read_pending(&mut input, &mut topic)?;
-            subjects::read_index(&mut input, &mut topic)?;
+            subjects::read_index(&mut input, &mut topic, pager)?;
         }
         cursors += topic.cursors.len();
         topics.insert(name, Arc::new(topic));
     }
     require(cursors <= CURSORS_MAX, "too many cursors")?;
     let mut machine = LogMachine::from_parts(topics, clock, extent);
+    machine.pager = pager.clone();
     if version == SECTIONS_VERSION {
         sections::read(OF_MACHINE, &mut input, &mut machine)?;
     }

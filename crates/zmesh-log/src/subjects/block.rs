@@ -6,6 +6,7 @@
 //! Pure.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use super::column::PackedColumn;
 use crate::codec::Wire;
@@ -41,7 +42,14 @@ pub(super) struct RowBlock {
     columns: [PackedColumn; COLUMNS],
 }
 
-/// A block in a snapshot.
+/// What a search can know of a block without reading it.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct BlockSummary {
+    pub(super) rows: u32,
+    subject_bounds: (u64, u64),
+}
+
+/// A block in a snapshot or a page.
 #[derive(Clone, Debug, Eq, PartialEq, Wire)]
 #[wire(ensure = Self::is_valid)]
 pub(crate) struct PackedBlock {
@@ -129,13 +137,16 @@ impl RowBlock {
     }
 
     /// The offset and the subject of the rows in a part of this block.
-    pub(super) fn keys(&self, offsets: Range<u64>) -> impl DoubleEndedIterator<Item = (u64, u64)> {
-        offsets.filter_map(|offset| Some((offset, self.columns[0].get(self.position(offset)?))))
+    pub(super) fn keys(
+        self: Arc<Self>,
+        offsets: Range<u64>,
+    ) -> impl DoubleEndedIterator<Item = (u64, u64)> {
+        offsets
+            .filter_map(move |offset| Some((offset, self.columns[0].get(self.position(offset)?))))
     }
 
-    /// Whether a row could have a subject in this range of ids.
-    pub(super) fn may_hold(&self, least: u64, most: u64) -> bool {
-        self.columns[0].may_hold(least, most)
+    pub(super) fn summary(&self) -> BlockSummary {
+        BlockSummary { rows: self.len(), subject_bounds: self.columns[0].bounds() }
     }
 
     pub(super) fn packed(&self, number: u64) -> PackedBlock {
@@ -161,7 +172,21 @@ impl RowBlock {
     }
 }
 
+impl BlockSummary {
+    /// Whether a row could have a subject in this range of ids.
+    pub(super) fn may_hold(&self, least: u64, most: u64) -> bool {
+        most >= self.subject_bounds.0 && least <= self.subject_bounds.1
+    }
+}
+
 impl PackedBlock {
+    pub(super) fn unpacked(self) -> Option<RowBlock> {
+        let live: [u64; WORDS] = self.live.try_into().ok()?;
+        let before =
+            std::array::from_fn(|word| live[..word].iter().map(|it| it.count_ones()).sum());
+        Some(RowBlock { stored: live, live, before, columns: self.columns.try_into().ok()? })
+    }
+
     pub(super) fn rows(&self) -> Vec<IndexRow> {
         let is_live = |offset: &u64| self.live[place(*offset).0] & place(*offset).1 != 0;
         let offsets = offsets_of(self.number).filter(is_live);

@@ -43,13 +43,13 @@ impl PackedColumn {
         self.base.wrapping_add((low >> shift | high) & self.mask())
     }
 
-    /// Whether a number of this range could be in the column.
-    pub(super) fn may_hold(&self, least: u64, most: u64) -> bool {
-        most >= self.base && least.saturating_sub(self.base) <= self.mask()
+    /// The least and the greatest number that the column can have.
+    pub(super) fn bounds(&self) -> (u64, u64) {
+        (self.base, self.base.saturating_add(self.mask()))
     }
 
     pub(super) fn push(&mut self, number: u64) {
-        if self.len > 0 && self.may_hold(number, number) {
+        if self.len > 0 && number.checked_sub(self.base).is_some_and(|it| it <= self.mask()) {
             return self.append(number - self.base);
         }
         *self = Self::of(&Vec::from_iter((0..self.len).map(|at| self.get(at)).chain([number])));

@@ -5,13 +5,12 @@
 //! Pure. Equal indexes give equal pieces.
 
 use std::iter::{from_fn, once};
-use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::block::{PackedBlock, RowBlock};
+use super::entry::StoredSubject;
 use super::ids::SeenId;
-use super::rows::StoredSubject;
 use super::{DelayedTrim, IndexHead, SubjectIndex, detached};
 use crate::codec::{List, Malformed, Plain, Value, Wire};
 
@@ -56,15 +55,15 @@ impl SubjectIndex {
         let subjects = rows.subjects.range(before.map_or(0, |it| it.rows.next_subject)..);
         let subjects =
             subjects.filter(|it| it.1.count > 0).map(move |it| (it.0, bytes(&it.1.name)));
-        let changed = rows.blocks.iter().filter(move |(number, block)| {
+        let changed = rows.blocks.slots.iter().filter(move |(number, block)| {
             before
-                .and_then(|it| it.rows.blocks.get(number))
-                .is_none_or(|it| !Arc::ptr_eq(it, block))
+                .and_then(|it| it.rows.blocks.slots.get(number))
+                .is_none_or(|it| !it.is_same(block))
         });
-        let earlier = before.into_iter().flat_map(|it| it.rows.blocks.iter());
-        let removed = earlier.filter(|(number, _)| !rows.blocks.contains_key(number));
+        let earlier = before.into_iter().flat_map(|it| it.rows.blocks.slots.iter());
+        let removed = earlier.filter(|(number, _)| !rows.blocks.slots.contains_key(number));
         let blocks = (removed.map(|(number, _)| RowBlock::default().packed(*number)))
-            .chain(changed.map(|(number, block)| block.packed(*number)));
+            .chain(changed.map(|(number, block)| block.load().packed(*number)));
         let new_ids = ids.since(before.map_or(0, |it| it.ids.end())).copied();
         let head = IndexPiece::Head {
             next_subject: rows.next_subject,

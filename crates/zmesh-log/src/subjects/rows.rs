@@ -1,32 +1,21 @@
 //! The rows of a subject index, and what is derived from them.
 //!
-//! Pure. Invariants: no block is empty, each row's subject has an entry, and an id is never used again.
+//! Pure. Invariants: each row's subject has an entry, and an id is never used again.
 
-use std::borrow::Borrow;
 use std::ops::Range;
-use std::sync::Arc;
 
 use super::block::{BLOCK_OFFSETS, IndexRow, RowBlock, offsets_of};
+use super::blocks::{BlockSlot, RowBlocks};
+use super::entry::{StoredSubject, SubjectEntry};
+use super::pages::IndexPager;
 use crate::cow;
 
-/// The memory of a subject besides its name, and of a timer.
-const SUBJECT_BYTES: u64 = 160;
+/// The memory of a timer.
 const TIMER_BYTES: u64 = 40;
-
-#[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub(crate) struct StoredSubject(pub(crate) Arc<[u8]>);
-
-#[derive(Clone, Debug)]
-pub(super) struct SubjectEntry {
-    pub(super) name: StoredSubject,
-    pub(super) count: u64,
-    /// Contains its rows. It only shortens searches, so replicas need not agree on it.
-    pub(super) span: Range<u64>,
-}
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct IndexRows {
-    pub(super) blocks: cow::Map<u64, Arc<RowBlock>>,
+    pub(super) blocks: RowBlocks,
     pub(super) subjects: cow::Map<u64, SubjectEntry>,
     pub(super) names: cow::Map<StoredSubject, u64>,
     pub(super) next_subject: u64,
@@ -38,39 +27,50 @@ pub(crate) struct IndexRows {
     pub(crate) first: Option<u64>,
     pub(crate) count: u64,
     pub(crate) bytes: u64,
-    memory: u64,
+    subject_memory: u64,
 }
 
 impl IndexRows {
     pub(crate) fn get(&self, offset: u64) -> Option<IndexRow> {
-        self.blocks.get(&(offset / BLOCK_OFFSETS))?.get(offset)
+        self.blocks.get(offset / BLOCK_OFFSETS)?.get(offset)
     }
 
     /// The offset and the subject of each row in a range.
     pub(crate) fn keys(&self, offsets: Range<u64>) -> impl DoubleEndedIterator<Item = (u64, u64)> {
-        self.parts(offsets).flat_map(|(block, part)| block.keys(part))
+        self.parts(offsets).flat_map(|(block, part)| block.load().keys(part))
     }
 
     /// Each block that a range touches, with its part of the range.
     pub(super) fn parts(
         &self,
         offsets: Range<u64>,
-    ) -> impl DoubleEndedIterator<Item = (&RowBlock, Range<u64>)> {
+    ) -> impl DoubleEndedIterator<Item = (&BlockSlot, Range<u64>)> {
         let start = offsets.start.max(self.first.unwrap_or(0));
         let end = offsets.end.max(start);
-        self.blocks.range(start / BLOCK_OFFSETS..=end / BLOCK_OFFSETS).map(
-            move |(number, block)| {
-                let all = offsets_of(*number);
-                (&**block, all.start.max(start)..all.end.min(end))
-            },
-        )
+        let numbers = start / BLOCK_OFFSETS..end.div_ceil(BLOCK_OFFSETS);
+        self.blocks.slots.range(numbers).map(move |(number, block)| {
+            let all = offsets_of(*number);
+            (block, all.start.max(start)..all.end.min(end))
+        })
+    }
+
+    /// The offset and the subject of the rows at some places, in the blocks that can have these ids.
+    pub(super) fn keys_near(
+        &self,
+        places: impl DoubleEndedIterator<Item = Range<u64>>,
+        least: u64,
+        most: u64,
+    ) -> impl DoubleEndedIterator<Item = (u64, u64)> {
+        places
+            .flat_map(|place| self.parts(place))
+            .filter(move |(block, _)| block.summary().may_hold(least, most))
+            .flat_map(|(block, part)| block.load().keys(part))
     }
 
     /// The offsets of a subject's rows before `until`.
     pub(super) fn offsets(&self, id: u64, until: u64) -> impl DoubleEndedIterator<Item = u64> {
-        let span = self.subjects.get(&id).map_or(0..0, |it| it.span.start..it.span.end.min(until));
-        let parts = self.parts(span).filter(move |(block, _)| block.may_hold(id, id));
-        parts.flat_map(|(block, part)| block.keys(part)).filter(move |it| it.1 == id).map(|it| it.0)
+        let places = self.subjects.get(&id).into_iter().flat_map(move |it| it.places(0..until));
+        self.keys_near(places, id, id).filter(move |it| it.1 == id).map(|it| it.0)
     }
 
     pub(crate) fn subject_count(&self) -> u64 {
@@ -97,14 +97,21 @@ impl IndexRows {
     }
 
     pub(super) fn memory(&self) -> u64 {
-        self.memory + (self.expiries.len() + self.dues.len()) as u64 * TIMER_BYTES
+        let timers = (self.expiries.len() + self.dues.len()) as u64;
+        self.subject_memory + self.blocks.memory() + timers * TIMER_BYTES
+    }
+
+    /// Leaves as much memory to the rows as the subjects take. So a bucket, whose writes remove rows
+    /// anywhere, is hardly paged.
+    pub(crate) fn page_out(&mut self, pager: &IndexPager) {
+        self.blocks.page_out(pager, self.subject_memory);
     }
 
     /// Adds a row after all others, and returns the id of its subject.
     pub(crate) fn push(&mut self, subject: &[u8], row: IndexRow) -> u64 {
         let id = self.id(subject).unwrap_or(self.next_subject);
         let row = IndexRow { subject: id, ..row };
-        if self.change_block(row.offset / BLOCK_OFFSETS, |block| block.push(&row)) {
+        if self.blocks.change(row.offset / BLOCK_OFFSETS, |block| block.push(&row)) {
             self.add_subject(id, subject);
             self.link(&row);
         }
@@ -113,10 +120,11 @@ impl IndexRows {
 
     pub(crate) fn remove(&mut self, offset: u64) -> Option<(IndexRow, StoredSubject)> {
         let row = self.get(offset)?;
-        self.change_block(offset / BLOCK_OFFSETS, |block| block.remove(offset));
+        self.blocks.change(offset / BLOCK_OFFSETS, |block| block.remove(offset));
         self.unlink(&row);
         self.find_first();
-        let SubjectEntry { name, count, span } = self.subjects.get(&row.subject)?.clone();
+        let entry = self.subjects.get(&row.subject)?;
+        let (name, count, span) = (entry.name.clone(), entry.count, entry.span.clone());
         if count == 0 {
             self.forget_if_unused(row.subject);
         } else if count == 1 || span.end == offset + 1 {
@@ -129,7 +137,7 @@ impl IndexRows {
 
     pub(crate) fn set_due(&mut self, offset: u64, due: u64) {
         let number = offset / BLOCK_OFFSETS;
-        let mut rows = self.blocks.get(&number).map_or_else(Vec::new, |it| it.rows(number));
+        let mut rows = self.blocks.get(number).map_or_else(Vec::new, |it| it.rows(number));
         rows.iter_mut().filter(|row| row.offset == offset).for_each(|row| row.due = due);
         self.replace_block(number, &rows);
         self.forget_unused();
@@ -144,7 +152,7 @@ impl IndexRows {
     /// Replaces the rows of a block with others whose subjects are known.
     pub(super) fn replace_block(&mut self, number: u64, rows: &[IndexRow]) {
         let new = RowBlock::of(rows);
-        let old = self.change_block(number, |block| std::mem::replace(block, new.clone()));
+        let old = self.blocks.change(number, |block| std::mem::replace(block, new.clone()));
         for row in old.rows(number).iter().filter(|row| new.get(row.offset) != Some(**row)) {
             self.unlink(row);
             self.unused.extend((self.count_of(row.subject) == 0).then_some(row.subject));
@@ -166,39 +174,31 @@ impl IndexRows {
     fn add_subject(&mut self, id: u64, name: &[u8]) {
         if id >= self.next_subject {
             self.next_subject = id + 1;
-            self.memory += SUBJECT_BYTES + name.len() as u64;
-            let name = StoredSubject(name.into());
-            self.names.insert(name.clone(), id);
-            self.subjects.insert(id, SubjectEntry { name, count: 0, span: 0..0 });
+            let entry = SubjectEntry::new(StoredSubject(name.into()));
+            self.subject_memory += entry.memory();
+            self.names.insert(entry.name.clone(), id);
+            self.subjects.insert(id, entry);
         }
     }
 
     fn forget_if_unused(&mut self, id: u64) {
         if self.count_of(id) == 0
-            && let Some((_, SubjectEntry { name, .. })) = self.subjects.remove(&id)
+            && let Some((_, entry)) = self.subjects.remove(&id)
         {
-            self.memory -= SUBJECT_BYTES + name.0.len() as u64;
+            self.subject_memory -= entry.memory();
             // A copy may have learnt the name's next id already.
-            if self.id(&name.0) == Some(id) {
-                self.names.remove(&name);
+            if self.id(&entry.name.0) == Some(id) {
+                self.names.remove(&entry.name);
             }
         }
     }
 
-    fn change_block<T>(&mut self, number: u64, change: impl FnOnce(&mut RowBlock) -> T) -> T {
-        let Some(block) = self.blocks.get_mut(&number).map(Arc::make_mut) else {
-            self.memory += RowBlock::default().memory();
-            self.blocks.insert(number, Arc::default());
-            return self.change_block(number, change);
-        };
-        self.memory -= block.memory();
-        let result = change(block);
-        if block.len() == 0 {
-            self.blocks.remove(&number);
-        } else {
-            self.memory += block.memory();
+    fn change_subject(&mut self, id: u64, change: impl FnOnce(&mut SubjectEntry)) {
+        if let Some(entry) = self.subjects.get_mut(&id) {
+            self.subject_memory -= entry.memory();
+            change(entry);
+            self.subject_memory += entry.memory();
         }
-        result
     }
 
     fn link(&mut self, row: &IndexRow) {
@@ -209,10 +209,7 @@ impl IndexRows {
         if row.due > 0 {
             self.dues.insert((row.due, offset));
         }
-        if let Some(SubjectEntry { count, span, .. }) = self.subjects.get_mut(&row.subject) {
-            let start = if *count == 0 { offset } else { span.start.min(offset) };
-            (*count, *span) = (*count + 1, start..span.end.max(offset + 1));
-        }
+        self.change_subject(row.subject, |it| it.add_row(offset));
     }
 
     fn unlink(&mut self, row: &IndexRow) {
@@ -221,18 +218,6 @@ impl IndexRows {
         if row.due > 0 {
             self.dues.remove(&(row.due, row.offset));
         }
-        self.subjects.get_mut(&row.subject).into_iter().for_each(|it| it.count -= 1);
-    }
-}
-
-impl Borrow<[u8]> for StoredSubject {
-    fn borrow(&self) -> &[u8] {
-        &self.0
-    }
-}
-
-impl cow::SortKey for StoredSubject {
-    fn sort_bytes(&self) -> impl AsRef<[u8]> {
-        &*self.0
+        self.change_subject(row.subject, |it| it.remove_row(row.offset));
     }
 }

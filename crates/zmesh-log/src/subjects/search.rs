@@ -13,6 +13,9 @@ use super::rows::IndexRows;
 use crate::log::subjects::SubjectFilter;
 use crate::log::subjects::filter::{literal_prefix, matches};
 
+/// The rows of more subjects are too many to be sought one by one.
+const SOUGHT_SUBJECTS_MAX: usize = 64;
+
 impl IndexRows {
     /// The offset and the subject of each row in a range that passes a filter.
     pub(crate) fn matching<'a>(
@@ -42,7 +45,11 @@ impl IndexRows {
         if filter.patterns().is_empty() {
             let counts = self.parts(offsets).map(|(block, part)| {
                 let is_whole = part.end - part.start == BLOCK_OFFSETS;
-                if is_whole { block.len().into() } else { block.keys(part).count() as u64 }
+                if is_whole {
+                    block.summary().rows.into()
+                } else {
+                    block.load().keys(part).count() as u64
+                }
             });
             return counts.sum();
         }
@@ -116,14 +123,31 @@ impl IndexRows {
         offsets: Range<u64>,
     ) -> impl DoubleEndedIterator<Item = (u64, u64)> {
         ids.sort_unstable();
-        let spans = ids.iter().filter_map(|id| Some(self.subjects.get(id)?.span.clone()));
-        let spans = spans.filter(|span| span.end > offsets.start);
-        let span = spans.reduce(|all, it| all.start.min(it.start)..all.end.max(it.end));
-        let span = span.map_or(0..0, |it| it.start.max(offsets.start)..it.end.min(offsets.end));
+        let places = self.places(&ids, &offsets);
         let [least, most] = [ids.first(), ids.last()].map(|id| id.copied().unwrap_or(0));
-        self.parts(span)
-            .filter(move |(block, _)| block.may_hold(least, most))
-            .flat_map(|(block, part)| block.keys(part))
+        self.keys_near(places.into_iter(), least, most)
             .filter(move |(_, id)| ids.binary_search(id).is_ok())
+    }
+
+    /// The parts of a range that can have rows of these subjects, in order.
+    fn places(&self, ids: &[u64], offsets: &Range<u64>) -> Vec<Range<u64>> {
+        let entries = ids.iter().filter_map(|id| self.subjects.get(id));
+        if ids.len() > SOUGHT_SUBJECTS_MAX {
+            let spans = entries.map(|it| it.span.clone()).filter(|it| it.end > offsets.start);
+            let span = spans.reduce(|all, it| all.start.min(it.start)..all.end.max(it.end));
+            return Vec::from_iter(
+                span.map(|it| it.start.max(offsets.start)..it.end.min(offsets.end)),
+            );
+        }
+        let mut places = Vec::from_iter(entries.flat_map(|it| it.places(offsets.clone())));
+        places.sort_unstable_by_key(|it| it.start);
+        places.dedup_by(|next, kept| {
+            let overlaps = next.start <= kept.end;
+            if overlaps {
+                kept.end = kept.end.max(next.end);
+            }
+            overlaps
+        });
+        places
     }
 }

@@ -50,6 +50,7 @@ impl LogMachine {
             extent: _,
             schedules: _,
             standby: _,
+            pager: _,
             // Derived from the topics.
             catalog: _,
             timers: _,

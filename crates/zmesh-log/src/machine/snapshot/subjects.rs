@@ -14,7 +14,7 @@ use bytes::BytesMut;
 use super::{SnapshotInput, require};
 use crate::codec::Wire;
 use crate::replica::InvalidSnapshot;
-use crate::subjects::IndexPiece;
+use crate::subjects::{IndexPager, IndexPiece};
 use crate::topic::TopicState;
 
 const VERSION: u8 = 1;
@@ -42,6 +42,7 @@ pub(super) fn write_index(topic: &TopicState, out: &mut dyn Write) -> io::Result
 pub(super) fn read_index(
     input: &mut SnapshotInput<'_>,
     topic: &mut TopicState,
+    pager: &IndexPager,
 ) -> Result<(), InvalidSnapshot> {
     let Some(index) = &mut topic.subjects else { return Ok(()) };
     loop {
@@ -49,6 +50,7 @@ pub(super) fn read_index(
         let piece = IndexPiece::from_bytes(input.bytes(bytes)?.into());
         let is_last = matches!(piece, Ok(IndexPiece::End(_)));
         require(piece.and_then(|piece| index.take(piece)).is_ok(), "invalid subject index")?;
+        index.rows.page_out(pager);
         if is_last {
             return Ok(());
         }
