@@ -18,7 +18,7 @@ use zmesh::replica::{Admin, ReplicaSettings, until_caller_leaves};
 use zmesh::transport::Options;
 use zmesh::transport::memory::{Network, Station};
 use zmesh::wal::MemoryDisk;
-use zmesh::{Address, Effect, ErrorCode, Node, NodeId};
+use zmesh::{Address, Effect, ErrorCode, Node, NodeId, Wall};
 use zmesh_testkit::waiting::{DEADLINE, until};
 
 /// What a client may need beyond the election.
@@ -29,13 +29,18 @@ const SOON: Duration = Duration::from_millis(2_500);
 /// A cluster, and other nodes, whose links can be cut. The members are the first nodes.
 struct World {
     network: Network,
+    /// Follows the paused clock. The system clock drifts from that between two measurements, so a
+    /// new leader would find its own clock outvoted, and transfer leadership.
+    wall: Wall,
     nodes: Vec<(Node, Station)>,
     hosts: Vec<Host>,
 }
 
 impl World {
     async fn new(members: usize) -> Self {
-        let mut world = Self { network: Network::new(1), nodes: Vec::new(), hosts: Vec::new() };
+        let wall = Wall::set_by_hand(Duration::from_millis(Wall::system().unix_ms()));
+        let mut world =
+            Self { network: Network::new(1), wall, nodes: Vec::new(), hosts: Vec::new() };
         let ids: Vec<NodeId> = (0..members).map(|at| format!("n{at}").parse().unwrap()).collect();
         let mut settings = ReplicaSettings::new("/data", ids);
         (settings.wal.segment_bytes, settings.wal.reserve_bytes) = (1 << 20, 0);
@@ -57,7 +62,7 @@ impl World {
         let station = transport.station();
         let builder = Node::builder(format!("n{number}")).gossip(false).bind(address(number));
         let builder = peers.into_iter().fold(builder, |it, peer| it.connect(address(peer)));
-        let node = builder.transport(transport).start().unwrap();
+        let node = builder.wall(self.wall.clone()).transport(transport).start().unwrap();
         self.nodes.push((node.clone(), station));
         node
     }
