@@ -62,6 +62,8 @@ pub use error::{Error, ErrorKind};
 
 /// Time that a stopping node has to finish in-flight requests.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time that a stopping node has to refuse the requests that were sent to its closed replicas.
+const WITHDRAWAL_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A running node with its replicas, ports and background tasks. See the [module](self).
 ///
@@ -194,6 +196,9 @@ impl Server {
         if let Some(host) = self.host.take() {
             // A hung disk must not keep the process from exiting.
             drop(tokio::time::timeout(CLOSE_TIMEOUT, host.close()).await);
+            // Peers send to a replica until they learn that it has closed. A request that crossed
+            // the goodbye would have an unknown outcome, whereas a refused one goes elsewhere.
+            self.node.finish(WITHDRAWAL_TIMEOUT).await;
         }
         self.node.stop().await;
     }
