@@ -179,13 +179,12 @@ async fn storm(name: &'static str, libzmq: bool) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full tier: a long scenario at full load"]
 async fn rolling_restart_fails_no_operation() {
-    let mut scenario = Scenario::start("rolling", Requirements::default()).await;
-    // An at-most-once request that reaches a stopping member has an unknown outcome.
-    let mut attempts = Attempts::new("an operation was lost").one_in(4);
+    // The load's shortest timeouts can expire during a transfer of leadership.
+    let requirements = Requirements { timeout_min: ms(5_000), ..Requirements::default() };
+    let mut scenario = Scenario::start("rolling", requirements).await;
     let all = scenario.all();
     for _ in 0..rounds(1) {
-        let restart = async || roll(&mut scenario, all.clone(), None).await == (0, 0);
-        attempts.until_success(restart).await;
+        assert_eq!(roll(&mut scenario, all.clone(), None).await, (0, 0), "unknown, refused");
     }
     scenario.end().await;
 }

@@ -38,7 +38,12 @@ pub(crate) struct Load {
 
 impl Load {
     /// Starts the clients and waits until their operations succeed.
-    pub(crate) async fn start(name: &'static str, cluster: &Processes, seed: u64) -> Self {
+    pub(crate) async fn start(
+        name: &'static str,
+        cluster: &Processes,
+        seed: u64,
+        timeout_min: Duration,
+    ) -> Self {
         let (trace, clock) = (Trace::default(), Clock::start());
         log_into(&trace);
         let oracle = Oracle::new(trace.clone(), SLACK);
@@ -67,6 +72,7 @@ impl Load {
                 echo_servers: Vec::new(),
                 values: Arc::clone(&values),
                 timeout: Duration::ZERO,
+                timeout_min,
             };
             let (writer_tasks, reader_tasks) = workload.tasks(&mut rng);
             writer_tasks.into_iter().for_each(|task| drop(writers.spawn(task)));

@@ -42,6 +42,8 @@ pub(crate) struct Scenario {
 pub(crate) const FAILOVER_MAX: Duration = Duration::from_millis(3 * 600);
 /// The number of attempts at a check that a busy machine can make fail.
 const ATTEMPTS: usize = 4;
+/// In a long run, at most one attempt in this many may fail.
+const ATTEMPTS_PER_FAILURE: u64 = 10;
 /// The number of rounds or attempts from which a run is long enough for statistical checks.
 const LONG: u64 = 50;
 
@@ -81,6 +83,8 @@ pub(crate) struct Requirements {
     pub(crate) namespaces: bool,
     /// The size limit of each disk, if any.
     pub(crate) disk: Option<&'static str>,
+    /// The shortest timeout of the load's operations.
+    pub(crate) timeout_min: Duration,
 }
 
 impl Scenario {
@@ -138,7 +142,7 @@ impl Scenario {
         if let Some(dump) = dump {
             restore(&cluster, dump).await;
         }
-        let load = Load::start(name, &cluster, 1).await;
+        let load = Load::start(name, &cluster, 1, requirements.timeout_min).await;
         Self {
             load,
             cluster,
@@ -225,20 +229,13 @@ impl Scenario {
 pub(crate) struct Attempts {
     /// The message if every attempt fails.
     what: &'static str,
-    /// In a long run, at most one attempt in this many may fail.
-    one_in: u64,
     made: u64,
     failed: u64,
 }
 
 impl Attempts {
     pub(crate) fn new(what: &'static str) -> Self {
-        Self { what, one_in: 10, made: 0, failed: 0 }
-    }
-
-    /// Sets the tolerated failure rate, for checks that occasionally fail even on a fast machine.
-    pub(crate) fn one_in(self, one_in: u64) -> Self {
-        Self { one_in, ..self }
+        Self { what, made: 0, failed: 0 }
     }
 
     /// Repeats `attempt` until it returns true. A busy machine can cause an occasional failure, but
@@ -255,8 +252,8 @@ impl Attempts {
     }
 
     fn check_failure_rate(&self) {
-        let Self { what, one_in, made, failed } = self;
-        let is_often = *made >= LONG && failed * one_in > *made;
+        let Self { what, made, failed } = self;
+        let is_often = *made >= LONG && failed * ATTEMPTS_PER_FAILURE > *made;
         assert!(!is_often, "{what} in {failed} of {made} attempts");
     }
 }

@@ -73,6 +73,8 @@ pub struct Workload {
     pub values: Arc<AtomicU64>,
     /// The operation timeout. Each task chooses a random one.
     pub timeout: Duration,
+    /// The shortest timeout that a task may choose for the store and the log.
+    pub timeout_min: Duration,
 }
 
 impl Workload {
@@ -123,13 +125,13 @@ impl Workload {
     }
 
     fn kv(&mut self) -> Kv {
-        self.timeout = ms(self.rng.u64(100..2_000));
+        self.timeout = ms(self.rng.u64(100..2_000)).max(self.timeout_min);
         let kv = Kv::new(&self.node).with_timeout(self.timeout);
         if self.rng.u8(..4) == 0 { kv.at_most_once() } else { kv }
     }
 
     pub(crate) fn log(&mut self) -> Log {
-        self.timeout = ms(self.rng.u64(200..2_000));
+        self.timeout = ms(self.rng.u64(200..2_000)).max(self.timeout_min);
         Log::new(&self.node).with_timeout(self.timeout)
     }
 
@@ -262,7 +264,7 @@ impl Workload {
     async fn add_once(mut self) {
         while self.should_continue() {
             self.pause(400).await;
-            self.timeout = ms(self.rng.u64(100..2_000));
+            self.timeout = ms(self.rng.u64(100..2_000)).max(self.timeout_min);
             let kv = Kv::new(&self.node).with_timeout(self.timeout);
             let sum = self.within_timeout(kv.add(COUNTER, 1)).await;
             match self.note("add once", &sum) {

@@ -73,6 +73,7 @@ impl Clients {
                 echo_servers: site.members.iter().map(ToString::to_string).collect(),
                 values: Arc::clone(&values),
                 timeout: Duration::ZERO,
+                timeout_min: Duration::ZERO,
             };
             let (writers, readers) = match bank {
                 Some(bank) => bank.tasks(&workload.node, &workload.stop, rng),
