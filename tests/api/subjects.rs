@@ -221,6 +221,50 @@ async fn ordered_workers_get_what_transactions_append_to_their_subjects() {
     until("the other jobs", async || (offsets(&topic).await == left).then_some(())).await;
 }
 
+/// Waits until the outbox reports this as the reason why it cannot deliver.
+async fn blocked_by(cluster: &TestCluster, refusal: Refusal) {
+    until("the reason", async || {
+        let backlog = cluster.kv().outbox().await.unwrap().pop()?;
+        backlog.blocked.filter(|reason| reason.contains(&refusal.to_string()))
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn merged_appends_fill_a_topic_exactly_and_the_outbox_waits_for_room() {
+    let cluster = start().await;
+    let topic =
+        indexed(&cluster, "t", |it| (it.records, it.rejects_when_full) = (Some(3), true)).await;
+    let (mut appends, kv) = (JoinSet::new(), cluster.kv());
+    for topic in vec![topic.clone(); 9] {
+        appends.spawn(async move { topic.append(Record::new("direct")).await });
+    }
+    assert_eq!(appends.join_all().await.iter().flatten().count(), 3);
+    for _ in 0..5 {
+        kv.txn().then_append(&topic, Record::new("relayed")).await.unwrap();
+    }
+    blocked_by(&cluster, Refusal::TopicFull).await;
+    purge(&topic, ">").await;
+    until("three", async || (offsets(&topic).await == [3, 4, 5]).then_some(())).await;
+    indexed(&cluster, "t", |it| it.is_sealed = true).await;
+    blocked_by(&cluster, Refusal::Sealed).await;
+    indexed(&cluster, "t", |_| {}).await;
+    until("the rest", async || (offsets(&topic).await == [3, 4, 5, 6, 7]).then_some(())).await;
+}
+
+#[tokio::test]
+async fn definition_adopts_early_records_unless_the_topic_has_a_reader() {
+    let cluster = start().await;
+    let [early, read] = ["early", "read"].map(|name| cluster.log().topic(name));
+    append(&early, "a b a").await;
+    indexed(&cluster, "early", |it| it.captures = vec!["a".into()]).await;
+    assert_eq!(consume(&filtered(&early, "g", "a", false).await, 2).await, [0, 2]);
+    append(&read, "a").await;
+    read.cursor("reader").store(0).await.unwrap();
+    let refused = read.configure_subjects(SubjectOptions::default()).await;
+    assert_eq!(refused, Err(Refusal::NoSubjects.into()));
+}
+
 /// A record can be removed between its assignment and its read, with nothing after it.
 #[tokio::test]
 async fn consumer_outlives_the_removal_of_its_records() {

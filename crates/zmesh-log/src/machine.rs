@@ -72,7 +72,7 @@ pub const TOPICS_MAX: usize = zmesh_base::limit::TOPICS;
 pub const TOPIC_CURSORS_MAX: usize = zmesh_base::limit::TOPIC_CURSORS;
 /// Maximum cursors per Raft group, across all topics.
 pub const CURSORS_MAX: usize = zmesh_base::limit::CURSORS;
-/// Maximum consumer groups per Raft group, across all topics.
+/// Maximum consumer groups per Raft group, across all topics without a subject index.
 pub const CONSUMER_GROUPS_MAX: usize = 10_000;
 /// On a nearly full disk, relocation stays within the first of this many parts of the log.
 const STRIPE_PARTS: u64 = 256;
@@ -183,8 +183,7 @@ impl LogMachine {
         self.check_writable(&append.topic, level)?;
         let Append { topic: name, expected, must_exist, timestamp, count, records } = append;
         let (options, next) = match self.topics.get(&name) {
-            Some(topic) if topic.is_full() => return Err(Refusal::TopicFull),
-            Some(topic) => (topic.admission(), topic.end()),
+            Some(it) => it.check_room(&records, count).map(|()| (it.admission(), it.end()))?,
             None if must_exist => return Err(Refusal::TopicUnknown),
             None => (TopicOptions::default(), 0),
         };

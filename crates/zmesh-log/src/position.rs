@@ -114,7 +114,7 @@ impl GroupPosition {
             keys.is_sorted_by(|one, other| one.hash < other.hash) && keys.iter().all(is_backlog);
         let delivered = if policy.ordered_by_key { 0 } else { open.len() };
         is_name(name.as_bytes())
-            && options.check().and_then(|()| policy.check()).is_ok()
+            && are_valid_with_index(options, policy)
             && *next < u64::MAX / 4
             && are_distinct
             && are_backlogs
@@ -122,6 +122,12 @@ impl GroupPosition {
             // The limits may have been lowered below what the consumer group holds.
             && delivered + dead.len() <= 2 * PENDING_MAX as usize
     }
+}
+
+/// Checks the settings of a consumer group. With a subject index, any number of records may be pending.
+pub(crate) fn are_valid_with_index(options: &GroupOptions, policy: &GroupPolicy) -> bool {
+    let options = GroupOptions { pending_max: options.pending_max.min(PENDING_MAX), ..*options };
+    options.check().is_ok() && policy.check().is_ok()
 }
 
 /// The 64-bit FNV-1a hash, which is part of the replicated state and so must never change. It is at

@@ -48,7 +48,8 @@ pub(crate) struct SubjectIndex {
     /// The subjects whose last record has expired, until their marker is appended.
     pub(crate) expired: cow::SortedSet<StoredSubject>,
     /// The log index and the place of each refused record in an entry that stored others. A read needs
-    /// them to number the records. They belong to this cluster, like `reclaim`.
+    /// them to number the records. They belong to this cluster, like `reclaim`. An adoption also
+    /// leaves its log index here.
     pub(crate) refused: cow::SortedSet<(u64, u32)>,
     pub(crate) reclaim: Option<DelayedTrim>,
 }

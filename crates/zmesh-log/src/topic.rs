@@ -5,6 +5,7 @@
 //! applied. Reading those entries in order therefore yields the offset of every record. The last
 //! point is never compacted, so a record exists at or after every offset below `next`.
 
+mod adoption;
 mod index_edit;
 pub(crate) mod indexed;
 pub(crate) mod queue;

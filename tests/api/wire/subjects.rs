@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use zmesh_base::feature::Feature;
+use zmesh_node::log::subjects::details::{DetailKey, IndexDetail};
 use zmesh_node::log::subjects::{
     AckMode, AppendTerms, GroupDefinition, GroupStart, GroupTerms, OffsetVerdict, PurgeRange,
     RecordDemand, RecordSearch, Rollup, SubjectFilter, SubjectOptions, SubjectRetention,
@@ -40,13 +41,21 @@ fn table_of_subject_commands_has_the_bytes_of_the_code() {
     let (t, g, options) = (|| name("t"), || name("g"), options.into());
     let commands = [
         rows::AppendEach { id: 2, terms: vec![terms], append }.request(),
-        rows::DefineSubjects { topic: t(), first: 7, deadline: 0, options, replaces: None }
-            .request(),
+        rows::DefineSubjects {
+            topic: t(),
+            first: 7,
+            deadline: 0,
+            options,
+            replaces: None,
+            adopts: None,
+        }
+        .request(),
         rows::ClaimSubjects { topic: t(), token: 7, patterns: vec!["a.*".into()] }.request(),
         rows::PurgeRecords { topic: t(), filter: filter(), range: PurgeRange::Keep(9) }.request(),
         rows::DefineGroup { topic: t(), group: g(), start, definition, replaces: None }.request(),
         rows::ExchangeRecords { topic: t(), group: g(), id: 2, verdicts, demand }.request(),
         rows::RemoveGroup { topic: t(), group: g(), if_idles: true }.request(),
+        rows::RestoreDetail { topic: t(), id: 2, detail: IndexDetail::Dues(vec![]) }.request(),
     ];
     assert_eq!(commands.len(), count(LogCommand::ROWS));
     check_rows("Commands of subject indexes", commands.into_iter().map(Result::unwrap));
@@ -75,6 +84,7 @@ fn table_of_subject_queries_has_the_bytes_of_the_code() {
         rows::GetCatalogEntry { topic: t() }.request(),
         rows::FindOverlap { topic: t(), patterns: vec!["a.*".into()] }.request(),
         rows::GetDueWork { topic: t() }.request(),
+        rows::GetDetail { topic: t(), key: DetailKey::Head }.request(),
     ];
     assert_eq!(queries.len(), count(LogQuery::ROWS));
     check_rows("Queries of subject indexes", queries.into_iter().map(Result::unwrap));

@@ -10,15 +10,17 @@ use super::group::GroupState;
 use crate::codec::Wire;
 use crate::log::Refusal;
 use crate::log::subjects::{
-    FILTERED_GROUPS_MAX, FilteredGroup, GroupDefinition, GroupStart, GroupVerdict, PushedGroup,
-    SubjectRetention,
+    FilteredGroup, GroupDefinition, GroupStart, GroupVerdict, PushedGroup, SubjectRetention,
 };
 use crate::log::table::DefineGroup;
+use crate::position::are_valid_with_index;
 use crate::replica::Logged;
 use crate::subjects::{SubjectIndex, detached};
 
 /// The memory of an offset in a backlog.
 const BACKLOG_BYTES: usize = 24;
+/// The most that a list has for a consumer group, besides its name and the subject that it pushes to.
+const LISTED_BYTES: usize = 64;
 
 impl Groups {
     /// Why a definition must not take effect, if there is a reason.
@@ -32,8 +34,11 @@ impl Groups {
         if current != command.replaces && current.as_ref() != Some(&command.definition) {
             return Some(GroupVerdict::Changed);
         }
-        let limit = options.groups.map_or(usize::MAX, |it| it as usize).min(FILTERED_GROUPS_MAX);
-        if current.is_none() && self.len() >= limit {
+        let pushed_bytes = |it: &GroupDefinition| it.terms.pushes_to.len();
+        let lengthens_lists =
+            current.as_deref().map(pushed_bytes) < Some(pushed_bytes(&command.definition));
+        let limit = options.groups.map_or(usize::MAX, |it| it as usize);
+        if current.is_none() && self.len() >= limit || lengthens_lists && self.fills_a_page() {
             return Some(GroupVerdict::TooMany);
         }
         let filter = &command.definition.terms.filter;
@@ -55,8 +60,9 @@ impl Groups {
         now: Logged,
     ) -> Result<bool, Refusal> {
         let GroupDefinition { options, policy, terms } = detached(&*command.definition);
-        options.check().and_then(|()| policy.check()).map_err(|_| Refusal::Options)?;
-        if policy.ordered_by_key && command.start == GroupStart::LastOfEach {
+        if !are_valid_with_index(&options, &policy)
+            || policy.ordered_by_key && command.start == GroupStart::LastOfEach
+        {
             return Err(Refusal::Options);
         }
         let (name, rows) = (String::from_utf8_lossy(&command.group).into_owned(), &index.rows);
@@ -135,6 +141,15 @@ impl Groups {
             })
         });
         all.collect()
+    }
+
+    /// Whether the lists of all consumer groups, such as that of the catalog, are as long as a response may be.
+    pub(super) fn fills_a_page(&self) -> bool {
+        let rows = self.groups.iter().map(|(name, group)| {
+            let subject = group.selection.as_ref().map_or(0, |it| it.terms.pushes_to.len());
+            LISTED_BYTES + name.len() + subject
+        });
+        rows.sum::<usize>() >= zmesh_base::limit::RECORD_PAGE_BYTES as usize
     }
 
     /// The memory that the subject index adds to the consumer groups.

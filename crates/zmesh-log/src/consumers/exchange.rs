@@ -2,11 +2,9 @@
 //!
 //! Pure and deterministic.
 
-use std::sync::Arc;
-
-use super::group::{ANYONE, GroupState};
+use super::group::{ANYONE, DeliveryHistory, GroupState};
 use super::selection::GroupSelection;
-use super::{BATCH_MAX, Bounds, Groups, Settlement, Verdict};
+use super::{BATCH_MAX, Bounds, Groups, PENDING_MAX, Settlement, Verdict};
 use crate::log::AGE_MAX;
 use crate::log::subjects::{AckMode, OffsetVerdict, RecordDemand, TakenRecord, TakenRecords};
 use crate::log::table::ExchangeRecords;
@@ -14,41 +12,32 @@ use crate::replica::Logged;
 use crate::subjects::{IndexRow, SubjectIndex};
 
 impl Groups {
+    /// Returns the records that were taken, and the offsets that were finished.
     pub(crate) fn exchange(
         &mut self,
         command: &ExchangeRecords,
         index: &SubjectIndex,
         bounds: Bounds,
         now: Logged,
-    ) -> Option<TakenRecords> {
+    ) -> Option<(TakenRecords, Vec<u64>)> {
         let name = str::from_utf8(&command.group).ok()?;
-        let (is_paused, wall) = (self.is_paused(name), now.time - now.ahead);
-        let group = self.groups.get_mut(name).filter(|it| [0, it.id].contains(&command.id))?;
-        let (group, mut taken) = (Arc::make_mut(group), TakenRecords::default());
-        group.set_time(now.time);
-        group.ahead = Some(now.ahead);
-        command.verdicts.iter().for_each(|(offset, verdict)| group.judge(*offset, *verdict, index));
-        if let Some(demand) = command.demand.filter(|it| it.records > 0 && !is_paused) {
-            group.hand_out(demand, index, bounds, &mut taken);
-        }
-        (taken.has_more, taken.deliveries) =
-            (!is_paused && group.has_any(bounds), group.deliveries);
-        let it = group.selection_mut();
-        (it.active_at, it.is_bound) = (now.time, command.demand.is_some());
-        for (time, is_now) in [
-            (&mut it.asked_at, command.demand.is_some()),
-            (&mut it.acked_at, !command.verdicts.is_empty()),
-            (&mut it.delivered_at, !taken.records.is_empty()),
-        ] {
-            *time = if is_now { wall } else { *time };
-        }
-        let exhausted = std::mem::take(&mut it.exhausted);
-        Some(TakenRecords {
-            exhausted,
-            delivered_end: it.delivered_end,
-            waiting: it.waiting,
-            ..taken
+        let is_paused = self.is_paused(name);
+        self.groups.get(name).filter(|it| [0, it.id].contains(&command.id))?;
+        self.groups.change(name, |group| {
+            let taken = group.exchange(command, index, bounds, now, is_paused);
+            (taken, group.follow(&index.rows, bounds.next, now))
         })
+    }
+
+    /// The most records that an exchange adds to its consumer group. Up to [`PENDING_MAX`], and while
+    /// it redelivers, it counts for nothing, so that consumers can empty a member that is full.
+    pub(crate) fn exchange_growth(&self, command: &ExchangeRecords) -> Option<u64> {
+        let group = self.groups.get(str::from_utf8(&command.group).ok()?)?;
+        let room = u64::from(group.options.pending_max).saturating_sub(group.pending());
+        let wanted = BATCH_MAX.min(command.demand?.records as usize);
+        let wanted = wanted.saturating_sub(command.verdicts.len() + group.available.len()) as u64;
+        let new = wanted.min(room).min(group.selection.as_ref()?.waiting);
+        (new > 0 && group.pending() >= PENDING_MAX.into()).then_some(new)
     }
 
     pub(crate) fn can_exchange(&self, name: &str, id: u64, bounds: Bounds) -> Option<bool> {
@@ -59,6 +48,35 @@ impl Groups {
 }
 
 impl GroupState {
+    fn exchange(
+        &mut self,
+        command: &ExchangeRecords,
+        index: &SubjectIndex,
+        bounds: Bounds,
+        now: Logged,
+        is_paused: bool,
+    ) -> TakenRecords {
+        let (wall, mut taken) = (now.time - now.ahead, TakenRecords::default());
+        self.set_time(now.time);
+        self.ahead = Some(now.ahead);
+        command.verdicts.iter().for_each(|(offset, verdict)| self.judge(*offset, *verdict, index));
+        if let Some(demand) = command.demand.filter(|it| it.records > 0 && !is_paused) {
+            self.hand_out(demand, index, bounds, &mut taken);
+        }
+        (taken.has_more, taken.deliveries) = (!is_paused && self.has_any(bounds), self.deliveries);
+        let it = self.selection_mut();
+        (it.active_at, it.is_bound) = (now.time, command.demand.is_some());
+        for (time, is_now) in [
+            (&mut it.asked_at, command.demand.is_some()),
+            (&mut it.acked_at, !command.verdicts.is_empty()),
+            (&mut it.delivered_at, !taken.records.is_empty()),
+        ] {
+            *time = if is_now { wall } else { *time };
+        }
+        let exhausted = std::mem::take(&mut it.exhausted);
+        TakenRecords { exhausted, delivered_end: it.delivered_end, waiting: it.waiting, ..taken }
+    }
+
     fn has_any(&self, bounds: Bounds) -> bool {
         !self.available.is_empty() || self.has_new(bounds)
     }
@@ -99,15 +117,14 @@ impl GroupState {
     fn judge(&mut self, offset: u64, verdict: OffsetVerdict, index: &SubjectIndex) {
         let is_open = self.last_delivery(offset).is_some();
         let GroupSelection { terms, delivered_end, finished, .. } = self.selection_mut();
+        let is_own = |row: IndexRow| terms.filter.matches(index.rows.name(row.subject));
+        let was_finished =
+            !is_open && offset < *delivered_end && index.rows.get(offset).is_some_and(is_own);
         let verdict = match verdict {
             OffsetVerdict::GiveUp if !terms.forgets_dead => Verdict::Bury,
             OffsetVerdict::Ack | OffsetVerdict::GiveUp => {
                 // The last attempt may succeed after the record was given up.
-                let is_own = |row: IndexRow| terms.filter.matches(index.rows.name(row.subject));
-                if !is_open && offset < *delivered_end && index.rows.get(offset).is_some_and(is_own)
-                {
-                    finished.push(offset);
-                }
+                finished.extend(was_finished.then_some(offset));
                 if terms.acks == AckMode::Cumulative {
                     let earlier = (self.in_flight.range(..offset).map(|it| *it.0))
                         .chain(self.available.range(..offset).map(|it| *it.0))
@@ -117,6 +134,9 @@ impl GroupState {
                 return self.acknowledge(offset);
             }
             OffsetVerdict::Extend => Verdict::Extend,
+            OffsetVerdict::Release if was_finished && terms.acks == AckMode::None => {
+                return self.take_back(offset);
+            }
             OffsetVerdict::Release => Verdict::Release,
             OffsetVerdict::Retry(after) => Verdict::Again { after: after.min(AGE_MAX) },
         };
@@ -130,6 +150,14 @@ impl GroupState {
                 .for_each(|it| self.assign(ANYONE, offset, it));
         }
         self.settle_one(verdict, false, Settlement { offset, delivery });
+    }
+
+    /// Offers a record again that was finished by being taken, but has reached nobody.
+    fn take_back(&mut self, offset: u64) {
+        if self.order.is_none() && offset < self.next && self.deliveries > 0 {
+            let tried = DeliveryHistory { delivery: self.deliveries, ..DeliveryHistory::default() };
+            self.available.insert(offset, tried);
+        }
     }
 
     fn acknowledge(&mut self, offset: u64) {

@@ -13,6 +13,7 @@ use super::group::GroupState;
 use super::keys::{SCAN_RECORDS_MAX, ScannedKeys};
 use super::order::KeyOrder;
 use super::selection::GroupSelection;
+use crate::log::subjects::SubjectFilter;
 use crate::position::hash;
 use crate::replica::Logged;
 use crate::subjects::{IndexRows, millis};
@@ -52,37 +53,30 @@ impl Groups {
 
     /// Ends a command on a topic that ends at `end`, and returns the offsets that it has finished.
     pub(crate) fn follow(&mut self, rows: &IndexRows, end: u64, now: Logged) -> Vec<u64> {
-        let (mut finished, wall) = (Vec::new(), now.time - now.ahead);
+        let groups = self.groups.values_mut().map(Arc::make_mut);
+        groups.flat_map(|group| group.follow(rows, end, now)).collect()
+    }
+
+    /// Reports the offsets that a purge has emptied as delivered and finished. No record that passes
+    /// `filter` is left before `start`, and none at all before `first`.
+    pub(crate) fn pass_purged(&mut self, filter: &SubjectFilter, start: u64, first: u64) {
         for group in self.groups.values_mut().map(Arc::make_mut) {
-            if group.selection.is_none() {
-                let new = GroupSelection { created: wall, ..GroupSelection::default() };
-                group.selection = Some(new.moved(group.next));
-                let oldest = group.available.keys().next().copied();
-                group.selection_mut().finished_end = oldest.unwrap_or(group.next);
-            }
-            if !group.selection_mut().is_counted {
-                group.recount(rows);
-            }
-            let (is_used, selection) = (!group.members.is_empty(), group.selection_mut());
-            if is_used || selection.is_paused {
-                selection.active_at = now.time;
-            }
-            selection.is_paused = selection.terms.paused_until > wall;
-            finished.append(&mut selection.finished);
-            if selection.waiting == 0 && group.order.is_none() {
-                group.next = group.next.max(end);
+            let (is_idle, deliveries) = (group.pending() == 0, group.deliveries);
+            let it = group.selection_mut();
+            if filter.overlaps(&it.terms.filter) {
+                let passed = if filter.covers(&it.terms.filter) { start } else { first };
+                it.delivered_end = it.delivered_end.max(passed);
+                it.finished_end = it.finished_end.max(passed);
+                if is_idle {
+                    (it.finished_deliveries, it.finished_end) = (deliveries, it.delivered_end);
+                }
             }
         }
-        finished
     }
 
     /// The log time at which a pause or an idle timeout ends next.
     pub(crate) fn next_change(&self, ahead: u64) -> Option<u64> {
-        let changes = self.groups.values().filter_map(|group| {
-            let paused = group.selection.as_ref().filter(|it| it.is_paused);
-            paused.map(|it| it.terms.paused_until.saturating_add(ahead)).or_else(|| group.idle_at())
-        });
-        changes.min()
+        self.groups.earliest(|times| times.idle.min(times.resumption.saturating_add(ahead)))
     }
 
     /// Deletes the consumer groups whose idle timeout has passed, and returns their number.
@@ -97,6 +91,29 @@ impl Groups {
 impl GroupState {
     pub(super) fn selection_mut(&mut self) -> &mut GroupSelection {
         self.selection.get_or_insert_default()
+    }
+
+    /// Like [`Groups::follow`], for one consumer group.
+    pub(super) fn follow(&mut self, rows: &IndexRows, end: u64, now: Logged) -> Vec<u64> {
+        let wall = now.time - now.ahead;
+        if self.selection.is_none() {
+            let new = GroupSelection { created: wall, ..GroupSelection::default() };
+            self.selection = Some(new.moved(self.next));
+            let oldest = self.available.keys().next().copied();
+            self.selection_mut().finished_end = oldest.unwrap_or(self.next);
+        }
+        if !self.selection_mut().is_counted {
+            self.recount(rows);
+        }
+        let (is_used, selection) = (!self.members.is_empty(), self.selection_mut());
+        if is_used || selection.is_paused {
+            selection.active_at = now.time;
+        }
+        selection.is_paused = selection.terms.paused_until > wall;
+        if selection.waiting == 0 && self.order.is_none() {
+            self.next = self.next.max(end);
+        }
+        std::mem::take(&mut self.selection_mut().finished)
     }
 
     /// Gives the queues of an ordered consumer group the keys that they ask for.
@@ -161,7 +178,7 @@ impl GroupState {
         }
     }
 
-    fn idle_at(&self) -> Option<u64> {
+    pub(super) fn idle_at(&self) -> Option<u64> {
         let it = self.selection.as_ref().filter(|it| !it.is_paused && self.members.is_empty())?;
         let idle_at = it.active_at.saturating_add(millis(it.terms.idle_timeout?));
         if it.terms.pushes_to.is_empty() {

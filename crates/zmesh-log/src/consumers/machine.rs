@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::command::row_of;
-use super::group::{GroupMap, GroupState};
+use super::group::GroupState;
 use super::keys::ScannedKeys;
 use super::legacy::{AlarmChange, GroupAlarm, alarms_of, compare};
 use super::order::KeyOrder;
@@ -16,6 +16,7 @@ use super::table::{
     ConsumerCommand, FetchRecords, PostponeRecords, RetryRecords, SettleRecords, SkipRecords,
     TurnWheel,
 };
+use super::timed::TimedGroups;
 use super::{
     BATCH_MAX, Bounds, DeadLetter, Delivered, GROUPS_MAX, GroupCommand, GroupOptions, GroupPolicy,
     GroupQuery, GroupResponse, GroupStatus, MemberStatus, Outcome, PolicyStatus, Refusal, Start,
@@ -23,7 +24,6 @@ use super::{
 };
 use crate::codec::{Encoding, Row};
 use crate::log::batch::Batch;
-use crate::log::subjects::FILTERED_GROUPS_MAX;
 use crate::replica::InvalidSnapshot;
 use crate::subjects::IndexRows;
 
@@ -32,7 +32,7 @@ use crate::subjects::IndexRows;
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Groups {
     /// Copy-on-write between clones.
-    pub(super) groups: GroupMap,
+    pub(super) groups: TimedGroups,
     /// The consumer groups that deliver nothing.
     pub(super) paused: BTreeSet<String>,
     /// The last [`GROUPS_MAX`] names that were deleted, oldest first.
@@ -96,7 +96,7 @@ impl Groups {
 
     pub(super) fn is_full(&self) -> bool {
         let is_indexed = self.groups.values().any(|group| group.selection.is_some());
-        self.len() >= if is_indexed { FILTERED_GROUPS_MAX } else { GROUPS_MAX }
+        if is_indexed { self.fills_a_page() } else { self.len() >= GROUPS_MAX }
     }
 
     /// The number of consumers, and of the records that the consumer groups keep track of.
@@ -227,7 +227,7 @@ impl Groups {
     /// Drops the state of records below `first`. Correctness does not depend on this call, because
     /// commands and queries also receive the topic's bounds; it only frees memory sooner.
     pub fn trim(&mut self, first: u64, alarms: &mut Vec<AlarmChange>) {
-        for (name, group) in &mut self.groups {
+        for (name, group) in &mut *self.groups {
             let before = alarms_of(name, group);
             Arc::make_mut(group).trim(first);
             compare(&before, &alarms_of(name, group), alarms);
@@ -333,7 +333,7 @@ impl Groups {
 
     /// When the first timer on the clock is due.
     pub(crate) fn next_timer(&self) -> Option<u64> {
-        self.groups.values().filter_map(|group| group.next_timer()).min()
+        self.groups.earliest(|times| times.timer)
     }
 
     /// Runs timers that are due at log time `now`, in a topic that begins at `first`.
@@ -378,7 +378,7 @@ impl Groups {
     /// [`InvalidSnapshot`]: the input is malformed or describes an inconsistent state.
     pub fn decode(bytes: &[u8]) -> Result<Self, InvalidSnapshot> {
         let (groups, [paused, deleted]) = snapshot::decode_selected(bytes)?;
-        Ok(Self { groups, paused: paused.into_iter().collect(), deleted })
+        Ok(Self { groups: groups.into(), paused: paused.into_iter().collect(), deleted })
     }
 
     #[expect(clippy::too_many_lines, reason = "a table with one row for each command")]

@@ -28,9 +28,17 @@ impl Groups {
         let mut backlog = group.selection.iter().flat_map(|it| &it.backlog).copied();
         let room = (PENDING_MAX as usize).saturating_sub(open.len() + group.dead.len());
         open.extend(backlog.by_ref().take(room));
-        let next = backlog.next().unwrap_or(next);
+        let mut next = backlog.next().unwrap_or(next);
         open.sort_unstable();
-        let (name, dead) = (name.clone(), group.dead_letters(0, usize::MAX));
+        let (name, mut dead) = (name.clone(), group.dead_letters(0, usize::MAX));
+        // The same goes for more unfinished records than a position has room for.
+        let most = 2 * PENDING_MAX as usize;
+        if group.order.is_none() && open.len() + dead.len() > most {
+            let mut all = Vec::from_iter(open.iter().chain(group.dead.keys()).copied());
+            next = next.min(*all.select_nth_unstable(most).1);
+            open.retain(|offset| *offset < next);
+            dead.retain(|letter| letter.offset < next);
+        }
         Some(GroupPosition { name, options, policy, next, open, dead, keys, finished })
     }
 

@@ -41,7 +41,7 @@ use super::policy::GroupPolicy;
 use super::selection::GroupSelection;
 use super::wheel::Wheel;
 use crate::codec::{Encoding, Malformed, Reader, Wire, Writer};
-use crate::log::subjects::FILTERED_GROUPS_MAX;
+use crate::position::are_valid_with_index;
 use crate::replica::InvalidSnapshot;
 
 /// The version of the format.
@@ -196,8 +196,8 @@ fn decode(bytes: &[u8]) -> Result<GroupMap, InvalidSnapshot> {
     let groups =
         groups.map_err(|Malformed| InvalidSnapshot::new("consumer groups are malformed"))?;
     let in_order = groups.windows(2).all(|pair| pair[0].0 < pair[1].0);
-    if !in_order || groups.len() > FILTERED_GROUPS_MAX {
-        return Err(InvalidSnapshot::new("consumer groups are out of order or too many"));
+    if !in_order {
+        return Err(InvalidSnapshot::new("consumer groups are out of order"));
     }
     if !groups.iter().all(|(name, group)| check_name(name).is_ok() && is_consistent(group)) {
         return Err(InvalidSnapshot::new("inconsistent consumer group state"));
@@ -332,8 +332,6 @@ fn is_consistent(group: &GroupState) -> bool {
     let counters = [group.id, group.deliveries].into_iter().chain(wheels);
     let mut counters = counters.chain(counts);
     let far_from_overflow = counters.all(|counter| counter < u64::MAX / 2);
-    // The limits may have been lowered below what the consumer group holds.
-    let pending_max = 2 * u64::from(PENDING_MAX);
 
     let names: BTreeSet<_> = members.values().map(|member| &member.name).collect();
     let are_members = members.len() <= MEMBERS_MAX
@@ -342,14 +340,12 @@ fn is_consistent(group: &GroupState) -> bool {
         && members.values().all(|member| member.in_flight <= PENDING_MAX);
     let turns = (!in_flight.is_empty() || !delayed.is_empty(), !members.is_empty());
     let turns = if group.clock.is_some() { (false, false) } else { turns };
-    options.check().is_ok()
-        && group.policy.check().is_ok()
+    are_valid_with_index(options, &group.policy)
         && are_known
         && are_numbered
         && are_tried
         && may_be_tried
         && far_from_overflow
         && are_members
-        && group.pending() <= pending_max
         && (group.delivery_wheel.is_turning, group.member_wheel.is_turning) == turns
 }

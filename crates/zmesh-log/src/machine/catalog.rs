@@ -86,9 +86,9 @@ impl LogMachine {
     pub(super) fn has_overlap(&self, query: &FindOverlap) -> bool {
         let others =
             self.catalog.versions.keys().filter(|name| **name != *query.topic && is_served(name));
-        let mut indexes = others.filter_map(|name| self.topics.get(name)?.subjects.as_ref());
-        is_served(&query.topic)
-            && indexes.any(|index| any_overlap(&index.head.options.captures, &query.patterns))
+        let indexes = others.filter_map(|name| self.topics.get(name)?.subjects.as_ref());
+        let captured = Vec::from_iter(indexes.flat_map(|it| &it.head.options.captures).cloned());
+        is_served(&query.topic) && any_overlap(&captured, &query.patterns)
     }
 
     pub(super) fn claim_subjects(&mut self, command: ClaimSubjects) -> Option<u64> {

@@ -79,10 +79,17 @@ impl LogMachine {
                 let bytes = (GROUP_BYTES + it.definition.size() as u64).saturating_sub(old);
                 (bytes > 0).then(|| Growth::new(StatePart::ConsumerGroups, bytes))
             }
+            Ok(LogCommand::ExchangeRecords(it)) => {
+                let records = self.topics.get(&*it.topic)?.groups.exchange_growth(&it)?;
+                Some(Growth::new(StatePart::ConsumerGroups, records * TRACKED_BYTES))
+            }
             Ok(LogCommand::DefineSubjects(it)) => new_topic(&it.topic),
             Ok(LogCommand::ConfigureQueue(it)) if !it.must_exist => new_topic(&it.topic),
             Ok(LogCommand::CreateTopic(it)) => new_topic(&it.topic),
             Ok(LogCommand::RelayedAppend(it)) => append(&it.append),
+            Ok(LogCommand::RestoreDetail(it)) => {
+                Some(Growth::new(StatePart::Topics, it.detail.size() as u64))
+            }
             Ok(LogCommand::ScheduleRecords(it)) => Some(scheduled(it.count.into())),
             Ok(LogCommand::SetCursor(it)) => {
                 let is_new = !self.topics.get(&*it.topic)?.cursors.contains_key(&*it.cursor);
@@ -156,6 +163,7 @@ pub(super) fn disk_use(command: &Bytes) -> DiskUse {
         | C::DefineGroup(_)
         | C::ExchangeRecords(_)
         | C::RemoveGroup(_)
+        | C::RestoreDetail(_)
         | C::HoldRecords(_)
         | C::LearnKeys(_)
         | C::MoveIndexPage(_)

@@ -45,8 +45,7 @@ impl LogMachine {
         }
         let (now, begins) = (self.has_clock().then_some(self.time.time), may_create(&command));
         let is_new = begins && !self.topics.contains_key(name);
-        if begins && self.consumer_groups >= CONSUMER_GROUPS_MAX && !self.has_group(name, &command)
-        {
+        if begins && !self.has_group(name, &command) && !self.admits_groups(name, 1) {
             return Err(Refusal::GroupsFull { limit: CONSUMER_GROUPS_MAX as u64 });
         }
         if is_new {
@@ -177,6 +176,15 @@ impl LogMachine {
         };
         self.update_key_scans(&name);
         self.timers.set(LogTimer::Groups(name), due);
+    }
+
+    /// Whether a topic may get `more` consumer groups. Those of topics with a subject index count only
+    /// in the memory account.
+    pub(super) fn admits_groups(&self, name: &Bytes, more: usize) -> bool {
+        let indexed =
+            self.topics.values().filter(|it| it.subjects.is_some()).map(|it| it.groups.len());
+        let excess = (self.consumer_groups + more).saturating_sub(CONSUMER_GROUPS_MAX);
+        excess == 0 || self.has_subjects(name) || excess <= indexed.sum()
     }
 
     pub(super) fn has_group(&self, name: &Bytes, command: &ConsumerCommand) -> bool {

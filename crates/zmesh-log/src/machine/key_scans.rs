@@ -95,11 +95,10 @@ impl TopicState {
     /// The consumer groups that need a scan, by id, with the offsets to scan from. One that follows
     /// a mirror's source needs none, because it is replaced whenever the source's changes.
     fn key_scans(&self) -> impl Iterator<Item = (u64, impl Iterator<Item = u64>)> {
-        let scans = self.groups.scans(self.next);
         // A subject index has the keys in memory.
         let is_scanned = self.origin.is_none() && self.subjects.is_none();
-        let local =
-            scans.filter(move |(name, ..)| is_scanned && !self.copied.groups.contains(*name));
+        let scans = is_scanned.then(|| self.groups.scans(self.next)).into_iter().flatten();
+        let local = scans.filter(move |(name, ..)| !self.copied.groups.contains(*name));
         local.map(|(_, id, from)| (id, from))
     }
 }

@@ -10,7 +10,7 @@ use zmesh_base::feature::Feature;
 
 use super::TOPIC_CURSORS_MAX;
 use super::legacy::wrap_timer;
-use super::{CONSUMER_GROUPS_MAX, CURSORS_MAX, LogMachine, TOPICS_MAX};
+use super::{CURSORS_MAX, LogMachine, TOPICS_MAX};
 use crate::control::{GUARDED, MARK, MirrorAction, MirrorControl};
 use crate::log::command::Expected;
 use crate::log::command::answer::{Answer, AppendedRange};
@@ -250,7 +250,10 @@ impl LogMachine {
         name: &Bytes,
         position: &GroupPosition,
     ) -> Result<Answer, Refusal> {
-        let is_full = self.consumer_groups >= CONSUMER_GROUPS_MAX;
+        if position.options.check().is_err() && !self.has_subjects(name) {
+            return Err(Refusal::Invalid);
+        }
+        let is_full = !self.admits_groups(name, 1);
         let is_held = self.is_held(name);
         let (is_new, is_set) = self.with(name, |topic| {
             let is_new = !topic.groups.contains(&position.name);

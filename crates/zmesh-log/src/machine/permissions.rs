@@ -42,6 +42,7 @@ impl Inspector for LogInspector {
             LogQuery::FindOverlap(it) => inspection.require(Manage, &it.topic),
             LogQuery::FindRecords(it) => inspection.require(Consume, &it.topic),
             LogQuery::GetCatalogEntry(it) => require_any(inspection, &it.topic),
+            LogQuery::GetDetail(it) => inspection.require(Consume, &it.topic),
             LogQuery::GetDueWork(it) => inspection.require(Consume, &it.topic),
             LogQuery::GetSubjects(it) => require_any(inspection, &it.topic),
             LogQuery::ListFiltered(it) => inspection.require(Consume, &it.topic),
@@ -130,6 +131,7 @@ fn check_command(inspection: &mut Inspection<'_>, command: &LogCommand) -> Resul
         LogCommand::RelayedAppend(it) => {
             inspection.require(Append, &it.append.topic).and_then(|()| relay(inspection))
         }
+        LogCommand::RestoreDetail(it) => require_all(inspection, &it.topic),
         LogCommand::ScheduleRecords(it) => inspection.require(Append, &it.topic),
         LogCommand::TrimTopic(it) => inspection.require(Manage, &it.topic),
         LogCommand::AdvanceAge(_)
@@ -229,6 +231,7 @@ fn check_captures(
     old: &[Bytes],
 ) -> Result<(), Denied> {
     inspection.require(Manage, topic)?;
+    let old = std::collections::BTreeSet::from_iter(old);
     let mut new = patterns.iter().filter(|pattern| !old.contains(pattern));
     new.try_for_each(|pattern| inspection.require(Verb::Subscribe, pattern))
 }

@@ -359,7 +359,7 @@ impl<'a> LogScan<'a> {
                 let Some((index, command)) = self.commands.pop_front() else { break };
                 self.begin = index + 1;
                 let relayed = || peek::<RelayedAppend>(&command).filter(|_| index == place.index);
-                let each = || topic.subjects.as_ref().and_then(|_| peek::<AppendEach>(&command));
+                let each = || topic.was_indexed_at(index).then(|| peek::<AppendEach>(&command))?;
                 let append = Append::peek(&command)
                     .or_else(|| Some(relayed()?.append))
                     .or_else(|| Some(each()?.append));

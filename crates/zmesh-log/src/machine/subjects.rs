@@ -2,24 +2,27 @@
 //!
 //! Pure and deterministic.
 
+mod details;
 mod queries;
+
+use std::ops::Range;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{CONSUMER_GROUPS_MAX, LogMachine};
+use super::LogMachine;
 use crate::codec::Wire;
 use crate::log::batch::Batch;
-use crate::log::subjects::filter::PATTERNS_MAX;
 use crate::log::subjects::{
-    AppendOutcome, AppendTerms, GroupVerdict, PurgeRange, SubjectFilter, SubjectStatus,
-    TakenRecords,
+    AppendOutcome, AppendTerms, GroupVerdict, PurgeRange, SubjectFilter, SubjectOptions,
+    SubjectRetention, SubjectStatus, TakenRecords,
 };
 use crate::log::table::{AppendEach, DefineGroup, DefineSubjects, ExchangeRecords, RemoveGroup};
 use crate::log::{
     AGE_MAX, Append, KEY_BYTES_MAX, RECORD_BYTES_MAX, Refusal, TopicOptions, TopicView, record,
 };
 use crate::replica::Effects;
-use crate::subjects::{PurgeRule, SubjectIndex, detached};
+use crate::subjects::{IndexRows, PurgeRule, SubjectIndex, detached};
 use crate::topic::TopicState;
 
 /// The largest options, definition or filter. Each must fit into a page, with others.
@@ -89,7 +92,7 @@ impl LogMachine {
         command: &DefineSubjects,
         effects: &mut Effects,
     ) -> Result<SubjectStatus, Refusal> {
-        let DefineSubjects { topic: ref name, first, deadline, ref options, ref replaces } =
+        let DefineSubjects { topic: ref name, first, deadline, ref options, ref replaces, .. } =
             *command;
         let (mut options, wall) = (detached(&**options), self.wall());
         if options.default_subject.is_empty() {
@@ -111,7 +114,7 @@ impl LogMachine {
             return Err(Refusal::OptionsChanged);
         }
         if current.is_none() {
-            self.add_index(entry, name, first, effects)?;
+            self.add_index(entry, command, &options, effects)?;
         }
         self.with(name, |topic| topic.set_subject_options(options, wall))?;
         self.subject_status(name)
@@ -153,16 +156,17 @@ impl LogMachine {
         }
         check_patterns(filter.patterns())?;
         let (end, wall) = (topic.end(), self.wall());
-        let offsets = match range {
-            PurgeRange::At(offset) => offset..offset.saturating_add(1),
-            PurgeRange::Before(offset) => 0..offset.min(end),
+        let counted =
+            |offsets: Range<u64>| (rows.count_matching(&filter, offsets.clone()), offsets);
+        let (count, offsets) = match range {
+            PurgeRange::At(offset) => counted(offset..offset.saturating_add(1)),
+            PurgeRange::Before(offset) => counted(0..offset.min(end)),
             PurgeRange::Keep(kept) => {
                 let removed = rows.count_matching(&filter, 0..end).saturating_sub(kept);
-                let removed = usize::try_from(removed).unwrap_or(usize::MAX);
-                0..rows.matching(&filter, 0..end).nth(removed).map_or(end, |(offset, _)| offset)
+                (removed, 0..first_kept(rows, &filter, [removed, kept]).unwrap_or(end))
             }
         };
-        let count = rows.count_matching(&filter, offsets.clone());
+        let start = rows.matching(&filter, offsets.end..end).next().map_or(end, |it| it.0);
         self.with(name, |topic| {
             topic
                 .edit(wall)
@@ -171,6 +175,7 @@ impl LogMachine {
             // Whoever purges may be short of disk space.
             if !matches!(range, PurgeRange::At(_)) {
                 topic.trim(topic.start());
+                topic.groups.pass_purged(&filter, start, topic.start());
             }
         })?;
         Ok((count, self.indexed(name, 0)?.1.is_purging()))
@@ -187,9 +192,6 @@ impl LogMachine {
             return Ok(objection);
         }
         let (is_new, end) = (!topic.groups.contains(&group), topic.end());
-        if is_new && self.consumer_groups >= CONSUMER_GROUPS_MAX {
-            return Err(Refusal::GroupsFull { limit: CONSUMER_GROUPS_MAX as u64 });
-        }
         let terms = &command.definition.terms;
         if command.definition.size() > DEFINITION_BYTES_MAX
             || terms.pushes_to.len() > KEY_BYTES_MAX
@@ -218,14 +220,26 @@ impl LogMachine {
         &mut self,
         mut command: ExchangeRecords,
     ) -> Result<Option<TakenRecords>, Refusal> {
-        self.indexed(&command.topic, 0)?;
-        let (now, is_held) = (self.time, self.is_held(&command.topic));
+        let (name, now, wall) = (&*command.topic, self.time, self.wall());
+        let is_held = self.is_held(name);
         command.demand.take_if(|_| is_held);
-        let taken = self.with(&command.topic, |topic| {
-            let bounds = topic.bounds();
-            topic.groups.exchange(&command, topic.subjects.as_ref()?, bounds, now)
-        })?;
-        Ok(taken.map(|it| TakenRecords { has_more: it.has_more && !is_held, ..it }))
+        let topic = Arc::make_mut(self.topics.get_mut(name).ok_or(Refusal::TopicUnknown)?);
+        let (bounds, index) = (topic.bounds(), topic.subjects.as_ref().ok_or(Refusal::NoSubjects)?);
+        let Some((taken, finished)) = topic.groups.exchange(&command, index, bounds, now) else {
+            return Ok(None);
+        };
+        if finished.is_empty() || index.head.options.retention == SubjectRetention::Limits {
+            // No row changes, so the other consumer groups need no visit.
+            self.update_group_timers(name);
+            self.update_catalog(name);
+        } else {
+            self.with(name, |topic| {
+                if let Some(mut edit) = topic.edit(wall) {
+                    finished.into_iter().for_each(|offset| edit.remove_if_unneeded(offset));
+                }
+            })?;
+        }
+        Ok(Some(TakenRecords { has_more: taken.has_more && !is_held, ..taken }))
     }
 
     pub(super) fn remove_group(&mut self, command: &RemoveGroup) -> Result<bool, Refusal> {
@@ -260,19 +274,30 @@ impl LogMachine {
     fn add_index(
         &mut self,
         entry: u64,
-        name: &Bytes,
-        first: u64,
+        command: &DefineSubjects,
+        limits: &SubjectOptions,
         effects: &mut Effects,
     ) -> Result<(), Refusal> {
+        let DefineSubjects { topic: ref name, first, ref adopts, .. } = *command;
         let record_bytes_max = u32::try_from(RECORD_BYTES_MAX).unwrap_or(u32::MAX);
         let options = TopicOptions { record_bytes_max, ..TopicOptions::default() };
-        match self.topics.get(name) {
+        let mut index = Box::<SubjectIndex>::default();
+        match self.topics.get(&**name) {
             Some(topic) if topic.is_mirror() => return Err(Refusal::Mirror),
-            Some(topic) if topic.points.len() > 0 => return Err(Refusal::NoSubjects),
-            Some(_) => drop(self.configure(name, options, effects)?),
+            Some(topic) => {
+                if topic.points.len() > 0 {
+                    let outline = adopts.as_ref().filter(|_| first <= topic.first);
+                    *index = topic.adopted(
+                        entry,
+                        outline.ok_or(Refusal::NoSubjects)?,
+                        limits,
+                        self.wall(),
+                    )?;
+                }
+                self.configure(name, options, effects)?;
+            }
             None => self.insert(entry, name, options)?,
         }
-        let mut index = Box::<SubjectIndex>::default();
         index.head.created = self.wall();
         self.with(name, |topic| {
             topic.skip_to(first);
@@ -282,9 +307,20 @@ impl LogMachine {
     }
 }
 
+/// The offset that divides the rows of a filter into these two numbers, if any are kept.
+fn first_kept(rows: &IndexRows, filter: &SubjectFilter, counts: [u64; 2]) -> Option<u64> {
+    let is_all = counts[0].saturating_add(counts[1]) == rows.count;
+    let [removed, kept] = counts.map(|count| usize::try_from(count).unwrap_or(usize::MAX));
+    let later = kept.checked_sub(1)?;
+    let found = if is_all && kept < removed {
+        rows.keys(0..u64::MAX).nth_back(later)
+    } else {
+        rows.matching(filter, 0..u64::MAX).nth(removed)
+    };
+    found.map(|(offset, _)| offset)
+}
+
 pub(super) fn check_patterns(patterns: &[Bytes]) -> Result<(), Refusal> {
-    let bytes: usize = patterns.iter().map(Bytes::len).sum();
-    (patterns.len() <= PATTERNS_MAX && bytes <= DEFINITION_BYTES_MAX)
-        .then_some(())
-        .ok_or(Refusal::Options)
+    let bytes: usize = patterns.iter().map(|it| size_of::<u32>() + it.len()).sum();
+    (bytes <= DEFINITION_BYTES_MAX).then_some(()).ok_or(Refusal::Options)
 }

@@ -53,10 +53,21 @@ impl IndexRows {
             });
             return counts.sum();
         }
+        let scan = |offsets| self.matching(filter, offsets).count() as u64;
+        let total = || self.resolve(filter).into_iter().map(|id| self.count_of(id)).sum();
         if Some(offsets.start) <= self.first && self.keys(offsets.end..u64::MAX).next().is_none() {
-            return self.resolve(filter).into_iter().map(|id| self.count_of(id)).sum();
+            return total();
         }
-        self.matching(filter, offsets).count() as u64
+        let within = self.count_matching(&SubjectFilter::default(), offsets.clone());
+        if within <= self.subject_count() {
+            return scan(offsets);
+        }
+        // The subjects' own counts spare the scan, or its longer side.
+        match total() {
+            total if total == self.count => within,
+            _ if within < self.count / 2 => scan(offsets),
+            total => total - scan(0..offsets.start) - scan(offsets.end..u64::MAX),
+        }
     }
 
     /// The offset of the last row that passes a filter.

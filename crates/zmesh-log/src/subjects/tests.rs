@@ -100,6 +100,15 @@ fn old_rows_leave_memory_and_a_rare_subject_reads_only_its_pages() {
 }
 
 #[test]
+fn count_reads_few_pages_if_all_rows_match_or_few_are_left_out() {
+    let (disk, pager) = pager();
+    let rows = filled(&pager, |at| if at % 2 == 0 { "a" } else { "b" }).rows;
+    assert_eq!(rows.count_matching(&SubjectFilter::new(["*"]), 50_000..u64::MAX), 50_000);
+    assert_eq!(rows.count_matching(&SubjectFilter::new(["a"]), 100..u64::MAX), 49_950);
+    assert!(disk.count(Operation::Read) < 9);
+}
+
+#[test]
 #[should_panic = "no record is lost"]
 fn unreadable_page_is_not_taken_for_removed_rows() {
     let (disk, pager) = pager();

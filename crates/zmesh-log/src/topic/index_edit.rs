@@ -43,6 +43,14 @@ pub(crate) struct NewRow<'a> {
     row: IndexRow,
 }
 
+impl NewRow<'_> {
+    /// Counts a value that the record has come without.
+    pub(crate) fn with_value(mut self, bytes: u32) -> Self {
+        self.row.bytes = (self.row.bytes + u64::from(bytes)).min(u32::MAX.into());
+        self
+    }
+}
+
 impl<'a> IndexEdit<'a> {
     pub(crate) fn new(index: &'a mut SubjectIndex, groups: &'a mut Groups, now: u64) -> Self {
         Self { index, groups, now, budget: STEP_ROWS }
@@ -77,16 +85,20 @@ impl<'a> IndexEdit<'a> {
 
     /// Adds a record if its terms and the limits allow it.
     pub(crate) fn offer(&mut self, new: &NewRow<'_>, terms: &AppendTerms) -> AppendOutcome {
+        if let Some(RecordCause::Unusable { offset }) = terms.cause {
+            self.dismiss(offset);
+        }
         if let Some(refusal) = self.unmet(new, terms).or_else(|| self.excess(new, terms)) {
             return refusal;
         }
+        self.cancelled(terms).and_then(|row| self.remove(row.offset));
         match terms.cause {
             Some(RecordCause::Due { offset, next: Some(next), .. }) => {
                 self.index.rows.set_due(offset, next.max(1));
             }
             Some(RecordCause::Due { offset, .. }) => drop(self.remove(offset)),
             Some(RecordCause::Expiry) => self.index.head.unmarked_since = self.now,
-            None => {}
+            Some(RecordCause::Unusable { .. }) | None => {}
         }
         self.add(new);
         if let Some(rollup) = terms.rollup {
@@ -94,6 +106,15 @@ impl<'a> IndexEdit<'a> {
             self.purge(PurgeRule::All, filter, 0..new.row.offset);
         }
         AppendOutcome::Stored(new.row.offset)
+    }
+
+    /// Adds a record if the limits allow it, whatever its id.
+    pub(crate) fn add_if_room(&mut self, new: &NewRow<'_>) -> bool {
+        let has_room = self.excess(new, &AppendTerms::default()).is_none();
+        if has_room {
+            self.add(new);
+        }
+        has_room
     }
 
     /// Adds a record, and removes those that it displaces.
@@ -188,6 +209,21 @@ impl<'a> IndexEdit<'a> {
         }
     }
 
+    /// Makes a record that is due an ordinary one.
+    fn dismiss(&mut self, offset: u64) {
+        if self.index.rows.get(offset).is_some_and(|row| (1..=self.now).contains(&row.due)) {
+            self.index.rows.set_due(offset, 0);
+            if self.index.head.options.retention == SubjectRetention::Interest {
+                self.remove_if_unneeded(offset);
+            }
+        }
+    }
+
+    fn cancelled(&self, terms: &AppendTerms) -> Option<IndexRow> {
+        let (rows, subject) = (&self.index.rows, terms.cancels.as_ref()?);
+        rows.get(rows.last_matching(&SubjectFilter::new([subject]))?)
+    }
+
     fn note_expiry(&mut self, row: &IndexRow, subject: StoredSubject) {
         let SubjectIndex { head, rows, expired, .. } = &mut *self.index;
         if head.options.marks_expiry && !row.lifetime.is_marker() && rows.count_of(row.subject) == 0
@@ -236,7 +272,11 @@ impl<'a> IndexEdit<'a> {
             let shown = head.last_id.slice(..head.last_id.len().min(SHOWN_ID_BYTES));
             return Some(AppendOutcome::WrongLastId(shown));
         }
+        if self.cancelled(terms).is_some_and(|row| row.due == 0) {
+            return Some(AppendOutcome::NotCancellable);
+        }
         let is_open = match terms.cause? {
+            RecordCause::Unusable { .. } => false,
             RecordCause::Due { offset, due, .. } => {
                 due > 0 && rows.get(offset).is_some_and(|row| row.due == due)
             }

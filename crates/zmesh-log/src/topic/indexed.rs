@@ -10,9 +10,10 @@ use zmesh_base::feature::LEVEL_MAX;
 
 use super::TopicState;
 use super::index_edit::IndexEdit;
+use crate::consumers::Groups;
 use crate::log::batch::Batch;
 use crate::log::subjects::{SubjectFilter, SubjectOptions, SubjectRetention, SubjectStatus};
-use crate::log::{AGE_MAX, AGE_MIN, TopicOptions, record};
+use crate::log::{AGE_MAX, AGE_MIN, Refusal, TopicOptions, record};
 use crate::replica::Logged;
 use crate::subjects::{DelayedTrim, PurgeRule, SubjectIndex};
 
@@ -136,6 +137,43 @@ impl TopicState {
         let room = options.bytes.map(|it| it.saturating_sub(options.record_overhead.into()));
         let room = room.and_then(|it| u32::try_from(it).ok()).unwrap_or(u32::MAX);
         TopicOptions { record_bytes_max: self.options.record_bytes_max.min(room), ..self.options }
+    }
+
+    /// Refuses an append unless the limits admit all of its records. Near a limit, it tries them on a
+    /// copy of the index, because each may replace an earlier one.
+    pub(crate) fn check_room(&self, records: &Bytes, count: u32) -> Result<(), Refusal> {
+        let Some(index) = self.subjects.as_deref() else {
+            return if self.is_full() { Err(Refusal::TopicFull) } else { Ok(()) };
+        };
+        let (options, (free_records, free_bytes)) = (&index.head.options, self.room());
+        let overhead = u64::from(options.record_overhead) + options.default_subject.len() as u64;
+        // Headers may count twice.
+        let most = overhead.saturating_mul(count.into()).saturating_add(2 * records.len() as u64);
+        if !options.rejects_when_subject_full && free_records >= count.into() && free_bytes >= most
+        {
+            return Ok(());
+        }
+        self.admission().admit(records, count, LEVEL_MAX)?;
+        let needs_groups = options.retention == SubjectRetention::Interest;
+        let mut groups = if needs_groups { self.groups.clone() } else { Groups::new() };
+        let (mut copy, mut next, time) = (index.clone(), self.end(), index.head.last_time);
+        let mut trial = IndexEdit::new(&mut copy, &mut groups, time);
+        record::walk(records, count, LEVEL_MAX, |record| {
+            next += u64::from(trial.add_if_room(&trial.row_of(&record, next, time)));
+        })?;
+        match next - self.end() {
+            fitting if fitting == u64::from(count) => Ok(()),
+            0 => Err(Refusal::TopicFull),
+            _ => Err(Refusal::NoRoomForAll),
+        }
+    }
+
+    /// The records and the bytes that the index takes before it refuses any.
+    pub(crate) fn room(&self) -> (u64, u64) {
+        let index = self.subjects.as_deref().filter(|it| it.head.options.rejects_when_full);
+        let Some(SubjectIndex { head, rows, .. }) = index else { return (u64::MAX, u64::MAX) };
+        let left = |limit: Option<u64>, used| limit.map_or(u64::MAX, |it| it.saturating_sub(used));
+        (left(head.options.records, rows.count), left(head.options.bytes, rows.bytes))
     }
 
     /// Removes from the `count` records of a log entry those that were refused.

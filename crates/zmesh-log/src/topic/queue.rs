@@ -54,11 +54,8 @@ pub(crate) struct PinnedQueue {
 impl TopicState {
     /// Whether the topic rejects appends.
     pub(crate) fn is_full(&self) -> bool {
-        if let Some(SubjectIndex { head, rows, .. }) = self.subjects.as_deref() {
-            let is_at = |limit: Option<u64>, used| limit.is_some_and(|limit| used >= limit);
-            let is_at_limit =
-                is_at(head.options.records, rows.count) || is_at(head.options.bytes, rows.bytes);
-            return head.options.is_sealed || head.options.rejects_when_full && is_at_limit;
+        if let Some(index) = &self.subjects {
+            return index.head.options.is_sealed || matches!(self.room(), (0, _) | (_, 0));
         }
         self.is_full_of_bytes()
             || (self.queue.options.rejects_when_full

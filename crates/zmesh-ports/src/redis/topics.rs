@@ -22,6 +22,7 @@ use crate::kv::redis::commands::TOPIC_PREFIX;
 use crate::kv::redis::commands::stream_id::{Id, Reading, interval};
 use crate::kv::redis::reply::{Error, OK, Reply, require};
 use crate::log::groups::{self, Group, GroupError, GroupOptions, Receipt, Start, Verdict};
+use crate::log::subjects::{PurgeRange, SubjectFilter};
 use crate::log::{self, Log, ReadLimits, Record, Refusal, Stored, Topic, TopicView, WithHeaders};
 use crate::port::caller::Caller;
 use crate::port::problem::Problem;
@@ -99,9 +100,7 @@ impl Topics {
     async fn execute(&self, caller: &Caller, name: &str, args: &mut Args<'_>) -> Answer {
         match name {
             "xadd" => add(&self.topic(args.word()?)?, args).await,
-            "xlen" => {
-                offsets(&self.topic(args.word()?)?).await.map(|all| (all.end - all.start).into())
-            }
+            "xlen" => length(&self.topic(args.word()?)?).await,
             "xtrim" => trim(&self.topic(args.word()?)?, args).await,
             "xrange" | "xrevrange" => {
                 self.range(caller, &self.topic(args.word()?)?, args, name == "xrevrange").await
@@ -315,6 +314,19 @@ async fn offsets(topic: &Topic) -> Answer<Range<u64>> {
     Ok(view(topic).await?.map_or(0..0, |view| view.first..view.next))
 }
 
+/// The number of records, if the topic has a subject index.
+async fn indexed_length(topic: &Topic) -> Answer<Option<u64>> {
+    match topic.subject_status().await {
+        Err(log::Error::Refused(Refusal::NoSubjects | Refusal::TopicUnknown)) => Ok(None),
+        status => Ok(Some(status?.records)),
+    }
+}
+
+async fn length(topic: &Topic) -> Answer {
+    let (all, exact) = tokio::try_join!(offsets(topic), indexed_length(topic))?;
+    Ok(exact.unwrap_or(all.end - all.start).into())
+}
+
 async fn view(topic: &Topic) -> Answer<Option<TopicView>> {
     match topic.view().await {
         Err(log::Error::Refused(Refusal::TopicUnknown)) => Ok(None),
@@ -333,11 +345,17 @@ async fn add(topic: &Topic, args: &mut Args<'_>) -> Answer {
 async fn trim(topic: &Topic, args: &mut Args<'_>) -> Answer {
     let (all, by, _) =
         (offsets(topic).await?, args.option(&["MAXLEN", "MINID"]), args.option(&["~", "="]));
-    let before = match by.ok_or(Error::SYNTAX)? {
-        "MAXLEN" => all.end.saturating_sub(args.count()? as u64),
-        _ => from(Id::parse(args.word()?)?).min(all.end),
+    let (before, kept) = match by.ok_or(Error::SYNTAX)? {
+        "MAXLEN" => {
+            args.count().map(|kept| (all.end.saturating_sub(kept as u64), Some(kept as u64)))?
+        }
+        _ => (from(Id::parse(args.word()?)?).min(all.end), None),
     };
     args.end()?;
+    if before > all.start && indexed_length(topic).await?.is_some() {
+        let range = kept.map_or(PurgeRange::Before(before), PurgeRange::Keep);
+        return Ok(topic.purge(SubjectFilter::default(), range).await?.into());
+    }
     Ok(if before > all.start { topic.trim(before).await?.saturating_sub(all.start) } else { 0 }
         .into())
 }

@@ -14,6 +14,7 @@ use crate::error::Effect;
 use crate::kv::InvalidCommand;
 use crate::kv::command::outbox::{GroupId, Lane, LaneEntry, LaneItem, LanePage, REASON_BYTES_MAX};
 use crate::kv::table::{BlockLane, ConfirmEntries, CopyKeys, ReadLane};
+use crate::log::Refusal::{NoRoomForAll, Sealed, TopicFull};
 use crate::log::relayed::{ProcessedJobs, Run, revision_of};
 use crate::log::table::{AcknowledgeJobs, GetIntake, RelayedAppend};
 use crate::log::{self, Append, request};
@@ -50,7 +51,8 @@ struct LaneRelay {
     /// Whether the log refused the last append. The next is then checked first, so that refused
     /// records do not fill the Raft log.
     was_refused: bool,
-    /// The most entries that the next append then has.
+    /// The most entries that the next append has: one after the topic had no room, and then twice
+    /// as many each time.
     probed_entries: usize,
     /// The number of consecutive steps that the log has failed.
     retries: u32,
@@ -167,14 +169,16 @@ impl LaneRelay {
                 return Err(log::Error::from(refusal).into());
             }
             let accepted = entries.iter().take_while(|it| refusal(it).is_none());
-            entries = &entries[..accepted.take(self.probed_entries).count()];
+            entries = &entries[..accepted.count()];
         }
+        entries = &entries[..entries.len().min(self.probed_entries)];
         let timestamp = self.clients.node.wall().unix_ms();
         let appended =
             request::command(&client, batch(&self.lane, source, timestamp, entries)).await;
         self.was_refused = matches!(appended, Err(log::Error::Refused(_)));
-        let is_full = matches!(appended, Err(log::Error::Refused(log::Refusal::TopicFull)));
-        self.probed_entries = if is_full { 1 } else { usize::MAX };
+        let is_full =
+            matches!(appended, Err(log::Error::Refused(NoRoomForAll | Sealed | TopicFull)));
+        self.probed_entries = if is_full { 1 } else { self.probed_entries.saturating_mul(2) };
         Ok(appended?.through)
     }
 

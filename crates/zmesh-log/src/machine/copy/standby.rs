@@ -169,6 +169,7 @@ impl LogMachine {
             C::ExchangeRecords(it) => &it.topic,
             C::PurgeRecords(it) => &it.topic,
             C::RemoveGroup(it) => &it.topic,
+            C::RestoreDetail(it) => &it.topic,
             // Their handlers accept a definition that changes nothing.
             C::ClaimSubjects(_) | C::DefineGroup(_) | C::DefineSubjects(_) => return Ok(()),
             C::CancelScheduled(it) => &it.topic,
@@ -312,7 +313,7 @@ impl LogMachine {
         let groups = groups.map_err(|_| Refusal::Invalid)?;
         let before = self.existing(name)?.groups.len();
         let after = groups.as_ref().map_or(before, Groups::len);
-        if self.consumer_groups - before + after > CONSUMER_GROUPS_MAX {
+        if !self.admits_groups(name, after.saturating_sub(before)) {
             return Err(Refusal::GroupsFull { limit: CONSUMER_GROUPS_MAX as u64 });
         }
         head.options.check().map_err(|_| Refusal::Invalid)?;

@@ -49,13 +49,15 @@ impl LogMachine {
         let (mut out, mut failure) = (BytesMut::new(), None);
         out.extend_from_slice(ReleaseScheduled::OPCODE);
         for (name, topic) in topics {
+            let share = |all: usize, room| usize::try_from(room).unwrap_or(all).min(all / shares);
+            let (records, bytes) = topic.room();
             let mut due =
-                topic.schedule.due(self.time.time).take(RELEASE_RECORDS / shares).peekable();
+                topic.schedule.due(self.time.time).take(share(RELEASE_RECORDS, records)).peekable();
             let first_bytes = due.peek().map_or(0, |(_, first)| first.bytes as usize);
             if out.len() > 1 && out.len() + first_bytes > RELEASE_BYTES {
                 continue;
             }
-            match payloads.read(due, RELEASE_BYTES / shares) {
+            match payloads.read(due, share(RELEASE_BYTES, bytes)) {
                 Ok(items) => release::put_part(&mut out, name, topic.id, &items),
                 // A topic that cannot be read must not hold up the others.
                 Err(refusal) => failure = Some(refusal),
@@ -80,7 +82,8 @@ impl LogMachine {
         }
     }
 
-    /// The ids in a part of a release, provided that all are pending, due, unaltered and in order.
+    /// The ids in a part of a release, provided that all are pending, due, unaltered and in order,
+    /// and that the topic has room for as many.
     fn due_ids(&self, part: &RelocationPart) -> Option<Vec<u64>> {
         let topic =
             self.topics.get(&part.topic).filter(|it| it.id == part.id && !it.is_mirror())?;
@@ -93,7 +96,7 @@ impl LogMachine {
             last = key;
             ids.push(item.base);
         }
-        Some(ids)
+        (ids.len() as u64 <= topic.room().0).then_some(ids)
     }
 
     /// Applies a part of the relocation at `index`, which `following` bytes of its command follow.

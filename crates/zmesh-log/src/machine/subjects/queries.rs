@@ -10,7 +10,7 @@ use crate::codec::Wire;
 use crate::log::Refusal;
 use crate::log::batch::Batch;
 use crate::log::subjects::{
-    DueWork, FilteredGroup, FoundPage, RecordSearch, SubjectCounts, SubjectStatus,
+    DueWork, FilteredGroup, FoundPage, RecordSearch, SubjectCounts, SubjectFilter, SubjectStatus,
 };
 use crate::log::table::{
     CanExchange, CountSubjects, FindRecords, ListFiltered, ListPresent, ReadOffsets,
@@ -19,6 +19,8 @@ use crate::machine::{LogMachine, scan};
 use crate::replica::AppliedLog;
 
 const RUNS_MAX: usize = 65_536;
+/// A stretch of so many offsets without a gap is recognized by its count, without a visit to each row.
+const STRETCH_OFFSETS: u64 = 16_384;
 const WORK_MAX: usize = 256;
 
 impl LogMachine {
@@ -87,16 +89,23 @@ impl LogMachine {
         &self,
         query: &ListPresent,
     ) -> Result<Vec<Range<u64>>, Refusal> {
-        let mut runs = Vec::<Range<u64>>::new();
-        for (offset, _) in self.indexed(&query.topic, query.id)?.1.rows.keys(query.from..u64::MAX) {
-            if let Some(last) = runs.last_mut().filter(|last| last.end == offset) {
-                last.end += 1;
-            } else if runs.len() < RUNS_MAX {
-                runs.push(offset..offset + 1);
+        let rows = &self.indexed(&query.topic, query.id)?.1.rows;
+        let (mut runs, mut from) = (Vec::<Range<u64>>::new(), query.from);
+        while runs.len() <= RUNS_MAX
+            && let Some((start, _)) = rows.keys(from..u64::MAX).next()
+        {
+            let mut add = |run: Range<u64>| match runs.last_mut() {
+                Some(last) if last.end == run.start => last.end = run.end,
+                Some(_) | None => runs.push(run),
+            };
+            from = (start / STRETCH_OFFSETS + 1).saturating_mul(STRETCH_OFFSETS);
+            if rows.count_matching(&SubjectFilter::default(), start..from) == from - start {
+                add(start..from);
             } else {
-                break;
+                rows.keys(start..from).for_each(|(offset, _)| add(offset..offset + 1));
             }
         }
+        runs.truncate(RUNS_MAX);
         Ok(runs)
     }
 

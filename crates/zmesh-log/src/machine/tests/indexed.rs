@@ -1,5 +1,7 @@
 //! A topic with a subject index equals a plain list, through restarts, compaction and a standby.
 
+mod limits;
+
 use std::collections::hash_map::RandomState;
 
 use proptest::prelude::*;
@@ -27,6 +29,7 @@ impl World {
             deadline: 0,
             options,
             replaces: None,
+            adopts: None,
         });
         world
     }
@@ -491,6 +494,7 @@ fn claim_of_a_dead_caller_expires_after_its_deadline() {
         deadline,
         options: Box::default(),
         replaces: None,
+        adopts: None,
     };
     let refused = world.apply_bytes(late.request().unwrap(), &mut effects());
     assert_eq!(refused, Answer::Refused(Refusal::OptionsChanged));

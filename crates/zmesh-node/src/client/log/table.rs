@@ -21,10 +21,12 @@ use super::options::TopicOptions;
 use super::queue::{QueueOptions, QueueStatus};
 use super::relayed::{Intake, Lineage, OrUnknown, Placements, ProcessedJobs, RelayedOffset, Run};
 use super::schedule::{Due, FirstScheduled, IDS_MAX, Listing, are_items};
+use super::subjects::details::{DetailKey, IndexDetail};
 use super::subjects::{
     AppendOutcome, AppendTerms, CatalogEntry, CatalogPage, DueWork, FilteredGroup, FoundPage,
     GroupDefinition, GroupStart, GroupVerdict, OffsetVerdict, PurgeRange, RecordDemand,
     RecordSearch, SubjectCounts, SubjectFilter, SubjectOptions, SubjectStatus, TakenRecords,
+    TopicOutline,
 };
 use crate::codec::{Feature, List, Name, Padded, Plain, Reader, Repeated, Rest};
 use crate::codec::{Row, Tagged, Trailing, Value, Wire};
@@ -144,9 +146,10 @@ zmesh_protocol::table! {
         -> Vec<AppendOutcome> as AsSubjects;
     /// Replaces the options of a subject index. Without `replaces`, gives an index to a new or empty
     /// topic, which then starts at `first` or later. It is refused after `deadline`, unless that is 0.
+    /// A topic with records needs `adopts`, which must describe them all.
     [33, 1] Subjects => DefineSubjects {
         topic: ValidName, first: u64, deadline: u64, options: Box<SubjectOptions>,
-        replaces: Option<Box<SubjectOptions>>
+        replaces: Option<Box<SubjectOptions>>, adopts: Option<Box<TopicOutline>>
     } -> SubjectStatus as AsSubjects;
     /// In the first Raft group, keeps other topics from claiming overlapping patterns, and returns until
     /// when. Without patterns, it ends the claim.
@@ -171,6 +174,10 @@ zmesh_protocol::table! {
     /// to consume, and spares one without an idle timeout.
     [33, 6] Subjects => RemoveGroup { topic: ValidName, group: ValidName, if_idles: bool }
         -> bool as AsSubjects;
+    /// Adds a detail of a dump to a mirror, or to a consumer group that has just been placed.
+    #[wire(ensure = |it: &Self| it.detail.is_valid())]
+    [33, 7] Subjects => RestoreDetail { topic: ValidName, id: u64, detail: IndexDetail }
+        -> () as AsSubjects;
 }
 
 zmesh_protocol::table! {
@@ -296,6 +303,9 @@ zmesh_protocol::table! {
         -> bool as AsSubjects;
     /// What waits for an append.
     [33, 10] Subjects => GetDueWork { topic: ValidName } -> DueWork as AsSubjects;
+    /// A detail for a dump, if there is one.
+    [33, 11] Subjects => GetDetail { topic: ValidName, key: DetailKey }
+        -> Option<IndexDetail> as AsSubjects;
 }
 
 /// What the records of a Raft group take on disk, in bytes.

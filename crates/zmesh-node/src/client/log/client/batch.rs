@@ -180,11 +180,16 @@ async fn all_left(departures: Option<Vec<Departure>>) {
 }
 
 /// Appends a batch and replies to each append in it. If a record is rejected, only its own append
-/// fails, and the other appends are retried without it.
+/// fails, and the other appends are retried without it. If only some fit, each half is sent alone.
 async fn send(topic: &impl BatchAppender, mut batch: Vec<QueuedAppend>) {
     while !batch.is_empty() {
         let result = append(topic, &batch).await;
         let Err(Error::Refused(refusal)) = &result else { return reply_all(batch, &result) };
+        if *refusal == Refusal::NoRoomForAll && batch.len() > 1 {
+            let later = batch.split_off(batch.len() / 2);
+            Box::pin(send(topic, std::mem::replace(&mut batch, later))).await;
+            continue;
+        }
         let (rest, to_blame): (Vec<_>, Vec<_>) =
             batch.into_iter().partition(|waiting| waiting.is_blameless(*refusal));
         if to_blame.is_empty() {

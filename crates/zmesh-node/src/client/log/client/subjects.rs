@@ -1,5 +1,6 @@
 //! Shell: The operations of a topic with a [subject index](crate::log::subjects).
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -8,29 +9,37 @@ use zmesh_base::feature::Feature;
 use super::consumers::error::GroupError;
 use super::consumers::group::Group;
 use super::{Log, Stored, Topic};
+use crate::codec::Wire;
 use crate::log::consumers::{self, GroupOptions, GroupPolicy, Start};
 use crate::log::subjects::{
-    AppendOutcome, AppendTerms, GroupDefinition, GroupStart, GroupTerms, GroupVerdict, PurgeRange,
-    RecordSearch, SubjectFilter, SubjectOptions, SubjectStatus,
+    AppendOutcome, AppendTerms, GroupDefinition, GroupStart, GroupTerms, GroupVerdict,
+    OUTLINES_BYTES_MAX, PurgeRange, RecordOutline, RecordSearch, SubjectFilter, SubjectOptions,
+    SubjectStatus, TopicOutline,
 };
 use crate::log::table::{
     AppendEach, ClaimSubjects, CountSubjects, DefineGroup, DefineSubjects, FindOverlap,
-    FindRecords, GetSubjects, PurgeRecords,
+    FindRecords, GetSubjects, ListFiltered, PurgeRecords,
 };
-use crate::log::{Append, Error, Refusal, WithHeaders, request};
+use crate::log::{Append, Error, ReadLimits, Refusal, WithHeaders, request};
 use crate::protocol::headers::Headers;
 use crate::replica::Client;
 
 /// How often a caller checks whether a purge or another's claim has ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// How often an adoption is tried while further records arrive.
+const ADOPTIONS_MAX: usize = 16;
 
 impl Topic {
     /// Gives a new or empty topic a subject index, or changes the options of its index. Lower limits
     /// remove records.
     ///
+    /// It also adopts the records of a small topic that appends have created: one with the default
+    /// options and no consumer group or cursor, all of whose records the new limits keep.
+    ///
     /// # Errors
     ///
-    /// [`Refusal::NoSubjects`] if the topic has records but no index, or [`Refusal::SubjectsOverlap`].
+    /// [`Refusal::NoSubjects`] if the topic has records that cannot be adopted, or
+    /// [`Refusal::SubjectsOverlap`].
     pub async fn configure_subjects(
         &self,
         options: SubjectOptions,
@@ -129,6 +138,19 @@ impl Topic {
 }
 
 impl Group {
+    /// Returns the filter. It has no patterns if the consumer group gets all records, or does not exist.
+    ///
+    /// # Errors
+    ///
+    /// [`Refusal::NoSubjects`] if the topic has no subject index.
+    pub async fn filter(&self) -> Result<SubjectFilter, Error> {
+        let from = Bytes::from(self.name().to_owned()).try_into()?;
+        let query = ListFiltered { topic: self.topic().valid_name()?, from, limit: 1 };
+        let found = request::query(&*self.topic().client().await?, query).await?.pop();
+        let found = found.filter(|group| group.name == self.name());
+        Ok(found.map(|group| group.definition.terms.filter).unwrap_or_default())
+    }
+
     /// Like [`create_with`](Self::create_with), for only the records whose subjects pass a filter.
     ///
     /// # Errors
@@ -181,11 +203,13 @@ pub async fn define_subjects(
         return Err(Refusal::Outdated.into());
     }
     let (name, mut patterns) = (topic.valid_name()?, options.captures.clone());
-    patterns.retain(|pattern| replaces.as_ref().is_none_or(|it| !it.captures.contains(pattern)));
+    let captured = BTreeSet::from_iter(replaces.iter().flat_map(|it| it.captures.clone()));
+    patterns.retain(|pattern| !captured.contains(pattern));
     let (options, replaces) = (Box::new(options), replaces.map(Box::new));
-    let define = DefineSubjects { topic: name.clone(), first, deadline: 0, options, replaces };
+    let define =
+        DefineSubjects { topic: name.clone(), first, deadline: 0, options, replaces, adopts: None };
     if patterns.is_empty() {
-        return topic.command(None, define).await;
+        return define_or_adopt(topic, define).await;
     }
     let (clients, began) = (log_clients(&topic.log).await?, topic.clock().now());
     let claim = ClaimSubjects { topic: name, token: topic.log.node.random_nonzero(), patterns };
@@ -206,7 +230,7 @@ pub async fn define_subjects(
                 return Err(Refusal::SubjectsOverlap.into());
             }
         }
-        topic.command(None, DefineSubjects { deadline, ..define }).await
+        define_or_adopt(topic, DefineSubjects { deadline, ..define }).await
     };
     let defined = defined.await;
     // A definition with an unknown outcome may still take effect.
@@ -215,6 +239,42 @@ pub async fn define_subjects(
         let _expires = request::command(&clients[0], end).await;
     }
     defined
+}
+
+/// Sends a definition. If records have come first, it reads them and sends it again with their outlines.
+async fn define_or_adopt(topic: &Topic, define: DefineSubjects) -> Result<SubjectStatus, Error> {
+    match topic.command(None, define.clone()).await {
+        Err(Error::Refused(Refusal::NoSubjects)) => {}
+        defined => return defined,
+    }
+    let view = topic.view().await?;
+    let mut outline = TopicOutline { id: view.id, first: view.first, records: Vec::new() };
+    for _ in 0..ADOPTIONS_MAX {
+        complete(topic, &mut outline).await?;
+        let adopts = Some(Box::new(outline.clone()));
+        match topic.command(None, DefineSubjects { adopts, ..define.clone() }).await {
+            Err(Error::Refused(Refusal::OffsetMismatch { .. })) => {}
+            defined => return defined,
+        }
+    }
+    Err(Refusal::NoSubjects.into())
+}
+
+/// Adds the records that an outline lacks.
+async fn complete(topic: &Topic, outline: &mut TopicOutline) -> Result<(), Error> {
+    while outline.size() <= OUTLINES_BYTES_MAX {
+        let from = outline.first + outline.records.len() as u64;
+        let (page, headers) = topic.read_with_headers(from, ReadLimits::default()).await?;
+        if page.records.is_empty() {
+            return Ok(());
+        }
+        for (it, headers) in page.records.into_iter().zip(headers) {
+            outline
+                .records
+                .push(RecordOutline::new(it.record.with_headers(headers), it.timestamp)?);
+        }
+    }
+    Err(Refusal::NoSubjects.into())
 }
 
 /// Returns a client for each Raft group of the log.

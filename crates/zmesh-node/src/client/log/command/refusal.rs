@@ -138,6 +138,11 @@ pub enum Refusal {
     /// The topic is sealed.
     #[error("the topic is sealed, so its records cannot change")]
     Sealed,
+    /// A topic with a subject index has room for some of the records, but an append is atomic.
+    #[error(
+        "the topic is too full for all of these records: wait for its consumers, or raise its limit"
+    )]
+    NoRoomForAll,
 }
 
 impl Refusal {
@@ -160,7 +165,7 @@ impl Refusal {
             Self::Mirror => ErrorCode::Refused,
             Self::OffsetMismatch { .. } => ErrorCode::OffsetMismatch,
             Self::OffsetTooOld { .. } => ErrorCode::OffsetTooOld,
-            Self::ScheduleFull { .. } | Self::TopicFull => ErrorCode::LogLimit,
+            Self::NoRoomForAll | Self::ScheduleFull { .. } | Self::TopicFull => ErrorCode::LogLimit,
             Self::NoSubjects
             | Self::OptionsChanged
             | Self::Outdated
@@ -202,6 +207,7 @@ impl Refusal {
             Self::HeadersFull => (22, 0),
             // Clients that predate queues decode this as `TopicsFull`, which has the same code.
             Self::TopicFull => (8, 0),
+            Self::NoRoomForAll => (8, 1),
             Self::Outdated => (23, 0),
             Self::NoSubjects => (24, 0),
             Self::SubjectsOverlap => (25, 0),
@@ -221,6 +227,7 @@ impl Refusal {
             7 if detail == MIRROR => Self::Mirror,
             7 => Self::TopicExists,
             8 if detail == 0 => Self::TopicFull,
+            8 if detail == 1 => Self::NoRoomForAll,
             23 => Self::Outdated,
             8 => Self::TopicsFull { limit: detail },
             9 => Self::OffsetMismatch { current: detail },

@@ -39,6 +39,9 @@ pub struct AppendTerms {
     pub rollup: Option<Rollup>,
     /// The work that this record does. Of several workers, only one succeeds.
     pub cause: Option<RecordCause>,
+    /// The subject whose last record is removed in the same step. That must have a due time.
+    #[wire(with = Optional<Value>)]
+    pub cancels: Option<Bytes>,
 }
 
 /// The records that a new one replaces.
@@ -67,6 +70,13 @@ pub enum RecordCause {
         due: u64,
         /// When it is due again. Without this, it is removed.
         next: Option<u64>,
+    },
+    /// Another record is due, but asks for nothing that can be done. It loses its due time, and this
+    /// record is not stored.
+    #[wire(tag = 2)]
+    Unusable {
+        /// The offset of that record.
+        offset: u64,
     },
 }
 
@@ -101,4 +111,7 @@ pub enum AppendOutcome {
     /// Its cause was handled by another worker.
     #[wire(tag = 8)]
     Needless,
+    /// The record that it cancels has no due time.
+    #[wire(tag = 9)]
+    NotCancellable,
 }

@@ -6,8 +6,10 @@ use bytes::{Bytes, BytesMut};
 
 use crate::codec::{Encoding, List, Malformed, Value, Wire};
 
-/// The most patterns of a filter, or that a topic captures. A command compares them in one turn.
+/// The most patterns of a filter. Each record is compared with them all, a whole batch in one turn.
 pub const PATTERNS_MAX: usize = 1_024;
+/// The most pairs of patterns that are compared in one turn. Two filters never need more.
+const COMPARISONS_MAX: usize = 2 * PATTERNS_MAX * PATTERNS_MAX;
 
 /// Some patterns of subjects. Without any, it matches all subjects.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -27,6 +29,17 @@ impl SubjectFilter {
     /// Whether a subject passes the filter.
     pub fn matches(&self, subject: &[u8]) -> bool {
         self.0.is_empty() || self.0.iter().any(|pattern| matches(pattern, subject))
+    }
+
+    /// Whether each pattern of `other` matches only subjects that one of these patterns matches.
+    pub fn covers(&self, other: &Self) -> bool {
+        let is_open = |pattern: &[u8]| words(pattern).any(|word| word == b">");
+        let is_covered = |narrow: &[u8]| {
+            self.0.iter().any(|wide| matches(wide, narrow) && (is_open(wide) || !is_open(narrow)))
+        };
+        self.0.is_empty()
+            || is_covered(b">")
+            || !other.0.is_empty() && other.0.iter().all(|it| is_covered(it))
     }
 
     /// Whether some subject passes both filters.
@@ -78,9 +91,21 @@ pub fn overlap(one: &[u8], other: &[u8]) -> bool {
     }
 }
 
-/// Whether some subject matches a pattern of each list.
+/// Whether some subject matches a pattern of each list. Lists that need millions of comparisons, for
+/// their many early wildcards, are taken to overlap.
 pub fn any_overlap(some: &[Bytes], others: &[Bytes]) -> bool {
-    some.iter().any(|one| others.iter().any(|other| overlap(one, other)))
+    let mut budget = 0..COMPARISONS_MAX;
+    // Of two patterns that overlap, one starts with the literal prefix of the other.
+    [[some, others], [others, some]].into_iter().any(|[some, others]| {
+        let mut sorted = Vec::from_iter(others.iter().map(|it| &it[..]));
+        sorted.sort_unstable();
+        some.iter().any(|one| {
+            let prefix = literal_prefix(one);
+            let later = sorted[sorted.partition_point(|it| *it < prefix)..].iter();
+            let mut near = later.take_while(|it| it.starts_with(prefix));
+            near.any(|other| budget.next().is_none() || overlap(one, other))
+        })
+    })
 }
 
 /// The bytes of a pattern before its first wildcard.

@@ -12,10 +12,7 @@ use bytes::Bytes;
 
 use super::filter::SubjectFilter;
 use crate::codec::{Name, Value, Wire};
-use crate::log::consumers::{BATCH_MAX, DeadLetter, GroupOptions, GroupPolicy};
-
-/// The most consumer groups of such a topic. They fit into one page.
-pub const FILTERED_GROUPS_MAX: usize = BATCH_MAX;
+use crate::log::consumers::{DeadLetter, GroupOptions, GroupPolicy};
 
 /// All that the creator of a consumer group chooses, except for its start.
 #[derive(Clone, Debug, Default, Eq, PartialEq, Wire)]

@@ -14,7 +14,7 @@ use crate::log::consumers::table::{
     AsGroupRefusal, ConsumerCommand, ConsumerQuery, DeleteGroup, FailRecords, GetGroup, HasRecords,
     ListConsumers, ListGroups, PostponeRecords, RetryRecords, SettleRecords, SkipRecords,
 };
-use crate::log::consumers::{BATCH_MAX, GROUPS_MAX, GroupOptions, GroupPolicy, Refusal, Start};
+use crate::log::consumers::{BATCH_MAX, GroupOptions, GroupPolicy, Refusal, Start};
 use crate::log::consumers::{GroupStatus, MemberStatus, Outcome, Settlement, Verdict};
 use crate::log::table::{ChangeGroups, QueryGroups};
 use crate::log::{Error, Topic, request};
@@ -61,9 +61,16 @@ impl Topic {
     ///
     /// Dropping the future has no effect.
     pub async fn groups(&self) -> Result<Vec<GroupStatus>, GroupError> {
-        // All consumer groups of a topic fit in one page.
-        const _: () = assert!(GROUPS_MAX <= BATCH_MAX);
-        self.query_groups(ListGroups { after: String::new(), max: PAGE }).await
+        let mut all = Vec::<GroupStatus>::new();
+        loop {
+            let after = all.last().map(|last| last.name.clone()).unwrap_or_default();
+            let page = self.query_groups(ListGroups { after, max: PAGE }).await?;
+            let is_last = page.len() < BATCH_MAX;
+            all.extend(page);
+            if is_last {
+                return Ok(all);
+            }
+        }
     }
 
     /// Runs a query about the topic's consumer groups.

@@ -1,0 +1,222 @@
+//! An indexed topic at its limits, and where native clients meet it.
+
+use super::*;
+use crate::log::subjects::filter::{any_overlap, overlap};
+use crate::subjects::IndexPager;
+use crate::wal::{Disk, MemoryDisk};
+
+impl World {
+    fn refusal(&mut self, row: &impl Row<Error = InvalidCommand>) -> Option<Refusal> {
+        let bytes = row.request().unwrap();
+        let index = self.put(bytes.clone());
+        let response = self.machine.apply(index, &bytes, &mut effects());
+        let Ok(Answer::Refused(refusal)) = Answer::decode(&response) else { return None };
+        Some(refusal)
+    }
+
+    fn add_group(&mut self, group: &str, set: impl FnOnce(&mut GroupDefinition)) {
+        let (mut definition, start) = (Box::default(), GroupStart::Offset(0));
+        set(&mut definition);
+        let (topic, group) = (valid("t"), valid(group));
+        let verdict = self.run(DefineGroup { topic, group, start, definition, replaces: None });
+        assert!(matches!(verdict, GroupVerdict::Defined(_)), "{verdict:?}");
+    }
+
+    fn offsets(&self) -> Vec<u64> {
+        self.contents().iter().map(|it| it.0).collect()
+    }
+}
+
+fn taking(group: &str, records: u32) -> ExchangeRecords {
+    let demand =
+        Some(RecordDemand { records, bytes: u64::MAX, record_overhead: 0, takes_one: true });
+    ExchangeRecords { topic: valid("t"), group: valid(group), id: 0, verdicts: vec![], demand }
+}
+
+fn native(records: &[(WithHeaders, AppendTerms)]) -> Append {
+    Append::with_headers("t", 0, &Vec::from_iter(records.iter().map(|it| it.0.clone()))).unwrap()
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(zmesh_base::tier::scale(64, 1_024)))]
+
+    #[test]
+    fn native_append_is_stored_exactly_if_each_record_would_be(
+        [bytes, records, subject_records] in prop::array::uniform3(prop::option::of(1..4_u64)),
+        rejects in any::<(bool, bool)>(),
+        batches in prop::collection::vec(prop::collection::vec((0..3_usize, 0..20_usize), 1..4), 1..9),
+    ) {
+        let mut options = SubjectOptions::default();
+        (options.records, options.subject_records) = (records, subject_records);
+        (options.rejects_when_full, options.rejects_when_subject_full) = rejects;
+        options.bytes = bytes.map(|it| it * 30);
+        let (mut world, mut oracle) = (World::indexed(&options), World::indexed(&options));
+        for batch in batches {
+            let batch = Vec::from_iter(batch.iter().map(|it| plain(SUBJECTS[it.0].into(), it.1)));
+            let before = oracle.machine.clone();
+            let outcomes = oracle.offer(batch.clone());
+            let expected = match outcomes.iter().filter(|it| matches!(it, AppendOutcome::Stored(_))).count() {
+                0 => Some(Refusal::TopicFull),
+                stored => (stored < batch.len()).then_some(Refusal::NoRoomForAll),
+            };
+            if expected.is_some() {
+                oracle.machine = before;
+            }
+            assert_eq!(world.refusal(&native(&batch)), expected);
+            let present = oracle.get(ListPresent { topic: valid("t"), id: 0, from: 0 });
+            assert_eq!(world.offsets(), Vec::from_iter(present.into_iter().flatten()));
+        }
+    }
+
+    #[test]
+    fn lists_overlap_exactly_if_a_pair_does(
+        lists in prop::array::uniform2(prop::collection::vec(r"((a|ab|\*)\.){0,2}(a|ab|b|\*|>)", 0..4)),
+    ) {
+        let [some, others] = lists.map(|it| Vec::from_iter(it.into_iter().map(Bytes::from)));
+        let expected = some.iter().any(|one| others.iter().any(|other| overlap(one, other)));
+        assert_eq!(any_overlap(&some, &others), expected);
+    }
+}
+
+#[test]
+fn definition_adopts_all_early_records_or_none() {
+    let (mut world, mut standby) = (World::new(), World::new());
+    let early = [plain("a".into(), 3), plain("b".into(), 5)];
+    let id = world.run(native(&early[..1])).id;
+    let stray = AppendEach { id: 0, terms: vec![], append: native(&early) };
+    assert_eq!(world.refusal(&stray), Some(Refusal::NoSubjects));
+    world.run(native(&early[1..]));
+    standby.machine.stand_by();
+    standby.follow(&world, &LogMachine::new());
+    let (cut, before) = (world.machine.clone(), world.contents());
+    let define = |known: usize, limit| {
+        let mut options = Box::<SubjectOptions>::default();
+        (options.records, options.retention) = (Some(limit), SubjectRetention::Interest);
+        let records = early[..known].iter().map(|it| RecordOutline::new(it.0.clone(), 0).unwrap());
+        let adopts = Some(TopicOutline { id, first: 0, records: records.collect() }.into());
+        DefineSubjects { topic: valid("t"), first: 0, deadline: 0, options, replaces: None, adopts }
+    };
+    assert_eq!(world.refusal(&define(1, 9)), Some(Refusal::OffsetMismatch { current: 2 }));
+    assert_eq!(world.refusal(&define(2, 1)), Some(Refusal::NoSubjects));
+    let status = world.run(define(2, 9));
+    assert_eq!((status.subjects, status.bytes, world.contents()), (2, 10, before));
+    world.add_group("g", |_| ());
+    world.offer(vec![plain("c".into(), 1)]);
+    world.reopen();
+    assert_eq!(
+        (world.run(taking("g", 9)).unwrap().records.len(), world.offsets()),
+        (3, vec![0, 1, 2])
+    );
+    standby.follow(&world, &cut);
+    assert_eq!(standby.digests(), world.digests());
+}
+
+#[test]
+fn topic_has_more_than_1_024_watchers_and_captures() {
+    let mut options = SubjectOptions::default();
+    options.captures = (0..10_000).map(|at| name(&format!("s.{at}.>"))).collect();
+    let mut world = World::indexed(&options);
+    let patterns = (0..10_000).map(|at| name(&format!("s.x{at}.*"))).collect();
+    assert!(!world.get(FindOverlap { topic: valid("u"), patterns }));
+    let groups = Vec::from_iter((0..1_100).map(|at: u32| at.to_string()));
+    for group in &groups {
+        world.add_group(group, |it| it.terms.idle_timeout = Some(Duration::from_secs(5)));
+    }
+    world.offer(vec![plain("a".into(), 1)]);
+    for group in &groups {
+        world.pass(1);
+        assert_eq!(world.run(taking(group, 9)).unwrap().records.len(), 1);
+    }
+    // This derives the timers anew, and compares them.
+    world.reopen();
+}
+
+#[test]
+fn memory_limits_the_pending_records_and_a_position_still_fits() {
+    let mut world = World::indexed(&SubjectOptions::default());
+    world.add_group("g", |it| it.options.pending_max = u32::MAX);
+    let (append, take) = (native(&vec![plain("a".into(), 0); 1_024]), taking("g", 1_024));
+    for round in 0..129 {
+        world.run(append.clone());
+        assert_eq!(world.machine.growth(&take.request().unwrap()).is_some(), round >= 64);
+        assert_eq!(world.run(take.clone()).unwrap().records.len(), 1_024);
+    }
+    world.reopen();
+    let position = world.machine.topics[&name("t")].groups.position_after("").unwrap();
+    assert_eq!((position.open.len(), position.next), (131_072, 131_072));
+    world.run(PurgeRecords {
+        topic: valid("t"),
+        filter: filter_of(0),
+        range: PurgeRange::At(50_000),
+    });
+    let present = world.get(ListPresent { topic: valid("t"), id: 0, from: 7 });
+    assert_eq!(present, [7..50_000, 50_001..132_096]);
+}
+
+#[test]
+fn rows_are_paged_out_by_appends_and_by_a_restore() {
+    let disk = Arc::new(MemoryDisk::new());
+    disk.create_dir("/log".as_ref()).unwrap();
+    let pager = IndexPager::new(disk, "/log".into());
+    let [mut paged, mut whole] = [(); 2].map(|()| World::indexed(&SubjectOptions::default()));
+    paged.machine.pager = pager.clone();
+    let records = Vec::from_iter((0..1_000).map(|at| plain(SUBJECTS[at % 5].into(), at % 200)));
+    (0..30).for_each(|_| assert_eq!(paged.offer(records.clone()), whole.offer(records.clone())));
+    let memory = |it: &World| it.machine.topics[&name("t")].subjects.as_ref().unwrap().memory();
+    for _ in 0..2 {
+        assert!(memory(&paged) * 3 < memory(&whole), "{} of {}", memory(&paged), memory(&whole));
+        assert!(paged.contents() == whole.contents());
+        let image = image_bytes(paged.machine.snapshot());
+        paged.machine = LogMachine::with_pager(pager.clone());
+        paged.machine.restore(&mut &image[..]).unwrap();
+    }
+}
+
+#[test]
+fn released_record_returns_although_it_needs_no_ack() {
+    let mut world = World::indexed(&SubjectOptions::default());
+    world.offer(vec![plain("a".into(), 1); 3]);
+    world.add_group("g", |it| it.terms.acks = AckMode::None);
+    world.run(taking("g", 2));
+    world.run(ExchangeRecords { verdicts: vec![(1, OffsetVerdict::Release)], ..taking("g", 0) });
+    world.reopen();
+    let taken = world.run(taking("g", 9)).unwrap().records;
+    assert_eq!(Vec::from_iter(taken.iter().map(|it| (it.offset, it.tries))), [(1, 1), (2, 1)]);
+}
+
+#[test]
+fn due_record_is_dismissed_or_cancelled_by_one_append() {
+    let mut world = World::indexed(&SubjectOptions::default());
+    world.pass(10);
+    let headers = Headers::from_pairs([(DUE_HEADER, "1")]).unwrap();
+    let due =
+        |key| (Record::with_key(key, "").with_headers(headers.clone()), AppendTerms::default());
+    world.offer(vec![due("junk"), due("schedule")]);
+    let mut records = vec![plain("a".into(), 0); 3];
+    records[0].1.cause = Some(RecordCause::Unusable { offset: 0 });
+    (records[1].1.cancels, records[2].1.cancels) = (Some(name("junk")), Some(name("schedule")));
+    let expected =
+        [AppendOutcome::Needless, AppendOutcome::NotCancellable, AppendOutcome::Stored(2)];
+    assert_eq!(world.offer(records), expected);
+    assert_eq!(
+        (world.get(GetDueWork { topic: valid("t") }).due, world.offsets()),
+        (vec![], vec![0, 2])
+    );
+}
+
+#[test]
+fn purge_moves_the_ack_floor_of_the_groups_that_it_concerns() {
+    let mut world = World::indexed(&SubjectOptions::default());
+    world.offer(["a.x", "a.y", "c", "a.x"].map(|it| plain(it.into(), 1)).into());
+    for (group, filter) in [("all", 0), ("narrow", 1), ("other", 3)] {
+        world.add_group(group, |it| it.terms.filter = filter_of(filter));
+    }
+    world.run(taking("all", 1));
+    for (filter, floors) in [(1, [2, 4, 0]), (0, [4; 3])] {
+        let (filter, range) = (filter_of(filter), PurgeRange::Keep(0));
+        world.run(PurgeRecords { topic: valid("t"), filter, range });
+        let groups = world.machine.topics[&name("t")].groups.describe_from("");
+        let found = Vec::from_iter(groups.map(|it| [it.finished_end, it.delivered_end]));
+        assert_eq!(found, floors.map(|floor| [floor; 2]));
+    }
+}
