@@ -17,6 +17,7 @@ use crate::kv::layout::ROW_BYTES_MAX;
 use crate::kv::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::log::{self, RECORD_BYTES_MAX, TopicOptions};
 
+mod details;
 mod elements;
 mod export;
 mod group;

@@ -228,7 +228,7 @@ pub enum MirrorError {
     Unfit(String),
     /// The topic has a subject index in one of the clusters. Only a standby of the whole cluster sees
     /// which records that removes.
-    #[error("cannot mirror {0} by itself: it has a subject index")]
+    #[error("cannot mirror {0} by itself: it has a subject index, which only a standby copies")]
     Indexed(What),
 }
 

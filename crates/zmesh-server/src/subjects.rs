@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use zmesh_base::feature::Feature;
 
+use crate::log::subjects::details::{DetailKey, IndexDetail};
 use crate::log::subjects::{FilteredGroup, GroupTerms, SubjectStatus};
-use crate::log::table::ListFiltered;
+use crate::log::table::{GetDetail, ListFiltered, RestoreDetail};
 use crate::log::{Error, PAGE_ROWS_MAX, Refusal, Topic, request};
 
 /// Returns the state of the index, if the topic exists and has one.
@@ -43,4 +44,22 @@ pub(crate) async fn groups_from(
     let from = Bytes::from(from.to_owned()).try_into()?;
     let query = ListFiltered { topic: topic.name_bytes().try_into()?, from, limit };
     request::query(&*topic.client().await?, query).await
+}
+
+/// Returns a detail of the index, if the topic still exists and has it.
+pub(crate) async fn detail(topic: &Topic, key: DetailKey) -> Result<Option<IndexDetail>, Error> {
+    let query = GetDetail { topic: topic.name_bytes().try_into()?, key };
+    match request::query(&*topic.client().await?, query).await {
+        Err(Error::Refused(Refusal::NoSubjects | Refusal::TopicUnknown)) => Ok(None),
+        found => found,
+    }
+}
+
+pub(crate) async fn restore_detail(
+    topic: &Topic,
+    id: u64,
+    detail: IndexDetail,
+) -> Result<(), Error> {
+    let command = RestoreDetail { topic: topic.name_bytes().try_into()?, id, detail };
+    request::command(&*topic.client().await?, command).await
 }

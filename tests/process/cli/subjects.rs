@@ -32,3 +32,16 @@ fn records_are_found_and_removed_by_subject() {
     says("subjects configure t --records 1", 0, "removes up to 2 records");
     assert_eq!(json("subjects show t")["records"], 1);
 }
+
+#[test]
+fn jobs_of_a_work_queue_go_with_the_topic_and_not_with_a_group() {
+    let served = Served::start(&["--data-dir", "data", "--log-groups", "1"]);
+    let log = |line: &str| served.run(&Vec::from_iter(["log"].into_iter().chain(line.split(' '))));
+    log("subjects configure t --retention work-queue");
+    log("groups create t g --filter a.*");
+    log("append t --key a.1 1 2");
+    assert!(log("groups show t g").stdout.contains("\nfilter     a.*\n"));
+    assert_eq!(log("groups delete t g"), done("OK\n"));
+    let deleted = log("delete t");
+    assert!(deleted.stderr.contains("2 unprocessed jobs"), "{deleted:?}");
+}

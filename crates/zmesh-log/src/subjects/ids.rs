@@ -11,11 +11,11 @@ const ID_BYTES: u64 = 88;
 
 /// 128 bits of a cryptographic hash, so that a long id takes no more memory than a short one.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd, Wire)]
-pub(crate) struct IdHash([u64; 2]);
+pub(crate) struct IdHash(pub(crate) [u64; 2]);
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq, Wire)]
 pub(crate) struct SeenId {
-    hash: IdHash,
+    pub(crate) hash: IdHash,
     pub(crate) offset: u64,
     pub(crate) time: u64,
 }
@@ -77,7 +77,7 @@ impl RecentIds {
         last.map_or(0, |id| id.offset.saturating_add(1))
     }
 
-    pub(super) fn since(&self, offset: u64) -> impl Iterator<Item = &SeenId> {
+    pub(crate) fn since(&self, offset: u64) -> impl Iterator<Item = &SeenId> {
         self.queue.range(self.queue.partition_point(|id| id.offset < offset)..self.queue.len())
     }
 

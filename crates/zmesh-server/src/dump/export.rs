@@ -482,6 +482,9 @@ async fn topics<W: Write>(
         queues.extend(cut.queues.line(name, &mut options));
         let index = cut.indexes.get(name, &view);
         writer.start_topic(name, &options, index.as_ref())?;
+        if index.is_some() {
+            subjects::write_details(&topic, view.next, writer).await?;
+        }
         let own = if cut.is_held { groups::cursors(&topic, &view).await? } else { Vec::new() };
         let mut numbering = cut.groups.numbering(name, view.id, own);
         let (mut removed, mut end) =

@@ -14,10 +14,11 @@ use crate::log::control::{self, MirrorAction, MirrorControl};
 use crate::log::groups::{Backoff, DeadLetter, GroupOptions, GroupPolicy};
 use crate::log::position::client::restore_failures;
 use crate::log::position::{GroupPosition, KeyBacklog};
+use crate::log::subjects::details::{GroupHistory, IndexDetail};
 use crate::log::subjects::{GroupDefinition, GroupStart, GroupTerms, GroupVerdict};
 use crate::log::table::DefineGroup;
 use crate::log::{self, Log, Topic, is_name, request};
-use crate::subjects::groups_from;
+use crate::subjects::{groups_from, restore_detail};
 use zmesh_node::log::consumers::failure::JobFailure;
 
 /// The most runs of processed offsets in one line, which is then half as long as a reader accepts.
@@ -34,8 +35,9 @@ pub(super) struct DumpedGroup {
     /// As of the keys, and so possibly ahead of the position.
     pub(super) processed: Vec<Range<u64>>,
     pub(super) failures: BTreeMap<u64, JobFailure>,
-    /// Present if the topic has a subject index.
+    /// Both are present if the topic has a subject index.
     pub(super) terms: Option<GroupTerms>,
+    pub(super) history: Option<GroupHistory>,
 }
 
 impl DumpedGroup {
@@ -80,7 +82,8 @@ impl DumpedGroup {
             failures.map(|(at, it)| (at, JobFailure::new(&it.error, it.consumer, it.time)));
         let (is_paused, processed) = (line.paused, line.processed);
         let (failures, terms) = (failures.collect(), line.terms.map(terms_of).transpose()?);
-        Ok(Self { topic: line.topic, position, is_paused, processed, failures, terms })
+        let (topic, history) = (line.topic, line.history);
+        Ok(Self { topic, position, is_paused, processed, failures, terms, history })
     }
 
     /// The line of the consumer group. It is repeated if one cannot hold all that was processed.
@@ -128,6 +131,7 @@ impl DumpedGroup {
             processed: self.processed,
             failures: self.failures.into_iter().collect(),
             terms: self.terms.map(terms_line),
+            history: self.history,
         }
     }
 
@@ -145,6 +149,9 @@ impl DumpedGroup {
         let lineage = lineage.ok_or(log::Error::Refused(log::Refusal::GroupsFull { limit }))?;
         if let Some(terms) = self.terms.filter(|_| is_placed) {
             restore_terms(&topic, &name, terms).await?;
+        }
+        if let Some(history) = self.history.filter(|_| is_placed) {
+            restore_detail(&topic, id, IndexDetail::Group { name: name.clone(), history }).await?;
         }
         restore_failures(&topic, &name, self.failures).await?;
         if self.is_paused && is_placed {

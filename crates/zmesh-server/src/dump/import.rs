@@ -289,6 +289,7 @@ impl Import {
                     };
                     self.keys.push(steps.unwrap_or_default()).await?;
                 }
+                Piece::Detail(detail) => current(&mut topic).add_detail(detail),
                 Piece::Element(element) => {
                     let staged = staged.get_or_insert_with(|| self.keys.new_collection());
                     present.add_element(&element);
@@ -299,22 +300,20 @@ impl Import {
                     self.keys.amend(vec![expire_step(key, Some(expires_at))]).await?;
                 }
                 Piece::Indexed(stored) => {
-                    let topic = topic.as_mut().expect("the reader rejects records before a topic");
                     let headers = pieces.reader().headers().clone();
-                    self.written.records += topic.add_indexed(stored, &headers).await?;
+                    self.written.records +=
+                        current(&mut topic).add_indexed(stored, &headers).await?;
                 }
                 Piece::Outbox(part) => {
                     self.end(topic.take()).await?;
                     self.restore_part(part).await?;
                 }
                 Piece::Record(record) => {
-                    let topic = topic.as_mut().expect("the reader rejects records before a topic");
                     let record = record.with_headers(pieces.reader().headers().clone());
-                    self.written.records += topic.add(record).await?;
+                    self.written.records += current(&mut topic).add(record).await?;
                 }
                 Piece::Scheduled(item) => {
-                    let topic = topic.as_mut().expect("the reader rejects records before a topic");
-                    self.written.records += topic.schedule(item).await?;
+                    self.written.records += current(&mut topic).schedule(item).await?;
                 }
                 Piece::String { key, value, expires_at } => {
                     let expires_at = expires_at.or_else(|| self.ahead.expiries.get(&key).copied());
@@ -393,4 +392,8 @@ impl Import {
         }
         Ok(())
     }
+}
+
+fn current(topic: &mut Option<Restored>) -> &mut Restored {
+    topic.as_mut().expect("the reader rejects records before a topic")
 }

@@ -14,6 +14,7 @@ use super::{Counts, Header};
 use crate::kv::command::schedules::{ScheduleProgress, Timing};
 use crate::kv::layout::{self, Row};
 use crate::log::Compaction;
+use crate::log::subjects::details::GroupHistory;
 use crate::protocol::headers::Headers;
 use zmesh_node::log::consumers::failure::JobFailure;
 
@@ -72,6 +73,7 @@ pub(super) enum Line {
         deliveries: u64,
     },
     Topic(TopicLine),
+    Detail(DetailLine),
     Record(RecordLine),
     /// A record of a topic with a subject index.
     Indexed {
@@ -123,6 +125,8 @@ pub(super) struct GroupLine {
     pub(super) failures: Vec<(u64, JobFailure)>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) terms: Option<TermsLine>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) history: Option<GroupHistory>,
 }
 
 /// What a subject index adds to a consumer group.
@@ -310,6 +314,26 @@ pub(super) struct TopicLine {
     pub(super) compaction: Option<CompactionLine>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) subjects: Option<Box<SubjectsLine>>,
+}
+
+/// What the records of a topic do not tell about its subject index.
+#[derive(Debug, Deserialize, Serialize)]
+#[serde(deny_unknown_fields, rename_all = "lowercase")]
+pub(super) enum DetailLine {
+    Head {
+        created: u64,
+        last_time: u64,
+        last_id: Blob,
+    },
+    /// Each hash in hexadecimal, with an offset and a time.
+    Ids(Vec<(String, u64, u64)>),
+    /// Times, each with an offset.
+    Dues(Vec<(u64, u64)>),
+    Expired(Vec<Blob>),
+    Purge {
+        filter: Vec<Blob>,
+        offsets: Range<u64>,
+    },
 }
 
 /// The subject index of a topic. No offset of such a topic is renumbered.

@@ -10,6 +10,7 @@ use crate::kv::Kind;
 use crate::kv::command::edit::CollectionShape;
 use crate::kv::layout::{EXPIRIES, Header, element_row, header_row};
 use crate::kv::whole::StoredElement;
+use crate::log::subjects::details::IndexDetail;
 use crate::log::{Batch, Record, Stored, TopicOptions};
 
 /// Like an [`Item`], with types and expiry times. Times are milliseconds since the Unix epoch.
@@ -21,6 +22,8 @@ pub(super) enum Piece {
         shape: CollectionShape,
         expires_at: Option<u64>,
     },
+    /// Precedes the records of a topic with a subject index.
+    Detail(IndexDetail),
     Element(StoredElement),
     /// The expiry of an earlier string.
     Expiry {
@@ -51,7 +54,8 @@ impl Piece {
     pub(super) fn key(&self) -> Option<&Bytes> {
         match self {
             Self::Collection { key, .. } | Self::String { key, .. } => Some(key),
-            Self::Element(_)
+            Self::Detail(_)
+            | Self::Element(_)
             | Self::Outbox(_)
             | Self::Expiry { .. }
             | Self::Indexed(_)
@@ -74,7 +78,7 @@ impl Piece {
             Self::Expiry { key, expires_at } => {
                 rows(&key, Header { expiry: Some(expires_at), ..Header::default() })
             }
-            Self::Indexed(_) | Self::Outbox(_) | Self::Scheduled(_) => Vec::new(),
+            Self::Detail(_) | Self::Indexed(_) | Self::Outbox(_) | Self::Scheduled(_) => Vec::new(),
             Self::Record(Record { key, value }) => vec![Item::Record { key, value }],
             Self::String { key, value, expires_at } => {
                 let expiry =

@@ -11,6 +11,7 @@ use zmesh_log::payloads;
 use zmesh_node::access::AUDIT_TOPIC;
 use zmesh_protocol::access::ledger::StoredPolicy;
 
+use super::details::detail_of;
 use super::elements::{CollectionBuilder, kind_named};
 use super::group::DumpedGroup;
 use super::line::{
@@ -273,6 +274,7 @@ impl<R: BufRead> Reader<R> {
                 let policy = StoredPolicy { definition: *definition, ..StoredPolicy::default() };
                 return self.set_policy(policy, TYPED_VERSION);
             }
+            Line::Detail(line) => Piece::Detail(detail_of(line)?),
             Line::Indexed { offset, time, record } => self.indexed(offset, time, record)?,
             Line::Record(record) => Piece::Record(self.record(record)?),
             Line::Scheduled { id, due, record } => self.scheduled(id, due, record)?,
@@ -299,6 +301,9 @@ impl<R: BufRead> Reader<R> {
         }
         if matches!(line, Line::Record(_)) && self.offset_min.is_some() {
             return Err("a topic with a subject index needs `indexed` records".to_owned());
+        }
+        if matches!(line, Line::Detail(_)) && self.offset_min.is_none() {
+            return Err("a `detail` needs a topic with a subject index".to_owned());
         }
         let is_of_outbox = matches!(
             line,

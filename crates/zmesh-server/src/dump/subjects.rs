@@ -45,7 +45,7 @@ impl DumpedIndex {
         options.id_window = Duration::from_millis(line.id_window_ms);
         options.record_overhead = line.record_overhead;
         options.default_subject = line.default_subject.bytes()?;
-        options.captures = patterns(line.captures)?;
+        options.captures = byte_strings(line.captures)?;
         options.note = line.note.bytes()?;
         let limits = [options.bytes, options.records, options.subject_records];
         if limits.contains(&Some(0)) || options.default_subject.is_empty() {
@@ -78,7 +78,7 @@ impl DumpedIndex {
             id_window_ms: millis(options.id_window),
             record_overhead: options.record_overhead,
             default_subject: Blob::of(&options.default_subject),
-            captures: options.captures.iter().map(|it| Blob::of(it)).collect(),
+            captures: blobs(&options.captures),
             note: Blob::of(&options.note),
         }
     }
@@ -104,7 +104,7 @@ impl DumpedIndex {
 
 pub(super) fn terms_of(line: TermsLine) -> Result<GroupTerms, String> {
     Ok(GroupTerms {
-        filter: SubjectFilter::new(patterns(line.filter)?),
+        filter: SubjectFilter::new(byte_strings(line.filter)?),
         acks: match line.acks.as_str() {
             "each" => AckMode::Each,
             "cumulative" => AckMode::Cumulative,
@@ -127,7 +127,7 @@ pub(super) fn terms_line(terms: GroupTerms) -> TermsLine {
         AckMode::None => "none",
     };
     TermsLine {
-        filter: terms.filter.patterns().iter().map(|it| Blob::of(it)).collect(),
+        filter: blobs(terms.filter.patterns()),
         acks: acks.to_owned(),
         ack_timeouts_ms: terms.ack_timeouts.into_iter().map(millis).collect(),
         forgets_dead: terms.forgets_dead,
@@ -138,7 +138,11 @@ pub(super) fn terms_line(terms: GroupTerms) -> TermsLine {
     }
 }
 
-fn patterns(blobs: Vec<Blob>) -> Result<Vec<Bytes>, String> {
+pub(super) fn blobs(all: &[Bytes]) -> Vec<Blob> {
+    all.iter().map(|it| Blob::of(it)).collect()
+}
+
+pub(super) fn byte_strings(blobs: Vec<Blob>) -> Result<Vec<Bytes>, String> {
     blobs.into_iter().map(Blob::bytes).collect()
 }
 

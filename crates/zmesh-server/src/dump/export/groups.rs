@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use zmesh_base::feature::Feature;
 
+use super::subjects::history;
 use crate::dump::group::DumpedGroup;
 use crate::dump::line::CursorLine;
 use crate::kv::command::outbox::GroupId;
@@ -64,11 +65,24 @@ impl DumpedGroups {
                     } else {
                         failures(&topic, &position.name).await?
                     };
+                    let history = if terms.contains_key(&position.name) {
+                        history(&topic, &position.name).await?
+                    } else {
+                        None
+                    };
                     let (topic, is_paused) = (name.clone(), paused.contains(&position.name));
                     let (processed, terms) = (Vec::new(), terms.remove(&position.name));
                     groups.push((
                         lineage,
-                        DumpedGroup { topic, position, is_paused, processed, failures, terms },
+                        DumpedGroup {
+                            topic,
+                            position,
+                            is_paused,
+                            processed,
+                            failures,
+                            terms,
+                            history,
+                        },
                     ));
                 }
                 Ok::<_, kv::Error>((name, (view.id, groups)))
@@ -151,7 +165,8 @@ impl Numbering<'_> {
             if keeps_offsets { offset } else { passed.copied().unwrap_or(self.records) }
         };
         let renumbered = |(_, group): &(Lineage, DumpedGroup)| {
-            let DumpedGroup { topic, position, is_paused, processed, failures, terms } = group;
+            let DumpedGroup { topic, position, is_paused, processed, failures, terms, history } =
+                group;
             let processed = processed.iter().map(|range| number(range.start)..number(range.end));
             let processed = processed.filter(|range| !range.is_empty()).collect();
             DumpedGroup {
@@ -161,6 +176,7 @@ impl Numbering<'_> {
                 failures: failures.iter().map(|(at, it)| (number(*at), it.clone())).collect(),
                 processed,
                 terms: terms.clone(),
+                history: history.clone(),
             }
         };
         let cursors = self.cursors.iter();

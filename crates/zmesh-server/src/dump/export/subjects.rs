@@ -1,13 +1,19 @@
 //! Shell: The subject indexes in a dump.
 
 use std::collections::BTreeMap;
+use std::io::Write;
 
+use super::ExportError;
+use crate::dump::Writer;
+use crate::dump::details::detail_line;
+use crate::dump::line::Line;
 use crate::dump::subjects::DumpedIndex;
 use crate::kv;
 use crate::kv::whole::concurrently;
+use crate::log::subjects::details::{DetailKey, GroupHistory, IndexDetail};
 use crate::log::subjects::{SubjectRetention, SubjectStatus};
-use crate::log::{Log, TopicView};
-use crate::subjects::index_of;
+use crate::log::{self, Log, Topic, TopicView};
+use crate::subjects::{detail, index_of};
 
 /// The state of each topic that has a subject index.
 #[derive(Debug)]
@@ -43,4 +49,32 @@ impl DumpedIndexes {
     pub(super) fn records_below(&self, topic: &str, end: u64) -> u64 {
         self.0.get(topic).map_or(0, |it| it.records.saturating_sub(it.next.saturating_sub(end)))
     }
+}
+
+/// Writes the details of a topic whose dump ends at `next`. A later id would suppress the retry of a
+/// record that the dump lacks.
+pub(super) async fn write_details<W: Write>(
+    topic: &Topic,
+    next: u64,
+    writer: &mut Writer<W>,
+) -> Result<(), ExportError> {
+    use DetailKey::{Dues, Expired, Head, Ids, Purge};
+    for first in [Head, Ids(0..next), Dues { time: 0, offset: 0 }, Expired(None), Purge(0)] {
+        let mut wanted = Some(first);
+        while let Some(key) = wanted
+            && let Some(found) = detail(topic, key.clone()).await?
+        {
+            wanted = key.after(&found);
+            detail_line(found).into_iter().try_for_each(|line| writer.line(&Line::Detail(line)))?;
+        }
+    }
+    Ok(())
+}
+
+pub(super) async fn history(
+    topic: &Topic,
+    group: &str,
+) -> Result<Option<GroupHistory>, log::Error> {
+    let found = detail(topic, DetailKey::Group(group.to_owned())).await?;
+    Ok(if let Some(IndexDetail::Group { history, .. }) = found { Some(history) } else { None })
 }

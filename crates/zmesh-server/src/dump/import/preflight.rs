@@ -147,7 +147,7 @@ impl Needs {
                 }
                 return self.bytes += part.cost(self.is_compact);
             }
-            Piece::Indexed(_) | Piece::Record(_) | Piece::Topic { .. } => return,
+            Piece::Detail(_) | Piece::Indexed(_) | Piece::Record(_) | Piece::Topic { .. } => return,
             Piece::Scheduled(_) => return self.level = true,
             Piece::String { key, value, expires_at } => {
                 (string_cost(key.len(), value.len(), expires_at.is_some()), *expires_at)

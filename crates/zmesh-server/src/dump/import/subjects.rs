@@ -7,13 +7,14 @@
 use super::error::ImportError;
 use crate::dump::subjects::DumpedIndex;
 use crate::log::control::MirrorAction;
+use crate::log::subjects::details::IndexDetail;
 use crate::log::table::FindOverlap;
 use crate::log::{
     Error, Log, Refusal, Stored, Topic, TopicOptions, define_subjects, log_clients, request,
 };
 use crate::mirror::target;
 use crate::protocol::headers::Headers;
-use crate::subjects::index_of;
+use crate::subjects::{index_of, restore_detail};
 
 /// The maximum size of a command with more than one record, and below its number of records.
 const COPY_BYTES_MAX: usize = 256 << 10;
@@ -31,11 +32,22 @@ pub(super) struct RestoredIndex {
     /// The records waiting to be copied, and below their size.
     records: Vec<(Stored, Headers)>,
     bytes: usize,
+    /// They wait until the topic is a mirror. One that has passed the dump keeps its own.
+    pub(super) details: Vec<IndexDetail>,
 }
 
 impl RestoredIndex {
     pub(super) fn new(topic: Topic, id: u64, dumped: DumpedIndex, record_bytes_max: u32) -> Self {
-        Self { topic, id, dumped, record_bytes_max, copied: None, records: Vec::new(), bytes: 0 }
+        Self {
+            topic,
+            id,
+            dumped,
+            record_bytes_max,
+            copied: None,
+            records: Vec::new(),
+            bytes: 0,
+            details: Vec::new(),
+        }
     }
 
     /// Adds a record beyond the topic's end. Returns how many more records are now in the topic.
@@ -56,7 +68,11 @@ impl RestoredIndex {
         if end < next || end == 0 {
             self.stage().await?;
         }
+        let details = std::mem::take(&mut self.details);
         if target::mark(&self.topic).load().await?.is_some() {
+            for detail in details {
+                restore_detail(&self.topic, self.id, detail).await?;
+            }
             target::count(&self.topic, self.id, MirrorAction::Promote { next }).await?;
         }
         self.copied = None;
@@ -93,6 +109,11 @@ impl RestoredIndex {
         let present = index_of(&self.topic).await?.map(|status| status.options);
         define_subjects(&self.topic, self.dumped.staging(), present, self.dumped.first).await?;
         target::mark(&self.topic).store(0).await?;
+        for ids in
+            Vec::from_iter(self.details.extract_if(.., |it| matches!(it, IndexDetail::Ids(_))))
+        {
+            restore_detail(&self.topic, self.id, ids).await?;
+        }
         Ok(*self.copied.insert(self.topic.view().await?.next))
     }
 }

@@ -16,6 +16,7 @@ use super::subjects::RestoredIndex;
 use crate::dump::subjects::DumpedIndex;
 use crate::log::ScheduleCommand;
 use crate::log::position::HOLD;
+use crate::log::subjects::details::IndexDetail;
 use crate::log::table::CopyScheduled;
 use crate::log::{
     self, Log, ReadLimits, Refusal, Stored, Topic, TopicOptions, TopicView, WithHeaders,
@@ -148,6 +149,14 @@ impl Restored {
     pub(super) fn set_index(&mut self, index: DumpedIndex) {
         let (topic, record_bytes_max) = (self.topic.clone(), self.options.record_bytes_max);
         self.index = Some(RestoredIndex::new(topic, self.id, index, record_bytes_max));
+    }
+
+    pub(super) fn add_detail(&mut self, detail: IndexDetail) {
+        self.index
+            .as_mut()
+            .expect("the reader rejects details without an index")
+            .details
+            .push(detail);
     }
 
     /// Keeps consumers from the records until their consumer groups are restored, unless the topic

@@ -96,7 +96,9 @@ fn print_record(dead: &DeadRecord, out: Output) -> Result<(), Failure> {
     }
     let mut lines = vec![format!("offset  {offset}"), format!("tries   {tries}")];
     if let Some(JobFailure { error, consumer, time, .. }) = failure {
-        lines.push(format!("failed  {} in consumer {consumer}", print::time(*time)));
+        // A JetStream client has no name.
+        let place = if consumer.is_empty() { "" } else { " in consumer " };
+        lines.push(format!("failed  {}{place}{consumer}", print::time(*time)));
         lines.push(format!("error   {}", one_line(error)));
     }
     match stored {
@@ -179,7 +181,10 @@ impl TableRow for Dead {
     fn cells(&self) -> Vec<String> {
         let failure = self.failure.as_ref().map_or_else(
             || ["-"; 3].map(str::to_owned),
-            |it| [print::time(it.time), it.consumer.clone(), one_line(&it.error).to_string()],
+            |it| {
+                let consumer = if it.consumer.is_empty() { "-" } else { &it.consumer };
+                [print::time(it.time), consumer.to_owned(), one_line(&it.error).to_string()]
+            },
         );
         [self.letter.offset.to_string(), self.letter.tries.to_string()]
             .into_iter()

@@ -18,6 +18,7 @@ use super::{ErrorCode, LogSession, count, topics};
 use crate::cli::commands::data::kv::review;
 use crate::cli::output::TableRow;
 use crate::cli::output::failure::{Exit, Failure};
+use crate::cli::output::terminal::one_line;
 use crate::cli::{Connect, Context};
 
 /// Subcommands of `zmesh log groups`.
@@ -173,10 +174,18 @@ pub(super) async fn run(command: &Command, context: &Context) -> Result<(), Fail
             let within = session.client.time_left() / 2;
             let found = session.read(async {
                 let row = rows(&topic, vec![group.status().await?], within).await?.remove(0);
-                Ok::<_, GroupError>((row, group.policy_status().await?, group.members().await?))
+                let is_indexed = unprocessed::index_of(&topic).await?.is_some();
+                let filter =
+                    if is_indexed { group.filter().await? } else { SubjectFilter::default() };
+                Ok::<_, GroupError>((
+                    row,
+                    filter,
+                    group.policy_status().await?,
+                    group.members().await?,
+                ))
             });
-            let (row, policy, members) = found.await?;
-            show(&row, &policy, &members, context)
+            let (row, filter, policy, members) = found.await?;
+            show(&row, &filter, &policy, &members, context)
         }
     }
 }
@@ -319,6 +328,7 @@ async fn move_to(args: &MoveArgs, context: &Context) -> Result<(), Failure> {
 
 fn show(
     row: &Row,
+    filter: &SubjectFilter,
     policy: &PolicyStatus,
     members: &[MemberStatus],
     context: &Context,
@@ -327,6 +337,10 @@ fn show(
         let mut value = serde_json::to_value(row).unwrap_or_default();
         value["policy"] = json!(policy);
         value["members"] = json!(members);
+        if !filter.patterns().is_empty() {
+            value["filter"] =
+                filter.patterns().iter().map(|it| String::from_utf8_lossy(it)).collect();
+        }
         return context.out.json(&value);
     }
     let (status, [waiting, running]) = (&row.status, row.ages());
@@ -340,8 +354,10 @@ fn show(
     } else {
         "none".to_owned()
     };
+    let filter = filter.patterns().iter().map(|it| format!("\nfilter     {}", one_line(it)));
+    let filter = Vec::from_iter(filter).concat();
     let mut text = format!(
-        "group      {}{paused}\n\
+        "group      {}{paused}{filter}\n\
          offsets    floor {floor}, next {next}, lag {lag}\n\
          pending    {in_flight} in flight, {available} available, {delayed} delayed, \
          of at most {}\n\

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 use zmesh::log::groups::{Group, GroupError, GroupStatus};
-use zmesh::log::{Log, PAGE_ROWS_MAX, QueueOptions, Topic, TopicView};
+use zmesh::log::subjects::{SubjectRetention, SubjectStatus};
+use zmesh::log::{Error, Log, PAGE_ROWS_MAX, QueueOptions, Topic, TopicView};
 use zmesh::mirror::{Report, State, What};
 
 use super::LogSession;
@@ -53,6 +54,13 @@ pub(super) async fn below(topic: &Topic, before: u64) -> Result<Vec<String>, Gro
         if groups.is_empty() && before > view.first && is_unread_queue(topic, &view).await? {
             return Ok(vec![counted(before - view.first, "unprocessed job")]);
         }
+        // It has only unprocessed jobs, even those that match no consumer group.
+        if let Some(queue) = index_of(topic).await?.filter(is_work_queue) {
+            let jobs = queue.records.min(before.saturating_sub(queue.first));
+            let bound = if before < view.next { "up to " } else { "" };
+            let text = format!("{bound}{}", counted(jobs, "unprocessed job"));
+            return Ok(Vec::from_iter((jobs > 0).then_some(text)));
+        }
         let mut parts = Vec::new();
         for mut status in groups {
             let is_partial = before < view.next;
@@ -70,9 +78,27 @@ pub(super) async fn below(topic: &Topic, before: u64) -> Result<Vec<String>, Gro
     unless_refused(counting.await)
 }
 
-/// Describes the unprocessed jobs of a consumer group.
+/// Describes the unprocessed jobs that go with a consumer group. A work queue keeps them for the next.
 pub(super) async fn of_group(group: &Group) -> Result<Vec<String>, GroupError> {
-    unless_refused(group.status().await.map(|status| Vec::from_iter(describe(&status))))
+    let counting = async {
+        let jobs = describe(&group.status().await?);
+        let are_kept = index_of(group.topic()).await?.is_some_and(|it| is_work_queue(&it));
+        Ok(Vec::from_iter(jobs.filter(|_| !are_kept)))
+    };
+    unless_refused(counting.await)
+}
+
+/// The state of a topic's subject index, if it has one.
+pub(super) async fn index_of(topic: &Topic) -> Result<Option<SubjectStatus>, Error> {
+    match topic.subject_status().await {
+        // The policy of an earlier release denies a query that it does not know.
+        Err(error) if !error.is_retryable() => Ok(None),
+        status => status.map(Some),
+    }
+}
+
+fn is_work_queue(index: &SubjectStatus) -> bool {
+    index.options.retention == SubjectRetention::WorkQueue
 }
 
 /// A change needs no right to count, and reports a missing topic or consumer group itself.
@@ -130,7 +156,8 @@ async fn unattended(topic: Topic, view: TopicView) -> Result<Vec<String>, GroupE
         let jobs = counted(view.next - view.first, "job");
         remarks.push(format!("warning: queue {name} has {jobs} and no consumer group"));
     }
-    for status in groups.iter().filter(|it| it.lag > 0 && it.members == 0) {
+    // A JetStream client takes records without joining.
+    for status in groups.iter().filter(|it| it.lag > 0 && it.members == 0 && it.in_flight == 0) {
         let (group, jobs) = (&status.name, counted(status.lag, "job"));
         if !topic.group(group).policy_status().await?.is_paused {
             remarks.push(format!(
