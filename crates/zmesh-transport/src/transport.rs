@@ -11,7 +11,8 @@
 //! 2. A message arrives whole or not at all, and at most once. Messages on one route arrive in the
 //!    order they were sent, for the lifetime of the connection.
 //! 3. [`SendError::Full`] is followed by an [`Event::Writable`] for that route when a retry is
-//!    worthwhile. The event may be spurious: the retry can fail again.
+//!    worthwhile. The event may be spurious: the retry can fail again. A failed connection may
+//!    count as full until its input has been delivered. A link then reports [`Event::NotReady`].
 //! 4. A dialed link reports [`Event::Ready`] when it can carry messages and [`Event::NotReady`]
 //!    when the connection is lost, and reconnects automatically with backoff. While it is not
 //!    ready, `send` fails with [`SendError::NotConnected`]: nothing is queued, and nothing accepted
@@ -44,6 +45,7 @@ mod address;
 pub(crate) mod cause;
 #[cfg(test)]
 mod conformance;
+mod idle;
 #[cfg(feature = "libzmq")]
 pub mod libzmq;
 mod listening;
@@ -156,6 +158,12 @@ pub trait Transport: Send {
     /// them for the connections that it accepts.
     fn replace_keys(&mut self, keys: crate::keys::KeyPair) {
         drop(keys);
+    }
+
+    /// Keeps a silent connection open for at least `timeout`, and never for less than by default.
+    /// A node passes its ghost timeout before it binds or dials.
+    fn tolerate_silence(&mut self, timeout: Duration) {
+        let _ = timeout;
     }
 
     /// The transport's cumulative counters.
@@ -370,8 +378,8 @@ pub enum Kind {
     /// The widely used ZeroMQ library; has an I/O thread and supports `inproc` addresses.
     Libzmq,
     /// Reads and writes sockets directly, without an I/O thread, which is several times faster.
-    /// Supports only TCP and Unix sockets, and a node that is not polled for ten seconds loses its
-    /// connections.
+    /// Supports only TCP and Unix sockets, and a node that is not polled for the ghost timeout
+    /// loses its connections.
     #[default]
     Native,
 }

@@ -39,11 +39,13 @@ mod zap;
 use contexts::Contexts;
 use link::ZmqLink;
 use listener::Listener;
+use options::ZmqSettings;
 use readiness::{Key, WatchedSocket};
 use receive::SocketReader;
 
 pub use limits::check_descriptors;
 
+use super::idle::IdleTimeout;
 use super::report::Reports;
 use super::run_queue::{self, Polled, RunQueue, Step};
 use super::{
@@ -76,7 +78,7 @@ pub struct ZmqTransport {
     receiver: SocketReader,
     reports: Reports,
     contexts: Contexts,
-    options: Options,
+    options: ZmqSettings,
     keys: Option<KeyPair>,
     allowed: Arc<AllowList>,
     /// Round-robin queue of the sockets and timers that may have work, without duplicates.
@@ -94,7 +96,7 @@ impl ZmqTransport {
             receiver: SocketReader::new(options.message_bytes_max),
             reports: Reports::default(),
             contexts: Contexts::default(),
-            options,
+            options: options.into(),
             keys: None,
             allowed: Arc::default(),
             queue,
@@ -136,7 +138,7 @@ impl ZmqTransport {
     }
 
     fn check_size(&self, message: &Bytes) -> Result<(), SendError> {
-        let (bytes, max) = (message.len(), self.options.message_bytes_max);
+        let (bytes, max) = (message.len(), self.options.limits.message_bytes_max);
         if bytes > max { Err(SendError::TooLarge { bytes, max }) } else { Ok(()) }
     }
 
@@ -305,6 +307,10 @@ impl Transport for ZmqTransport {
 
     fn replace_keys(&mut self, keys: KeyPair) {
         self.keys = Some(keys);
+    }
+
+    fn tolerate_silence(&mut self, timeout: Duration) {
+        self.options.idle_timeout = IdleTimeout::at_least(timeout);
     }
 
     fn counters(&self) -> Counters {

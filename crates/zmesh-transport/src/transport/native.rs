@@ -14,7 +14,7 @@
 //! It supports TCP and Unix sockets, and rejects `inproc` addresses.
 //!
 //! Bytes move only while the transport is polled, so a stalled node sends no heartbeats. Unlike
-//! with libzmq, its peers then close the connection after ten seconds.
+//! with libzmq, its peers then close the connection after their idle timeout.
 //!
 //! Uses sockets, timers and the clock.
 //!
@@ -46,6 +46,7 @@ use socket::{Acceptor, NO_INPROC, PeerStream};
 use tls::TlsKeys;
 use wire::{Item, LocalEnd};
 
+use super::idle::IdleTimeout;
 use super::refusal_log::RefusalLog;
 use super::report::Reports;
 use super::run_queue::{self, Polled, RunQueue, Step};
@@ -75,6 +76,7 @@ const STABLE: Duration = Duration::from_millis(500);
 /// elsewhere.
 pub struct NativeTransport {
     options: Options,
+    idle_timeout: IdleTimeout,
     keys: Option<KeyPair>,
     /// Makes a connection's offer of TLS.
     offer: fn() -> Option<TlsKeys>,
@@ -127,6 +129,7 @@ impl NativeTransport {
         let queue = RunQueue::new();
         Self {
             options,
+            idle_timeout: IdleTimeout::MIN,
             keys: None,
             offer: TlsKeys::generate,
             allowed: Arc::default(),
@@ -365,6 +368,10 @@ impl NativeTransport {
                     listener.failures.note(now(), from);
                 }
                 connection.log_refusal(loss, &mut self.refusals);
+                // The retry fails, so a waiting sender does not depend on the report.
+                if let Some(route) = route(&connection).filter(|_| connection.full) {
+                    return Step::Event(Event::Writable { route });
+                }
             }
             (ConnectionOwner::Listener, None) => {}
             (ConnectionOwner::Link(link), _) => return self.lose_link(link, &connection, loss),
@@ -422,7 +429,7 @@ impl NativeTransport {
             {
                 self.reports.push(Report::Arriving { route });
             }
-            match connection.tick(now) {
+            match connection.tick(now, self.idle_timeout) {
                 Ok(false) => {}
                 Ok(true) => due.push(*id),
                 Err(_) => lost.push(*id),
@@ -619,6 +626,10 @@ impl Transport for NativeTransport {
             listener.keys = Some(keys.clone());
         }
         self.keys = Some(keys);
+    }
+
+    fn tolerate_silence(&mut self, timeout: Duration) {
+        self.idle_timeout = IdleTimeout::at_least(timeout);
     }
 
     fn counters(&self) -> Counters {

@@ -386,8 +386,8 @@ impl Builder {
             Some(transport) => transport,
             None => self.make_transport(options),
         };
-        let allowed = self.allowed.clone().unwrap_or_default();
-        transport.allow(Arc::new(allowed));
+        transport.allow(Arc::new(self.allowed.clone().unwrap_or_default()));
+        transport.tolerate_silence(self.heartbeat.ghost_timeout);
         let address = self.bind_listener(transport.as_mut())?;
         let mut identity = Identity::new(&self.cluster, node.clone(), incarnation);
         identity.address.clone_from(&address);

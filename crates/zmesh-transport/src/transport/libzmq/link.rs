@@ -30,7 +30,9 @@ use zmesh_base::backoff::ExponentialBackoff;
 
 use super::contexts::{ContextLease, Contexts, MonitorEvent, monitor_event, stop_monitor};
 use super::inproc;
-use super::options::{Mechanism, RECONNECT_MAX_MS, RECONNECT_MS, SocketPurpose, configure};
+use super::options::{
+    Mechanism, RECONNECT_MAX_MS, RECONNECT_MS, SocketPurpose, ZmqSettings, configure,
+};
 use super::probe::responds;
 use super::readiness::{Key, WatchedSocket, retry_on_intr};
 use super::receive::{ReceiveResult, SocketReader};
@@ -39,7 +41,7 @@ use crate::keys::{KeyPair, PublicKey};
 use crate::transport::cause::{KEY_NOT_ALLOWED, OTHER_KEY};
 use crate::transport::wakers::KeyWaker;
 use crate::transport::{
-    Address, Event, HANDSHAKE_CLOSES_MAX, LinkId, Options, Route, RoutingId, SendError, resolving,
+    Address, Event, HANDSHAKE_CLOSES_MAX, LinkId, Route, RoutingId, SendError, resolving,
 };
 
 /// How long the result of a monitor check stays valid. libzmq waits at least [`RECONNECT_MS`]
@@ -172,7 +174,7 @@ impl ZmqLink {
     pub(super) fn start(
         &mut self,
         contexts: &mut Contexts,
-        options: &Options,
+        options: &ZmqSettings,
     ) -> Result<(), String> {
         match &self.target {
             LinkTarget::Fixed(endpoint) => self.connect(Some(endpoint.clone()), contexts, options),
@@ -184,7 +186,7 @@ impl ZmqLink {
     pub(super) fn service(
         &mut self,
         contexts: &mut Contexts,
-        options: &Options,
+        options: &ZmqSettings,
         receiver: &mut SocketReader,
     ) -> Step {
         if std::mem::take(&mut self.woken) {
@@ -269,7 +271,7 @@ impl ZmqLink {
         }
     }
 
-    fn service_waiting(&mut self, contexts: &mut Contexts, options: &Options) -> Step {
+    fn service_waiting(&mut self, contexts: &mut Contexts, options: &ZmqSettings) -> Step {
         let mut cx = Context::from_waker(&self.waker);
         if let Some(probe) = &mut self.probe {
             let Poll::Ready(responds) = Pin::new(probe).poll(&mut cx) else { return Step::Idle };
@@ -320,7 +322,7 @@ impl ZmqLink {
         &mut self,
         endpoint: Option<String>,
         contexts: &mut Contexts,
-        options: &Options,
+        options: &ZmqSettings,
     ) -> Result<(), String> {
         let routing_id = match self.connections {
             0 => self.routing_id,

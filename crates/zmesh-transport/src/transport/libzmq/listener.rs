@@ -7,13 +7,13 @@ use bytes::Bytes;
 
 use super::contexts::{ContextLease, Contexts, MonitorEvent, monitor_event, stop_monitor};
 use super::handshakes::{Failure, Handshakes};
-use super::options::{Mechanism, SocketPurpose, configure};
+use super::options::{Mechanism, SocketPurpose, ZmqSettings, configure};
 use super::readiness::{WatchedSocket, retry_on_intr};
 use super::receive::{ReceiveResult, SocketReader};
 use super::zap::Zap;
 use super::{Step, inproc};
 use crate::keys::{AllowList, KeyPair};
-use crate::transport::{Address, Event, Options, Route, RoutingId, SendError, listening};
+use crate::transport::{Address, Event, Route, RoutingId, SendError, listening};
 
 /// A bound ROUTER.
 pub(super) struct Listener {
@@ -36,7 +36,7 @@ impl Listener {
     pub(super) fn bind(
         address: &Address,
         contexts: &mut Contexts,
-        options: &Options,
+        options: &ZmqSettings,
         keys: Option<(&KeyPair, Arc<AllowList>)>,
         waker: Waker,
     ) -> Result<Self, String> {

@@ -5,10 +5,10 @@
 //! back off.
 //!
 //! `ZMQ_TCP_MAXRT` (the TCP retransmission timeout) is not set, because the `zmq` crate has no
-//! setter for it. Instead, heartbeats close an unresponsive connection after
-//! [`HEARTBEAT_TIMEOUT_MS`].
+//! setter for it. Instead, heartbeats close an unresponsive connection after the idle timeout.
 
 use crate::keys::{KeyPair, PublicKey};
+use crate::transport::idle::IdleTimeout;
 use crate::transport::{Options, RoutingId};
 
 /// Connections that may wait to be accepted.
@@ -19,10 +19,6 @@ const CONNECT_TIMEOUT_MS: i32 = 3_000;
 const HANDSHAKE_MS: i32 = 3_000;
 /// Time between ZMTP pings, which detect a broken network path but not a stuck peer.
 const HEARTBEAT_MS: i32 = 1_000;
-/// How long a ZMTP ping may stay unanswered; equal to the default timeout for a silent peer. libzmq
-/// does not count a partly received message as activity, so this also limits how long one message
-/// may take to arrive.
-const HEARTBEAT_TIMEOUT_MS: i32 = 10_000;
 /// The initial reconnect delay.
 pub(super) const RECONNECT_MS: i32 = 100;
 /// The maximum reconnect delay.
@@ -31,8 +27,25 @@ pub(super) const RECONNECT_MAX_MS: i32 = 1_000;
 const CURVE_BYTES: usize = 8 + 8 + 16 + 1;
 /// The ZAP authentication domain. Without one, libzmq sends no ZAP requests.
 const ZAP_DOMAIN: &str = "zmesh";
-/// TCP keepalive: idle seconds, seconds between probes, probes.
-const KEEPALIVE: (i32, i32, i32) = (10, 5, 3);
+/// TCP keepalive: seconds between probes, probes.
+const KEEPALIVE: (i32, i32) = (5, 3);
+/// The most idle seconds before the first probe that Linux accepts.
+const KEEPALIVE_IDLE_MAX: i32 = 32_767;
+
+/// What all sockets of a transport have in common.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ZmqSettings {
+    pub(super) limits: Options,
+    /// How long a ZMTP ping may stay unanswered. libzmq does not count a partly received message as
+    /// activity, so this also limits how long one message may take to arrive.
+    pub(super) idle_timeout: IdleTimeout,
+}
+
+impl From<Options> for ZmqSettings {
+    fn from(limits: Options) -> Self {
+        Self { limits, idle_timeout: IdleTimeout::MIN }
+    }
+}
 
 /// What a socket is for.
 #[derive(Clone, Copy, Debug)]
@@ -59,28 +72,29 @@ pub(super) fn configure(
     socket: &::zmq::Socket,
     role: SocketPurpose,
     mechanism: Mechanism<'_>,
-    options: &Options,
+    options: &ZmqSettings,
 ) -> ::zmq::Result<()> {
     authenticate(socket, mechanism)?;
     // Zero would mean "no limit" to libzmq.
-    let queue = i32::try_from(options.queue_messages_max.max(1)).unwrap_or(i32::MAX);
-    let (idle, interval, count) = KEEPALIVE;
+    let queue = i32::try_from(options.limits.queue_messages_max.max(1)).unwrap_or(i32::MAX);
+    let idle_ms = i32::try_from(options.idle_timeout.duration().as_millis()).unwrap_or(i32::MAX);
+    let (interval, count) = KEEPALIVE;
     socket.set_linger(0)?;
     socket.set_sndhwm(queue)?;
     socket.set_rcvhwm(queue)?;
     // libzmq's limit applies to the encrypted size. The decrypted size is checked on receipt.
     let extra = if matches!(mechanism, Mechanism::Null) { 0 } else { CURVE_BYTES };
-    let bytes_max = options.message_bytes_max.saturating_add(extra);
+    let bytes_max = options.limits.message_bytes_max.saturating_add(extra);
     socket.set_maxmsgsize(i64::try_from(bytes_max).unwrap_or(i64::MAX))?;
     socket.set_handshake_ivl(HANDSHAKE_MS)?;
     socket.set_heartbeat_ivl(HEARTBEAT_MS)?;
-    socket.set_heartbeat_timeout(HEARTBEAT_TIMEOUT_MS)?;
-    socket.set_heartbeat_ttl(HEARTBEAT_TIMEOUT_MS)?;
+    socket.set_heartbeat_timeout(idle_ms)?;
+    socket.set_heartbeat_ttl(i32::from(options.idle_timeout.ttl_tenths()) * 100)?;
     socket.set_reconnect_ivl(RECONNECT_MS)?;
     socket.set_reconnect_ivl_max(RECONNECT_MAX_MS)?;
     socket.set_connect_timeout(CONNECT_TIMEOUT_MS)?;
     socket.set_tcp_keepalive(1)?;
-    socket.set_tcp_keepalive_idle(idle)?;
+    socket.set_tcp_keepalive_idle((idle_ms / 1_000).min(KEEPALIVE_IDLE_MAX))?;
     socket.set_tcp_keepalive_intvl(interval)?;
     socket.set_tcp_keepalive_cnt(count)?;
     socket.set_ipv6(true)?;
@@ -126,7 +140,7 @@ mod tests {
     /// A setter may be a no-op in a reduced build of libzmq, so each option is read back.
     #[test]
     fn every_option_reads_back() {
-        let options = Options { queue_messages_max: 77, message_bytes_max: 12_345 };
+        let options = Options { queue_messages_max: 77, message_bytes_max: 12_345 }.into();
         let context = ::zmq::Context::new();
         let routing_id = RoutingId::new(Incarnation(9), 3);
         let dealer = context.socket(::zmq::DEALER).unwrap();
@@ -161,11 +175,32 @@ mod tests {
         }
     }
 
+    #[test]
+    fn timeouts_follow_the_idle_timeout() {
+        for (seconds, expected) in [
+            (3, [10_000, 10_000, 10]),
+            (60, [60_000, 60_000, 60]),
+            (66, [66_000, 0, 66]),
+            (u64::MAX, [i32::MAX, 0, KEEPALIVE_IDLE_MAX]),
+        ] {
+            let socket = ::zmq::Context::new().socket(::zmq::ROUTER).unwrap();
+            let idle_timeout = IdleTimeout::at_least(std::time::Duration::from_secs(seconds));
+            let options = ZmqSettings { limits: Options::default(), idle_timeout };
+            configure(&socket, SocketPurpose::Listener, Mechanism::Null, &options).unwrap();
+            let read = [
+                socket.get_heartbeat_timeout(),
+                socket.get_heartbeat_ttl(),
+                socket.get_tcp_keepalive_idle(),
+            ];
+            assert_eq!(read.map(Result::unwrap), expected, "{seconds} s");
+        }
+    }
+
     /// libzmq reads zero as "unlimited", which is not what a user who configures zero means.
     #[test]
     fn queue_limit_of_zero_does_not_mean_none() {
         let socket = ::zmq::Context::new().socket(::zmq::ROUTER).unwrap();
-        let options = Options { queue_messages_max: 0, ..Options::default() };
+        let options = Options { queue_messages_max: 0, ..Options::default() }.into();
         configure(&socket, SocketPurpose::Listener, Mechanism::Null, &options).unwrap();
         assert_eq!(socket.get_sndhwm().unwrap(), 1);
     }
@@ -177,13 +212,13 @@ mod tests {
         let context = ::zmq::Context::new();
         let dealer = context.socket(::zmq::DEALER).unwrap();
         let role = SocketPurpose::Dialer(RoutingId::new(Incarnation(9), 3));
-        configure(&dealer, role, Mechanism::CurveDialer(&pair, server), &Options::default())
+        configure(&dealer, role, Mechanism::CurveDialer(&pair, server), &Options::default().into())
             .unwrap();
         assert_eq!(dealer.get_curve_serverkey().unwrap(), server.as_bytes());
         assert_eq!(dealer.get_mechanism().unwrap(), ::zmq::Mechanism::ZMQ_CURVE);
         let router = context.socket(::zmq::ROUTER).unwrap();
         let mechanism = Mechanism::CurveListener(&pair);
-        configure(&router, SocketPurpose::Listener, mechanism, &Options::default()).unwrap();
+        configure(&router, SocketPurpose::Listener, mechanism, &Options::default().into()).unwrap();
         assert!(router.is_curve_server().unwrap());
         assert_eq!(router.get_zap_domain().unwrap().unwrap(), ZAP_DOMAIN);
     }

@@ -7,7 +7,7 @@
 //!
 //! Shell: reads and writes a socket; time is passed in as `now`. Invariants: buffers grow with the
 //! bytes received, not with the lengths a peer declares; a peer that does not read costs at most
-//! [`QUEUED_BYTES_MAX`] and one message.
+//! [`QUEUED_BYTES_MAX`] and one message; what has arrived is delivered before a loss is reported.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
@@ -21,6 +21,7 @@ use super::socket::PeerStream;
 use super::tls::{self, Session, TlsKeys};
 use super::wire::{Item, LocalEnd, PeerCodec};
 use crate::keys::PublicKey;
+use crate::transport::idle::IdleTimeout;
 use crate::transport::refusal_log::RefusalLog;
 use crate::transport::zmtp::curve::CurveSession;
 use crate::transport::zmtp::{self, WireError};
@@ -32,10 +33,6 @@ const HANDSHAKE: Duration = Duration::from_secs(3);
 /// connection, not a stuck peer. Nodes exchange messages every second, so they normally need no
 /// pings.
 const PING: Duration = Duration::from_secs(2);
-/// Idle timeout for a peer that was pinged. It must be at least the default ghost timeout, after
-/// which a silent peer is considered gone. Otherwise a node whose runtime is blocked by a handler
-/// would lose its connections before that timeout.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Buffer size for one read. It grows with the size of past reads, so that thousands of idle peers
 /// use little memory.
 const READ_BYTES_MIN: usize = 2 * 1024;
@@ -120,8 +117,8 @@ pub(super) struct Connection {
     /// Whether the idle or handshake timeout had passed at the last check. The connection is closed
     /// only at the next check, because the peer's data may be waiting to be read.
     suspect: bool,
-    /// The idle timeout, as requested by the peer's ping TTL.
-    idle_timeout: Duration,
+    /// The TTL of the peer's last ping, or zero.
+    peer_ttl: Duration,
     /// When the last ping was sent.
     pinged: Instant,
     /// When write progress was last observed, and the total bytes written by then.
@@ -169,22 +166,20 @@ impl Connection {
             last_received: now,
             reported: now,
             suspect: false,
-            idle_timeout: IDLE_TIMEOUT,
+            peer_ttl: Duration::ZERO,
             pinged: now,
             last_write: (now, 0),
         }
     }
 
-    /// Queues one message.
+    /// Queues one message. A broken connection counts as full until its input has been read, because
+    /// the caller would ignore the messages of a peer that it knows to be gone.
     pub(super) fn send(&mut self, message: &Bytes, options: &Options) -> Result<(), SendError> {
-        if !self.established || self.broken.is_some() {
+        if !self.established {
             return Err(SendError::NotConnected);
         }
         if !self.has_capacity(options) {
             self.flush();
-            if self.broken.is_some() {
-                return Err(SendError::NotConnected);
-            }
             if !self.has_capacity(options) {
                 self.full = true;
                 return Err(SendError::Full);
@@ -282,6 +277,9 @@ impl Connection {
     }
 
     fn has_capacity(&self, options: &Options) -> bool {
+        if self.broken.is_some() {
+            return false;
+        }
         let messages_max = usize::try_from(options.queue_messages_max.max(1)).unwrap_or(usize::MAX);
         // One message always fits, however large.
         let bytes = self.queued - self.written;
@@ -502,13 +500,17 @@ impl Connection {
         if buffer.capacity() - buffer.len() < wanted {
             buffer.reserve(wanted.max(least));
         }
+        // After a pause of this process, a write can fail before the runtime has seen the input.
+        if self.established && self.broken.is_some() {
+            return self.stream.read_now(buffer);
+        }
         self.stream.poll_read(&mut Context::from_waker(&self.waker), buffer)
     }
 
     /// Replies to a ping, unless output is backlogged, in which case the queued messages serve as
     /// the heartbeat. `ttl` is the idle timeout that the peer requests; zero means unspecified.
     pub(super) fn pong(&mut self, ttl: Duration, context: &[u8]) {
-        self.idle_timeout = if ttl.is_zero() { IDLE_TIMEOUT } else { ttl.min(IDLE_TIMEOUT) };
+        self.peer_ttl = ttl;
         if self.is_drained() {
             self.control(|codec, output| codec.zmtp.put_pong(context, output));
         }
@@ -527,8 +529,8 @@ impl Connection {
 
     /// Checks timeouts and sends a ping if one is due. Returns whether the connection needs to read
     /// or write before the next check.
-    pub(super) fn tick(&mut self, now: Instant) -> Result<bool, LossReason> {
-        let limit = if self.established { self.idle_timeout } else { HANDSHAKE };
+    pub(super) fn tick(&mut self, now: Instant, idle: IdleTimeout) -> Result<bool, LossReason> {
+        let limit = if self.established { idle.for_peer(self.peer_ttl) } else { HANDSHAKE };
         let from = if self.established { self.last_received } else { self.since };
         // If this process was paused, every peer looks idle. Try one more read before timing out.
         if now.duration_since(from) >= limit && std::mem::replace(&mut self.suspect, true) {
@@ -546,8 +548,7 @@ impl Connection {
         // Do not pile up pings for a peer that is not reading.
         if is_due && self.is_drained() {
             self.pinged = now;
-            let tenths = u16::try_from(IDLE_TIMEOUT.as_millis() / 100).expect("a few seconds");
-            self.control(|codec, output| codec.zmtp.put_ping(tenths, output));
+            self.control(|codec, output| codec.zmtp.put_ping(idle.ttl_tenths(), output));
         }
         Ok(is_due || self.suspect)
     }

@@ -120,6 +120,15 @@ impl PeerStream {
         }
     }
 
+    /// Like [`poll_read`](Self::poll_read), without the runtime: no waker is registered.
+    pub(super) fn read_now(&self, input: &mut BytesMut) -> Poll<io::Result<usize>> {
+        let (socket, mut buffer) = (self.socket(), [0; 16 * 1024]);
+        match (&*socket).read(&mut buffer) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Poll::Pending,
+            read => Poll::Ready(read.inspect(|bytes| input.extend_from_slice(&buffer[..*bytes]))),
+        }
+    }
+
     /// Like [`poll_write`](Self::poll_write), without the runtime: no waker is registered.
     pub(super) fn write_now(&self, slices: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
         match self.socket().send_vectored(slices) {

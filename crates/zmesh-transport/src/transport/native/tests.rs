@@ -185,6 +185,44 @@ async fn ping_ttl_sets_the_idle_timeout() {
     assert!((1..5).contains(&lasted.as_secs()), "{lasted:?}");
 }
 
+/// The peer's pings have the default TTL, which must not shorten the timeout.
+#[tokio::test]
+async fn silence_is_tolerated_as_configured() {
+    for (configured, expected) in [(3, 10), (240, 240)] {
+        let mut listener = NativeTransport::new(Options::default());
+        listener.tolerate_silence(Duration::from_secs(configured));
+        let address = listener.bind(&any_port()).unwrap();
+        let _stream = falls_silent(&address, b"\x04\x07\x04PING\x00\x64\x00\x01a");
+        poll_until(&mut listener, |listener| listener.counters().received == 1).await;
+        let (start, idle) = (now(), listener.idle_timeout);
+        let connection = listener.connections.values_mut().next().unwrap();
+        connection.establish(start);
+        let closed =
+            (0..300).find(|at| connection.tick(start + Duration::from_secs(*at), idle).is_err());
+        assert_eq!(closed, Some(expected + 1));
+    }
+}
+
+/// A process that resumes after a pause writes before its runtime has polled the sockets.
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn input_is_delivered_before_a_failed_write_is_reported() {
+    let mut listener = NativeTransport::new(Options::default());
+    let address = listener.bind(&any_port()).unwrap();
+    let mut stream = falls_silent(&address, b"\x00\x01a");
+    poll_until(&mut listener, |listener| listener.counters().received == 1).await;
+    stream.set_nodelay(true).unwrap();
+    stream.write_all(&b"\x00\x01b".repeat(5)).unwrap();
+    drop(stream);
+    let (route, started) = (Route::Downstream(name()), now());
+    while listener.send(route, &Bytes::new()) != Err(SendError::NotConnected) {
+        assert!(now().duration_since(started) < DEADLINE, "the loss is not reported");
+        drop(listener.poll_event(&mut Context::from_waker(Waker::noop())));
+    }
+    assert_eq!(listener.counters().received, 6);
+    assert_eq!(listener.next_report(), Some(Report::Disconnected { peer: name() }));
+}
+
 /// An unanswered ping is not repeated on every tick.
 #[tokio::test]
 async fn silent_peers_get_few_pings() {
@@ -197,7 +235,7 @@ async fn silent_peers_get_few_pings() {
         Connection::new(PeerStream::Unix(ours), owner, role, None, &options, waker, start);
     connection.establish(start);
     for tick in 0..20 {
-        connection.tick(start + TICK * tick).unwrap();
+        connection.tick(start + TICK * tick, IdleTimeout::MIN).unwrap();
         connection.flush();
     }
     let mut written = [0; 4_096];
