@@ -293,7 +293,7 @@ impl<T> Core<T> {
         }
         let is_packets = envelope.subject.as_bytes() == TUNNEL_SUBJECT.as_bytes();
         if is_packets && envelope.kind == Kind::Tick && tunnel_of(route).is_none() {
-            return self.accept_packets(now, route, &envelope.payload, &headers);
+            return self.accept_packets(now, route, &envelope.payload, &headers, lateness);
         }
         let Some(peer) = self.links.peer(route).cloned() else { return };
         let of_system = if envelope.subject.is_system() { envelope.subject.as_str() } else { "" };

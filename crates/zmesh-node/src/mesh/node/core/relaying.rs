@@ -6,11 +6,14 @@
 //! Between sites, a relay vouches for the sender's name. Within a site, several processes may share
 //! an identity under names of their own. There it vouches for the identity instead, as a port does.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use zmesh_protocol::access::Identity;
 
 use super::message::TUNNEL_SUBJECT;
 use super::refusal::refusal;
+use super::state::links::millis;
 use super::tunnels::wire::{Packet, PacketKind};
 use super::{Core, Message};
 use crate::id::NodeId;
@@ -38,6 +41,7 @@ impl<T> Core<T> {
         link: Route,
         payload: &Bytes,
         headers: &Headers,
+        lateness: Duration,
     ) {
         let Ok((packets, tail)) = Packet::decode(payload.clone()) else {
             return self.counters.reject("not_forwarded");
@@ -49,6 +53,11 @@ impl<T> Core<T> {
                 Ok(NextStep::Deliver(from, sender)) => {
                     if !tail.is_empty() {
                         packet.data = [&packet.data[..], &tail].concat().into();
+                    }
+                    // A tunnel that its dialer never saw open may have had no timely packet, so only
+                    // the link knows how long its requests have waited.
+                    if packet.to.id == 0 && !packet.data.is_empty() {
+                        packet.sent_ms = packet.sent_ms.wrapping_add(millis(Time::ZERO + lateness));
                     }
                     self.packet_arrived(now, link, &from, &sender, packet);
                 }

@@ -22,6 +22,21 @@ fn diamond() -> World {
     world
 }
 
+/// A caller that stops sends its requests although the tunnel is not open.
+#[test]
+fn request_expires_in_a_tunnel_that_is_dialed_during_a_pause() {
+    let mut world = diamond();
+    world.run_for(3.0);
+    world.nodes[1].paused = true;
+    world.request(0, 1, 2.0, 1).unwrap();
+    world.nodes[0].core.close_tunnels(world.now);
+    world.settle();
+    world.run_for(5.0);
+    world.nodes[1].paused = false;
+    world.settle();
+    assert_eq!(world.counters(1).expired, 1);
+}
+
 /// Overwrites a few bytes in some of the packets of a frame, and keeps the envelopes valid.
 fn garble(frame: &Bytes, rng: &mut fastrand::Rng) -> Bytes {
     let mut garbled = Vec::new();
