@@ -185,6 +185,8 @@ mod tcp {
         if let Some(size) = settings.nats_payload_max {
             options.payload_max = usize::try_from(size.0).unwrap_or(usize::MAX);
         }
+        options.ping_interval =
+            settings.nats_ping_interval.map_or(options.ping_interval, |it| it.0);
         start("--nats", settings.nats.as_deref(), |at| Server::nats_with(node, host, at, options))
     }
 

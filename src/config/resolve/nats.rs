@@ -59,6 +59,7 @@ impl Resolver {
             ("ports.nats_token_file", given.nats_token_file.is_some(), nats),
             ("ports.nats_advertise", given.nats_advertise.is_some(), nats),
             ("ports.nats_payload_max", given.nats_payload_max.is_some(), nats),
+            ("ports.nats_ping_interval", given.nats_ping_interval.is_some(), nats),
             ("ports.nats_tls", given.nats_tls.is_some(), cert),
             ("ports.nats_client_ca", given.nats_client_ca.is_some(), cert),
             (cert.0, cert.2, nats),

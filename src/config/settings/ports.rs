@@ -4,9 +4,9 @@ use std::path::PathBuf;
 
 use zmesh_base::origin::{PublicUrl, WebOrigin};
 
-use crate::config::Size;
 use crate::config::declare::settings;
-use crate::config::rules::{at_least, one_of};
+use crate::config::rules::{at_least, interval, one_of};
+use crate::config::{Period, Size};
 
 const TLS_MODES: [&str; 3] = ["required", "first", "optional"];
 
@@ -73,6 +73,12 @@ settings! {
         /// With larger values, fewer messages fit into a slow client's buffer.
         #[arg(long, env = "ZMESH_NATS_PAYLOAD_MAX", value_name = "SIZE")]
         nats_payload_max: Size, where at_least(Size(1));
+
+        /// Interval between pings to a NATS client [default: 2m].
+        ///
+        /// A client that leaves two unanswered is disconnected.
+        #[arg(long, env = "ZMESH_NATS_PING_INTERVAL", value_name = "DURATION")]
+        nats_ping_interval: Period, where interval;
 
         /// PEM file with the TLS certificate chain for Redis clients [default: no TLS].
         #[arg(long, env = "ZMESH_REDIS_CERT", value_name = "FILE")]

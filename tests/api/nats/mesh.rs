@@ -204,7 +204,8 @@ async fn subscribers_that_have_missed_messages_are_disconnected_and_no_others() 
     link();
     assert_eq!(other.receive().await, "MSG b 1 1|1");
     assert_eq!(affected.try_receive().await, None);
-    assert_eq!(worker.try_receive().await, None);
+    publisher.publish("a", &3).await.unwrap();
+    assert_eq!(worker.receive().await, "MSG a 1 1|3");
     publisher.publish("b", &2).await.unwrap();
     assert_eq!(other.receive().await, "MSG b 1 1|2");
 }

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 import pytest
 from comparison import Comparison
 from malformed import MALFORMED
 from servers import CANDIDATE, Cluster
+from timed import transcript
 from wire import Connection
 from workload import Step, Workload, api, define_consumer
 
@@ -17,6 +19,7 @@ ORACLE_PORT = 4220
 # Three members must behave like a single server.
 PORTS = [4221, 4222, 4223] if CANDIDATE == "zmesh" else [4221]
 STEPS = 120
+SEEDS = range(int(os.environ.get("SEEDS", "40")))
 
 
 @pytest.fixture(scope="module")
@@ -38,7 +41,7 @@ def both(_servers: None) -> Iterator[Comparison]:
         yield Comparison(oracle, candidate)
 
 
-@pytest.mark.parametrize("seed", range(int(os.environ.get("SEEDS", "40"))))
+@pytest.mark.parametrize("seed", SEEDS)
 def test_random_requests_have_the_same_effects(both: Comparison, seed: int) -> None:
     workload = Workload(seed)
     for _ in range(STEPS):
@@ -48,10 +51,19 @@ def test_random_requests_have_the_same_effects(both: Comparison, seed: int) -> N
         assert not found, "\n".join([f"{step} (replay with -k 'effects[{seed}]')", *found])
 
 
+@pytest.mark.usefixtures("both")
+def test_push_consumers_and_timers_have_the_same_effects() -> None:
+    with ThreadPoolExecutor(32) as pool:
+        runs = [[pool.submit(transcript, it, seed) for it in ([ORACLE_PORT], PORTS)] for seed in SEEDS]
+    for seed, (expected, actual) in enumerate(runs):
+        print(f"seed {seed}")
+        assert actual.result() == expected.result()
+
+
 @pytest.mark.parametrize("step", MALFORMED, ids=str)
 def test_malformed_request_gets_the_same_error_and_changes_nothing(both: Comparison, step: Step) -> None:
     stream = {"name": "S", "subjects": ["s.>"], "allow_direct": True, "allow_rollup_hdrs": True}
-    for setup in api("STREAM.CREATE.S", stream), Step("s.a", "data"), define_consumer("A", {}):
+    for setup in (api("STREAM.CREATE.S", stream), Step("s.a", "data"), define_consumer("A", {})):
         assert not both.run(setup)
     found = both.run(step) + both.run(api("STREAM.NAMES"))
     assert not found, "\n".join(found)

@@ -1,4 +1,4 @@
-"""Streams must not take core NATS down with them."""
+"""Streams must not take core NATS down with them, and a dead client must not keep its consumers."""
 
 from __future__ import annotations
 
@@ -19,3 +19,10 @@ def test_connection_outlasts_a_stream_without_a_leader(tmp_path: Path) -> None:
                     connection.publish("s", "", "x" * 100_000)
                 connection.publish("other", "", "last")
                 assert connection.receive().data == "last"
+
+
+def test_silent_client_is_disconnected_after_two_pings(tmp_path: Path) -> None:
+    with Cluster("zmesh", tmp_path, [4221], "--nats-ping-interval=100ms") as cluster:
+        cluster.await_ready()
+        with Connection(4221, timeout=30) as connection, connection.socket.makefile("rb") as received:
+            assert received.read().endswith(b"PING\r\nPING\r\n-ERR 'Stale Connection'\r\n")

@@ -32,7 +32,7 @@ class Connection:
         self.socket = socket.create_connection(("127.0.0.1", port), timeout)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.buffer = b""
-        self.subscription = 0
+        self.subscription = self.oldest = 0
         options: Json = {"verbose": False, "headers": True, "no_responders": True}
         self._send(f"CONNECT {json.dumps(options | ({'auth_token': token} if token else {}))}")
 
@@ -42,11 +42,13 @@ class Connection:
     def __exit__(self, *_: object) -> None:
         self.socket.close()
 
-    def subscribe(self, subject: str = "") -> str:
-        """Replaces the connection's one subscription, by default with a new inbox."""
+    def subscribe(self, subject: str = "", *, replaces: bool = True) -> str:
+        """Replaces the connection's latest subscription, by default with a new inbox."""
         subject = subject or f"_INBOX.{uuid.uuid4().hex}"
-        self._send(f"UNSUB {self.subscription}\r\nSUB {subject} {self.subscription + 1}")
+        ending = f"UNSUB {self.subscription}\r\n" if replaces else ""
         self.subscription += 1
+        self.oldest = self.subscription if replaces else self.oldest
+        self._send(f"{ending}SUB {subject} {self.subscription}")
         return subject
 
     def publish(self, subject: str, reply: str, body: Body = "", headers: Json | None = None) -> None:
@@ -84,7 +86,7 @@ class Connection:
                 split = int(words.pop()) if verb == "HMSG" else 0
                 first, *lines = data[:split].split("\r\n")
                 headers = {it.partition(":")[0]: it.partition(":")[2].strip() for it in lines if it}
-                if int(words[1]) == self.subscription:
+                if int(words[1]) >= self.oldest:
                     return Message(words[0], "".join(words[2:]), first[9:], headers, data[split:])
 
     def _send(self, text: str) -> None:

@@ -218,8 +218,16 @@ impl Bridge {
     ///
     /// [`PublishError`]: the message is too large, or the node has stopped.
     pub async fn send(&self, node: Option<&NodeId>, payload: Bytes) -> Result<usize, PublishError> {
-        self.emit(&mailbox(self.protocol, node), payload, Headers::new(), &[], HoldFor::Nobody)
-            .await
+        self.send_to(&mailbox(self.protocol, node), payload).await
+    }
+
+    /// Like [`send`](Self::send), for a further mailbox that bridges have [added](Self::add).
+    ///
+    /// # Errors
+    ///
+    /// [`PublishError`]: the message is too large, or the node has stopped.
+    pub async fn send_to(&self, mailbox: &str, payload: Bytes) -> Result<usize, PublishError> {
+        self.emit(mailbox, payload, Headers::new(), &[], HoldFor::Nobody).await
     }
 
     /// Takes the next message or loss, or wakes the task of `cx` when there is one. `None` means

@@ -121,11 +121,12 @@ impl SessionHub {
     }
 
     /// Disconnects the subscribers of patterns that have missed messages, which is how NATS reports
-    /// a loss. Returns their number. A queue group's loss concerns one of its members.
+    /// a loss. Returns their number. A queue group's member stays, or it would lose more jobs.
     pub(super) fn report_loss(&mut self, patterns: &[PatternId]) -> usize {
         let interests =
             patterns.iter().filter_map(|it| self.table.interest(*self.by_pattern.get(it)?));
-        let clients = interests.filter(|it| !it.is_retired).flat_map(|it| it.clients());
+        let clients =
+            interests.filter(|it| !it.is_retired && it.group.is_none()).flat_map(|it| it.clients());
         let clients = BTreeSet::from_iter(clients);
         clients.iter().for_each(|client| self.outboxes.hang_up(*client));
         clients.len()

@@ -24,6 +24,8 @@ mod names;
 mod publication;
 mod pull;
 mod push;
+mod reads;
+mod relay;
 mod requester;
 mod route;
 mod schedule;

@@ -3,6 +3,7 @@
 //! Pure.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use crate::port::security::Security;
 
@@ -28,6 +29,9 @@ pub struct Options {
     /// The maximum size of a message with its headers, in bytes [default: 1 MiB]. It should not
     /// exceed the node's payload limit.
     pub payload_max: usize,
+    /// The time between the pings to a client, which start 10 s after it has connected [default: 2
+    /// minutes]. A client that leaves two unanswered is disconnected.
+    pub ping_interval: Duration,
 }
 
 /// When a NATS port starts TLS.
@@ -60,6 +64,7 @@ impl Default for Options {
             tls_mode: TlsMode::Required,
             advertise: None,
             payload_max: 1 << 20,
+            ping_interval: Duration::from_secs(120),
         }
     }
 }

@@ -54,9 +54,15 @@ impl Nats {
         let own_url = options.advertise.or_else(|| info::own_url(address, node.address()));
         node.set_system_label(LABEL, own_url.clone());
         let router = Arc::new(Router::new(node, bridge, SessionHub::new(caller, id)));
-        let jetstream = JetStream::new(Arc::clone(&router), log);
-        let shared =
-            Shared { router, jetstream, access: node.access(), info, urls: Mutex::default() };
+        let jetstream = JetStream::new(Arc::clone(&router), log, info.payload_max);
+        let shared = Shared {
+            router,
+            jetstream,
+            access: node.access(),
+            info,
+            ping_interval: options.ping_interval,
+            urls: Mutex::default(),
+        };
         Self { shared, tls_mode: options.tls_mode, own_url }
     }
 

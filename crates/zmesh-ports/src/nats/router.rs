@@ -3,9 +3,10 @@
 //!
 //! A message that nobody outside the port subscribes to never leaves the hub.
 //!
-//! Lock order: hub, bridge.
+//! Lock order: hub, and then bridge or mailboxes.
 
 mod handover;
+mod mailboxes;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
@@ -15,7 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, mpsc};
 use tokio::task::yield_now;
 use tokio::time::timeout;
 
@@ -33,6 +34,7 @@ use crate::port::problem::Problem;
 use crate::port::subject::{escape, escape_pattern};
 use crate::publish::{self, Bridge, Loss, PatternId, Revision};
 pub(super) use handover::{QueueMembership, RECONNECT_TIMEOUT};
+pub(super) use mailboxes::{MailboxAddress, PortMail, PortMailbox};
 
 /// How long a publisher waits for a congested client. It waits again only after the client has
 /// caught up with its previous output.
@@ -51,6 +53,9 @@ pub(super) struct Router {
     pub(super) node: Node,
     bridge: Bridge,
     state: Mutex<State>,
+    mailboxes: Mutex<BTreeMap<PatternId, mpsc::UnboundedSender<PortMail>>>,
+    /// Notified when the subscriptions of a client, or its rights, have changed.
+    pub(super) resubscribed: Notify,
     /// Notified when an interest is withdrawn.
     withdrawn: Notify,
     /// Notified when a congested client takes its outbox, or disconnects.
@@ -67,8 +72,8 @@ pub(super) struct Router {
 struct State {
     hub: SessionHub,
     announced: BTreeMap<InterestId, Announced>,
-    /// The interests whose withdrawal is not confirmed yet.
-    withdrawn: Vec<(InterestId, PatternId)>,
+    /// The interests and mailboxes whose withdrawal is not confirmed yet.
+    withdrawn: Vec<(Option<InterestId>, PatternId)>,
     /// The interests that stay announced although their queue group member has left.
     held: BTreeMap<InterestId, Announced>,
     /// The revision of the latest announcement or withdrawal.
@@ -105,6 +110,8 @@ impl Router {
             node: node.clone(),
             bridge,
             state,
+            mailboxes: Mutex::default(),
+            resubscribed: Notify::new(),
             withdrawn: Notify::new(),
             relieved: Notify::new(),
             strays: Mutex::default(),
@@ -122,6 +129,7 @@ impl Router {
             let offers = self.withdraw(&mut state);
             drop(state);
             drop(offers);
+            self.resubscribed.notify_one();
         }
         result
     }
@@ -305,6 +313,8 @@ impl Router {
             self.settle().await;
             self.bridge.remove_all(withdrawn.iter().map(|(_, pattern)| *pattern));
             for (id, pattern) in withdrawn {
+                self.mailboxes.lock().remove(&pattern);
+                let Some(id) = id else { continue };
                 self.with(|hub| {
                     hub.by_pattern.remove(&pattern);
                     hub.table.forget(id);
@@ -373,6 +383,9 @@ impl Router {
                 return None;
             }
         };
+        if self.sort_mail(hub, &message) {
+            return None;
+        }
         let delivered = hub.receive_mail(&message)?;
         // The first pattern is the shared mailbox, whose messages all ports have got.
         if !delivered.is_owned && message.pattern != PatternId::FIRST {
@@ -494,7 +507,7 @@ impl Router {
                 continue;
             };
             state.revision = self.bridge.withdraw(pattern);
-            state.withdrawn.push((id, pattern));
+            state.withdrawn.push((Some(id), pattern));
             self.withdrawn.notify_one();
             offers.extend(offer);
         }

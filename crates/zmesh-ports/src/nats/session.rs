@@ -44,8 +44,7 @@ use crate::time::Time;
 
 /// How long a client may take to send its first operation.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The time between the port's pings, and how many may be unanswered, as in `nats-server`.
-const PING_INTERVAL: Duration = Duration::from_secs(120);
+/// How many of the port's pings may be unanswered, as in `nats-server`.
 const PINGS_UNANSWERED_MAX: u8 = 2;
 /// How long a stopping port serves an idle client, for the messages that are on their way to it.
 const LAME_DUCK: Duration = Duration::from_millis(800);
@@ -425,7 +424,7 @@ impl<'a> Session<'a> {
         }
         self.reserve(subscriptions::memory_of(sid, pattern))?;
         self.has_changes |= !is_inbox(pattern);
-        self.port.jetstream.note_subscription();
+        self.port.router.resubscribed.notify_one();
         if group.is_some() {
             self.next_drain_wait = Some(self.caller.clock().now() + DRAIN_WAIT_INTERVAL);
         }
@@ -528,7 +527,7 @@ impl<'a> Session<'a> {
             None | Some(_) => self.send(b"PING\r\n"),
         }
         self.pings += 1;
-        Ok(PING_INTERVAL)
+        Ok(self.port.ping_interval)
     }
 
     fn inform(&self) {

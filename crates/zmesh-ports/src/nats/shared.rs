@@ -1,6 +1,7 @@
 //! Shell: The state shared by all connections of a NATS port.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 
@@ -15,6 +16,7 @@ pub(super) struct Shared {
     pub(super) jetstream: JetStream,
     pub(super) access: Access,
     pub(super) info: Info,
+    pub(super) ping_interval: Duration,
     /// The ports at which clients may reconnect.
     pub(super) urls: Mutex<Vec<String>>,
 }

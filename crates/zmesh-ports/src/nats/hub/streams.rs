@@ -1,8 +1,6 @@
 //! Shell: Delivers the messages of streams. Such a message is routed by one subject and shows
 //! another, and only the clients that may consume its topic get it.
 
-use std::collections::BTreeSet;
-
 use super::SessionHub;
 use crate::access::{Identity, Verb};
 use crate::nats::decoder::Message;
@@ -62,13 +60,13 @@ impl SessionHub {
             .unwrap_or(RecipientState::Absent)
     }
 
-    /// Returns who subscribes to exactly this subject: a monitor does not start a push consumer.
-    /// `group` selects one queue group or, if it is empty, the plain subscribers.
+    /// Returns the identity of each subscriber of exactly this subject: a monitor does not start a
+    /// push consumer. `group` selects one queue group or, if it is empty, the plain subscribers.
     pub(in crate::nats) fn bound_identities(
         &mut self,
         to: StreamRecipients<'_>,
         group: Option<&[u8]>,
-    ) -> BTreeSet<Identity> {
+    ) -> Vec<Identity> {
         let Self { table, outboxes, found, .. } = self;
         let bound = table.matching(to.subject, found).filter(|it| {
             *it.pattern == *to.subject

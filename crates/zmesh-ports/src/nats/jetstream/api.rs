@@ -10,13 +10,13 @@ mod streams;
 use std::sync::Arc;
 
 use serde_json::{Value, json};
-use tokio::sync::Semaphore;
 
 use super::appender::StreamAppender;
 use super::backend::StreamTopic;
 use super::dispatchers::ConsumerDispatchers;
 use super::error::{ApiError, ApiResult};
 use super::json;
+use super::reads::StreamReads;
 use super::requester::{StreamRequester, StreamUser};
 use super::route::{ApiOperation, ApiPath, ApiRoute};
 use super::stored::StreamMessage;
@@ -33,8 +33,7 @@ const INFOS_MAX: usize = 256;
 pub(super) struct ApiCall<'a> {
     pub(super) appender: &'a Arc<StreamAppender>,
     pub(super) dispatchers: &'a ConsumerDispatchers,
-    /// Limits the reads of messages in flight, whose size is not known in advance.
-    pub(super) reads: &'a Semaphore,
+    pub(super) reads: &'a StreamReads,
     pub(super) requester: &'a StreamRequester,
     pub(super) request: &'a StreamMessage,
 }

@@ -14,16 +14,13 @@ use tokio::time::sleep;
 use super::backend::{StreamLog, StreamTopic};
 use super::catalog::{KnownStream, StreamCatalog, is_available};
 use super::error::{ApiError, ApiResult, reject};
-use super::publication::{self, INVALID_SCHEDULER};
+use super::publication;
 use super::requester::StreamRequester;
-use super::schedule;
 use super::stored::StreamMessage;
 use super::workload::WorkTicket;
 use crate::access::Identity;
 use crate::error::Effect;
-use crate::log::request;
-use crate::log::subjects::{AppendOutcome, PurgeRange, RecordSearch, SubjectFilter};
-use crate::log::table::PurgeRecords;
+use crate::log::subjects::AppendOutcome;
 use crate::memory::{Priority, Reservation};
 use crate::nats::router::Router;
 use crate::port::problem::Problem;
@@ -140,9 +137,7 @@ impl StreamAppender {
         let mut bytes = 0;
         let merged = queue.iter().take_while(|it| {
             bytes += RECORD_BYTES + it.message.bytes();
-            bytes <= APPEND_BYTES
-                && Arc::ptr_eq(&it.stream, &first.stream)
-                && it.cancels().is_none()
+            bytes <= APPEND_BYTES && Arc::ptr_eq(&it.stream, &first.stream)
         });
         let count = merged.count().max(1);
         Some(queue.drain(..count).collect())
@@ -193,13 +188,6 @@ impl StreamAppender {
             publication::prepare(&stream.config, &it.message, now).map(|it| records.push(it))
         };
         let checks: Vec<_> = batch.iter().map(prepare).collect();
-        let cancelled = match batch[0].cancels().filter(|_| !records.is_empty()) {
-            None => None,
-            Some(subject) => match self.find_schedule(stream, subject).await {
-                Ok(found) => found,
-                Err(error) => return vec![Some(Err(error))],
-            },
-        };
         let (mut outcomes, failure) = match topic.append(stream.id, records).await {
             Ok(outcomes) => (outcomes.into_iter(), None),
             Err(error) => {
@@ -210,50 +198,15 @@ impl StreamAppender {
                 )
             }
         };
-        if let Some((own, offset)) = cancelled
-            && let [AppendOutcome::Duplicate(stored) | AppendOutcome::Stored(stored)] =
-                outcomes.as_slice()
-            && offset < *stored
-        {
-            let purge = PurgeRecords {
-                topic: own.name,
-                filter: SubjectFilter::default(),
-                range: PurgeRange::At(offset),
-            };
-            if request::command(&own.client, purge).await.is_err() {
-                return vec![None];
-            }
-        }
         let result = |check| match check {
             Ok(()) => outcomes.next().map(Ok).or_else(|| failure.clone()),
             Err(error) => Some(Err(error)),
         };
         checks.into_iter().map(result).collect()
     }
-
-    /// Returns the offset of a subject's schedule, and the topic with the node's rights. Whoever may
-    /// append can replace a schedule, and so may cancel it.
-    async fn find_schedule(
-        &self,
-        stream: &KnownStream,
-        subject: &str,
-    ) -> ApiResult<Option<(StreamTopic, u64)>> {
-        let topic = self.catalog.log().ok_or(ApiError::NO_STREAM)?.topic(stream.topic.clone());
-        let last = topic
-            .find(stream.reader(&self.router), SubjectFilter::new([subject]), RecordSearch::Last)
-            .await?;
-        INVALID_SCHEDULER
-            .when(last.as_ref().is_some_and(|it| it.message.header(schedule::PATTERN).is_none()))?;
-        Ok(last.map(|it| (topic, it.offset)))
-    }
 }
 
 impl CapturedMessage {
-    /// The subject whose schedule it cancels. Such a message is appended alone.
-    fn cancels(&self) -> Option<&str> {
-        self.message.header(schedule::SCHEDULER)
-    }
-
     fn is_fast_batch(&self) -> bool {
         match &self.sender {
             CapturedFrom::Client { requester, .. } => requester.reply.ends_with(b".$FI"),

@@ -14,18 +14,23 @@ use crate::codec::Row;
 use crate::log::subjects::{
     AppendOutcome, AppendTerms, FilteredGroup, RecordSearch, SubjectFilter, SubjectStatus,
 };
-use crate::log::table::{AppendEach, FindRecords, GetSubjects, ListFiltered, LogQuery};
+use crate::log::table::{
+    AppendEach, FindRecords, GetSubjects, ListFiltered, LogQuery, ReadOffsets,
+};
 use crate::log::{
     self, Append, Batch, InvalidCommand, Log, NamePrefix, ValidName, group_of, request,
 };
 use crate::nats::router::Router;
 use crate::port::payload::for_client;
+use crate::port::problem::Problem;
 use crate::replica::Client;
 
 /// How long one long poll lasts.
 pub(super) const POLL_TIMEOUT: Duration = Duration::from_secs(20);
 /// The size of the records that one query asks for.
 pub(super) const PAGE_BYTES: u32 = 512 << 10;
+/// How often a query for taken records may fail.
+const READ_FAILURES_MAX: u32 = 3;
 
 /// The log, with a client for each of its Raft groups.
 #[derive(Clone)]
@@ -122,6 +127,31 @@ impl StreamTopic {
         let query =
             FindRecords { topic, filter, search, records_max: 1, bytes_max: 0, counts: false };
         Ok(reader.decode(&request::query(&self.client, query).await?.batches)?.into_iter().next())
+    }
+
+    /// Reads a page of ascending offsets from the topic with this id. Also returns how many of them
+    /// that covers, which is at least one.
+    pub(super) async fn read(
+        &self,
+        id: u64,
+        offsets: Vec<u64>,
+        bytes_max: u32,
+    ) -> ApiResult<(usize, Vec<Batch>)> {
+        let (count, mut failures) = (offsets.len(), 0);
+        let query = ReadOffsets { topic: self.name.clone(), id, bytes_max, offsets };
+        let mut page = wait(&self.client, query.clone()).await;
+        loop {
+            match page {
+                Ok((handled @ 1.., batches)) => {
+                    return Ok((count.min(handled.try_into().unwrap_or(count)), batches));
+                }
+                Ok(_) | Err(_) if failures < READ_FAILURES_MAX => failures += 1,
+                Ok(_) => return Err(Problem::busy("no replica has the messages").into()),
+                Err(error) => return Err(error.into()),
+            }
+            // The leader cannot lag.
+            page = request::query(&self.client, query.clone()).await;
+        }
     }
 
     async fn groups_from(

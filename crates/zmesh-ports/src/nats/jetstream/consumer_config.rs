@@ -19,6 +19,7 @@ use crate::log::groups::{
     Backoff, GroupOptions, GroupPolicy, PENDING_MAX, TIMEOUT_MAX, TIMEOUT_MIN,
 };
 use crate::log::subjects::{AckMode, GroupDefinition, GroupStart, GroupTerms, SubjectFilter};
+use crate::nats::inboxes::is_inbox;
 pub(super) use rules::{ConsumerAction, ConsumerRequest};
 
 /// The keys of the metadata that select what JetStream lacks.
@@ -177,6 +178,15 @@ impl ConsumerConfig {
         !self.deliver_subject.is_empty()
     }
 
+    /// Whether it is an ordered push consumer, as for watching a bucket. One client owns it, and
+    /// replaces it after a gap or without heartbeats.
+    pub(super) fn is_watcher(&self) -> bool {
+        let is_private = self.durable_name.is_empty()
+            && self.deliver_group.is_empty()
+            && (self.max_deliver == 1 || is_inbox(self.deliver_subject.as_bytes()));
+        is_private && self.flow_control && self.ack_policy == AckPolicy::None
+    }
+
     pub(super) fn filters(&self) -> &[String] {
         if self.filter_subject.is_empty() {
             &self.filter_subjects
@@ -215,7 +225,7 @@ impl ConsumerConfig {
         GroupOptions {
             ack_timeout: ack_timeout.clamp(TIMEOUT_MIN, TIMEOUT_MAX),
             tries_max: limit(self.max_deliver),
-            pending_max: limit(self.max_ack_pending).min(PENDING_MAX),
+            pending_max: limit(self.max_ack_pending),
             dead_max: PENDING_MAX,
             ..defaults
         }

@@ -3,11 +3,11 @@
 //! Each round is one command to the log: it settles the acknowledgements that have arrived, and
 //! takes as many records as the [`outlet`] has room for. Nothing is taken in advance, so any number
 //! of ports can serve a consumer, and one that dies costs only an `ack_wait`. While there is room
-//! but nothing to take, a long poll waits for that to change.
+//! but nothing to take, a long poll waits for that to change. If other ports push the same consumer,
+//! the records pass through the [`relay`].
 
 mod outlet;
 
-use std::collections::BTreeMap;
 use std::future::pending;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -15,27 +15,28 @@ use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::yield_now;
-use tokio::time::{sleep, sleep_until};
+use tokio::time::{sleep, sleep_until, timeout};
 
 use super::acks::{self, AckedDelivery};
 use super::advisories::StreamAdvisory;
 use super::appender::StreamAppender;
 use super::backend::{self, PAGE_BYTES, POLL_TIMEOUT, StreamTopic};
-use super::catalog::KnownStream;
 use super::error::{ApiError, ApiResult};
 use super::names;
 use super::pull::PullRequest;
+use super::reads::StreamReads;
+use super::relay::{self, PushRelay};
 use super::requester::StreamRequester;
 use super::stored::{StreamMessage, status};
 use super::workload::WorkTicket;
 use crate::access::Identity;
+use crate::error::ErrorCode;
 use crate::log::groups::BATCH_MAX;
 use crate::log::subjects::{OffsetVerdict, RecordDemand, TakenRecord, TakenRecords};
-use crate::log::table::{CanExchange, ExchangeRecords, ReadOffsets};
+use crate::log::table::{CanExchange, ExchangeRecords};
 use crate::log::{ValidName, request};
-use crate::memory::Priority;
+use crate::nats::router::PortMailbox;
 use crate::nats::subscriptions::ClientId;
-use crate::port::problem::Problem;
 use crate::time::{Clock, Time, earliest};
 use outlet::{ConsumerOutlet, WaitingPull};
 
@@ -45,11 +46,11 @@ const LINGER: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// The least time between two commands that only keep a consumer from expiring.
 const KEEPALIVE_MIN: Duration = Duration::from_millis(20);
-/// How often a query for taken records may fail.
-const READ_FAILURES_MAX: u32 = 3;
-/// The leader's port hears of a message first, and would take all of a queue group's. So each port waits
-/// for a random part of this time.
-const SHARING_DELAY: Duration = Duration::from_millis(20);
+/// The same for a watcher, of which there can be thousands. The log waits a minute for a silent port.
+const WATCHER_KEEPALIVE_MIN: Duration = Duration::from_secs(20);
+/// After this many deliveries and confirmations, the next exchange waits this long for the answers.
+const GATHER_MESSAGES_MIN: usize = 32;
+const GATHER_TIMEOUT: Duration = Duration::from_millis(1);
 const NO_RECORDS: RecordDemand =
     RecordDemand { records: 0, bytes: 0, record_overhead: 0, takes_one: false };
 
@@ -76,6 +77,7 @@ pub(super) struct ReceivedAck {
 
 pub(super) struct ConsumerDispatcher {
     appender: Arc<StreamAppender>,
+    reads: Arc<StreamReads>,
     topic: StreamTopic,
     group: ValidName,
     identity: Identity,
@@ -84,6 +86,7 @@ pub(super) struct ConsumerDispatcher {
     changes: watch::Receiver<()>,
     /// `None` until the consumer is found.
     outlet: Option<ConsumerOutlet>,
+    relay: Option<PushRelay>,
     /// Whether the consumer must be read again.
     is_stale: bool,
     arrivals: Vec<WaitingPull>,
@@ -91,6 +94,8 @@ pub(super) struct ConsumerDispatcher {
     counts: Vec<oneshot::Sender<usize>>,
     /// The offsets that were taken, but that nobody has received.
     unwanted: Vec<u64>,
+    /// The messages of this round to which clients are likely to react.
+    unanswered: usize,
     /// Whether an exchange may find something. Otherwise `poll` ends when it may.
     may_have_more: bool,
     poll: Option<Pin<Box<dyn Future<Output = ()> + Send + 'static>>>,
@@ -101,6 +106,7 @@ pub(super) struct ConsumerDispatcher {
 impl ConsumerDispatcher {
     pub(super) fn new(
         appender: Arc<StreamAppender>,
+        reads: Arc<StreamReads>,
         topic: StreamTopic,
         group: ValidName,
         identity: Identity,
@@ -110,6 +116,7 @@ impl ConsumerDispatcher {
         let (outlet, arrivals, acks, counts, unwanted, poll) = Default::default();
         Self {
             appender,
+            reads,
             topic,
             group,
             identity,
@@ -117,11 +124,13 @@ impl ConsumerDispatcher {
             inputs,
             changes,
             outlet,
+            relay: None,
             is_stale: true,
             arrivals,
             acks,
             counts,
             unwanted,
+            unanswered: 0,
             may_have_more: true,
             poll,
             last_exchange: clock.now(),
@@ -132,17 +141,12 @@ impl ConsumerDispatcher {
     /// Serves the consumer until it is gone or unused.
     pub(super) async fn run(&mut self) {
         loop {
-            while self.acks.len() < BATCH_MAX
-                && let Ok(input) = self.inputs.try_recv()
-            {
-                self.accept(input);
-            }
+            self.accept_queued();
             let result = self.round().await;
             let waiting = self.outlet.as_ref().map_or(0, ConsumerOutlet::waiting);
             self.counts.drain(..).for_each(|count| _ = count.send(waiting));
             match result {
-                // The sessions write what was delivered.
-                Ok(true) => yield_now().await,
+                Ok(true) => self.gather().await,
                 Ok(false) if self.clock.now() >= self.last_use + LINGER => return,
                 Ok(false) => self.wait().await,
                 Err(error) if error.is_temporary() && self.outlet.is_some() => {
@@ -153,6 +157,27 @@ impl ConsumerDispatcher {
                 }
                 Err(error) => return self.fail(&error),
             }
+        }
+    }
+
+    /// Lets the sessions write what was delivered. A busy client's reaction joins the next exchange:
+    /// otherwise its acknowledgements and pull requests would alternate, and each cost a disk sync.
+    async fn gather(&mut self) {
+        self.accept_queued();
+        if std::mem::take(&mut self.unanswered) >= GATHER_MESSAGES_MIN
+            && self.acks.len() < BATCH_MAX
+            && let Ok(Some(input)) = timeout(GATHER_TIMEOUT, self.inputs.recv()).await
+        {
+            self.accept(input);
+        }
+        yield_now().await;
+    }
+
+    fn accept_queued(&mut self) {
+        while self.acks.len() < BATCH_MAX
+            && let Ok(input) = self.inputs.try_recv()
+        {
+            self.accept(input);
         }
     }
 
@@ -178,11 +203,11 @@ impl ConsumerDispatcher {
         }
     }
 
-    /// Does what is due. Returns whether that has included an exchange.
+    /// Does what is due. Returns whether that has involved the log.
     async fn round(&mut self) -> ApiResult<bool> {
         let version = self.appender.catalog.get(&self.topic.name).map(|it| it.version);
-        if self.is_stale || self.outlet.as_ref().is_none_or(|it| Some(it.stream.version) != version)
-        {
+        let has_changed = self.outlet.as_ref().is_none_or(|it| Some(it.stream.version) != version);
+        if self.is_stale || (has_changed && !self.is_watching()) {
             self.load().await?;
         }
         self.admit();
@@ -196,7 +221,9 @@ impl ConsumerDispatcher {
         // The inactivity of a consumer counts from when its last client left.
         let shows_use = keepalive.is_some_and(|it| it <= now || !outlet.is_used());
         self.may_have_more |= outlet.is_used() && !was_used;
-        let (id, demand) = (outlet.id, outlet.demand(now));
+        self.unwanted.extend(self.relay.iter_mut().flat_map(|it| it.tend(outlet.bound)));
+        let has_backlog = self.relay.as_ref().is_some_and(PushRelay::has_backlog);
+        let (id, demand) = (outlet.id, outlet.demand(now).filter(|_| !has_backlog));
         self.acks
             .extract_if(.., |it| !outlet.takes_acks || !it.delivery.is_of(id))
             .for_each(ReceivedAck::refuse);
@@ -205,7 +232,7 @@ impl ConsumerDispatcher {
         if is_due {
             self.exchange(id, demand).await?;
         }
-        Ok(is_due)
+        Ok(self.deliver_relayed().await? || is_due)
     }
 
     /// Reads the consumer. One with another id starts afresh.
@@ -226,6 +253,16 @@ impl ConsumerDispatcher {
                     Some(ConsumerOutlet::new(Arc::clone(&self.appender.router), stream, &group));
             }
         }
+        let config = &self.outlet.as_ref().ok_or(ApiError::NO_CONSUMER)?.config;
+        if self
+            .relay
+            .as_ref()
+            .is_none_or(|it| it.mailbox.is_queue() == config.deliver_group.is_empty())
+        {
+            let mailbox = relay::address(&self.topic, &group, config)
+                .map(|it| PortMailbox::new(Arc::clone(&self.appender.router), it));
+            self.relay = mailbox.map(|it| PushRelay::new(it, group.deliveries));
+        }
         self.is_stale = false;
         Ok(())
     }
@@ -236,7 +273,7 @@ impl ConsumerDispatcher {
         outlet.admit(self.arrivals.drain(..));
     }
 
-    async fn exchange(&mut self, id: u64, demand: Option<RecordDemand>) -> ApiResult<()> {
+    async fn exchange(&mut self, id: u64, mut demand: Option<RecordDemand>) -> ApiResult<()> {
         let verdict =
             |it: &ReceivedAck| Some((it.delivery.offset, acks::verdict(&it.message.payload)?));
         let released = self.unwanted.drain(..).rev().map(|offset| (offset, OffsetVerdict::Release));
@@ -246,24 +283,65 @@ impl ConsumerDispatcher {
             self.outlet.as_ref().is_some_and(ConsumerOutlet::is_used).then_some(NO_RECORDS);
         let command = ExchangeRecords { topic, group, id, verdicts, demand: demand.or(in_use) };
         self.last_exchange = self.clock.now();
-        let Some(taken) = request::command(&self.topic.client, command).await? else {
+        let mut result = request::command(&self.topic.client, command.clone()).await;
+        if demand.is_some()
+            && result.as_ref().is_err_and(|it| it.code() == ErrorCode::QuotaExceeded)
+        {
+            // The log has no memory for more pending records. Only the verdicts can free some.
+            demand = None;
+            sleep(RETRY_PAUSE).await;
+            let command = ExchangeRecords { demand: in_use, ..command };
+            result = request::command(&self.topic.client, command).await;
+        }
+        let Some(mut taken) = result? else {
             self.is_stale = true;
             return Ok(());
         };
         self.may_have_more = taken.has_more || taken.is_cut || demand.is_none();
         self.report(&taken).await;
+        if let Some((relay, outlet)) = self.relay.as_mut().zip(self.outlet.as_ref()) {
+            relay.share(&mut taken, outlet.takes_acks).await;
+        }
+        let mut rest = &taken.records[..];
+        while !rest.is_empty() {
+            let handled = self.deliver(rest, 2 * PAGE_BYTES).await;
+            rest = &rest[handled
+                .inspect_err(|_| self.unwanted.extend(rest.iter().map(|it| it.offset)))?..];
+        }
+        self.outlet.iter_mut().for_each(|it| it.conclude(&taken, demand));
+        Ok(())
+    }
+
+    /// Delivers a page from the relay. Returns whether there was one, and room for it.
+    async fn deliver_relayed(&mut self) -> ApiResult<bool> {
+        let Some((relay, outlet)) = self.relay.as_mut().zip(self.outlet.as_mut()) else {
+            return Ok(false);
+        };
+        let (records, room) = (relay.ready(self.clock.now()), outlet.demand(self.clock.now()));
+        let Some(room) = room.filter(|_| !records.is_empty()) else { return Ok(false) };
+        let handled = self.deliver(&records, room.bytes.try_into().unwrap_or(PAGE_BYTES)).await?;
+        self.relay.iter_mut().for_each(|it| it.finish(&records[..handled]));
+        Ok(true)
+    }
+
+    /// Reads and delivers at least the first record. Returns how many it has handled.
+    async fn deliver(&mut self, records: &[TakenRecord], bytes_max: u32) -> ApiResult<usize> {
         let outlet = self.outlet.as_mut().ok_or(ApiError::NO_CONSUMER)?;
-        let read = read(&self.appender, &self.topic, &outlet.stream, &taken.records).await;
-        let mut messages =
-            read.inspect_err(|_| self.unwanted.extend(taken.records.iter().map(|it| it.offset)))?;
+        let ascending =
+            records.chunk_by(|one, next| one.offset < next.offset).next().unwrap_or_default();
+        let offsets = ascending.iter().map(|it| it.offset).collect();
+        let _turn = self.reads.turn().await?;
+        let (handled, batches) = self.topic.read(outlet.stream.id, offsets, bytes_max).await?;
         let now = self.clock.now();
-        for record in &taken.records {
-            if messages.remove(&record.offset).is_some_and(|it| !outlet.deliver(record, it, now)) {
-                self.unwanted.push(record.offset);
+        for found in outlet.stream.reader(&self.appender.router).decode(&batches)? {
+            if let Ok(at) = records[..handled].binary_search_by_key(&found.offset, |it| it.offset)
+                && !outlet.deliver(&records[at], found.message, now)
+            {
+                self.unwanted.push(found.offset);
             }
         }
-        outlet.conclude(&taken, demand);
-        Ok(())
+        self.unanswered += if outlet.takes_acks { handled } else { 0 };
+        Ok(handled)
     }
 
     /// Confirms the acknowledgements of an exchange, and publishes its advisories.
@@ -273,6 +351,7 @@ impl ConsumerDispatcher {
             let reason = acks::reason(&ack.message.payload);
             advisories.extend(reason.map(|it| StreamAdvisory::terminated(&ack.delivery, it)));
             if let Some(requester) = &ack.requester {
+                self.unanswered += usize::from(!requester.reply.is_empty());
                 requester.respond(b"", b"").await;
             }
         }
@@ -286,7 +365,9 @@ impl ConsumerDispatcher {
     async fn wait(&mut self) {
         let (now, keepalive) = (self.clock.now(), self.next_keepalive());
         let Some(outlet) = &self.outlet else { return };
-        let deadline = earliest(outlet.deadline(now), keepalive).unwrap_or(self.last_use + LINGER);
+        let gap_ends = self.relay.as_ref().and_then(|it| it.gap_ends);
+        let deadline = earliest(earliest(outlet.deadline(now), gap_ends), keepalive)
+            .unwrap_or(self.last_use + LINGER);
         if outlet.is_used() && !self.may_have_more && self.poll.is_none() {
             let client = self.topic.client.clone().with_timeout(POLL_TIMEOUT);
             let query = CanExchange {
@@ -294,20 +375,23 @@ impl ConsumerDispatcher {
                 group: self.group.clone(),
                 id: outlet.id,
             };
-            let is_shared = outlet.is_shared();
             self.poll = Some(Box::pin(async move {
                 loop {
                     match backend::wait(&client, query.clone()).await {
                         Ok(Some(false)) => {}
-                        Ok(Some(true)) if is_shared => {
-                            return sleep(SHARING_DELAY.mul_f64(fastrand::f64())).await;
-                        }
                         Ok(Some(true)) => return,
                         Ok(None) | Err(_) => return sleep(RETRY_PAUSE).await,
                     }
                 }
             }));
         }
+        let follows_changes = !outlet.config.is_watcher();
+        let relayed = async {
+            let relay = self.relay.as_mut()?;
+            let mail = relay.mailbox.received.recv().await?;
+            relay.accept(mail);
+            Some(())
+        };
         let polled = async {
             match &mut self.poll {
                 Some(poll) => poll.await,
@@ -317,15 +401,24 @@ impl ConsumerDispatcher {
         tokio::select! {
             Some(input) = self.inputs.recv() => self.accept(input),
             () = polled => (self.poll, self.may_have_more) = (None, true),
-            Ok(()) = self.changes.changed() => {}
+            Some(()) = relayed => {}
+            Ok(()) = self.changes.changed(), if follows_changes => {}
             () = sleep_until(self.clock.instant(deadline)) => {}
         }
     }
 
     /// When the log must next hear that the consumer is in use.
     fn next_keepalive(&self) -> Option<Time> {
-        let idle_timeout = self.outlet.as_ref().filter(|it| it.is_used())?.idle_timeout?;
-        Some(self.last_exchange + KEEPALIVE_MIN.max(idle_timeout / 3))
+        let outlet = self.outlet.as_ref().filter(|it| it.is_used())?;
+        let least = if outlet.config.is_watcher() { WATCHER_KEEPALIVE_MIN } else { KEEPALIVE_MIN };
+        Some(self.last_exchange + least.max(outlet.idle_timeout? / 3))
+    }
+
+    /// Whether it serves a watcher that has no new messages. Each new consumer changes the version of
+    /// the stream, which must not make all those read their definitions.
+    fn is_watching(&self) -> bool {
+        !self.may_have_more
+            && self.outlet.as_ref().is_some_and(|it| it.is_used() && it.config.is_watcher())
     }
 
     /// Ends the requests that the consumer has served. The others may be meant for its successor.
@@ -336,7 +429,7 @@ impl ConsumerDispatcher {
             self.arrivals.splice(..0, outlet.close(&status));
         }
         self.unwanted.clear();
-        (self.poll, self.may_have_more) = (None, true);
+        (self.relay, self.poll, self.may_have_more) = (None, None, true);
     }
 
     fn fail(&mut self, error: &ApiError) {
@@ -374,48 +467,4 @@ fn failure(error: &ApiError) -> Vec<u8> {
     } else {
         status(error.code, &error.description, &[])
     }
-}
-
-/// Reads the messages of taken records, by their offsets. The caller buffers them before it waits.
-async fn read(
-    appender: &StreamAppender,
-    topic: &StreamTopic,
-    stream: &KnownStream,
-    records: &[TakenRecord],
-) -> ApiResult<BTreeMap<u64, StreamMessage>> {
-    let (mut messages, mut failures) = (BTreeMap::new(), 0);
-    if records.is_empty() {
-        return Ok(messages);
-    }
-    let budget = appender.router.node.budget();
-    let bytes = budget.largest(Priority::Reply).min(PAGE_BYTES as usize);
-    let _memory = budget.reserve(bytes, Priority::Reply).await.map_err(Problem::from)?;
-    let mut offsets = Vec::from_iter(records.iter().map(|it| it.offset));
-    offsets.sort_unstable();
-    offsets.dedup();
-    while !offsets.is_empty() {
-        let query = ReadOffsets {
-            topic: topic.name.clone(),
-            id: stream.id,
-            bytes_max: 2 * PAGE_BYTES,
-            offsets: offsets.clone(),
-        };
-        // After a failure, the leader is asked: it cannot lag.
-        let page = if failures == 0 {
-            backend::wait(&topic.client, query).await
-        } else {
-            request::query(&topic.client, query).await
-        };
-        match page {
-            Ok((handled @ 1.., batches)) => {
-                let found = stream.reader(&appender.router).decode(&batches)?;
-                messages.extend(found.into_iter().map(|it| (it.offset, it.message)));
-                offsets.drain(..offsets.len().min(handled.try_into().unwrap_or(usize::MAX)));
-            }
-            Ok(_) | Err(_) if failures < READ_FAILURES_MAX => failures += 1,
-            Ok(_) => return Err(Problem::busy("no replica has the messages").into()),
-            Err(error) => return Err(error.into()),
-        }
-    }
-    Ok(messages)
 }

@@ -1,17 +1,19 @@
 //! Shell: The [dispatchers](super::dispatcher) of a port. One starts with its first input, or when a
 //! client subscribes to the deliver subject of a push consumer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::{sleep, timeout};
 
 use super::appender::StreamAppender;
+use super::backend::PAGE_BYTES;
 use super::dispatcher::{ConsumerDispatcher, DispatcherInput};
+use super::reads::StreamReads;
 use crate::access::Identity;
 use crate::log::ValidName;
 use crate::nats::hub::StreamRecipients;
@@ -20,6 +22,8 @@ use crate::nats::subscriptions::{Audience, ClientId};
 /// The most and the least time between two searches for the subscribers of push consumers.
 const SEARCH_INTERVAL_MAX: Duration = Duration::from_secs(1);
 const SEARCH_INTERVAL_MIN: Duration = Duration::from_millis(2);
+/// What each push consumer adds to the least time, so that searching takes a small share of it.
+const SEARCH_INTERVAL_STEP: Duration = Duration::from_micros(10);
 /// How long a dispatcher may take to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -30,13 +34,13 @@ pub(super) struct ConsumerDispatchers {
     appender: Arc<StreamAppender>,
     /// By topic and consumer group.
     running: Mutex<BTreeMap<(Bytes, Bytes), DispatcherQueues>>,
-    /// Notified when the subscriptions of a client, or its rights, have changed.
-    pub(super) subscribed: Notify,
+    reads: Arc<StreamReads>,
 }
 
 impl ConsumerDispatchers {
     pub(super) fn new(appender: Arc<StreamAppender>) -> Self {
-        Self { appender, running: Mutex::default(), subscribed: Notify::new() }
+        let reads = Arc::new(StreamReads::new(appender.router.node.budget(), PAGE_BYTES as usize));
+        Self { appender, running: Mutex::default(), reads }
     }
 
     pub(super) fn send(
@@ -56,6 +60,7 @@ impl ConsumerDispatchers {
                     (Arc::clone(&self.appender), log.on_behalf_of(identity).topic(topic.clone()));
                 let dispatcher = ConsumerDispatcher::new(
                     appender,
+                    Arc::clone(&self.reads),
                     topic,
                     group.clone(),
                     identity.clone(),
@@ -92,12 +97,20 @@ impl ConsumerDispatchers {
         let _late = timeout(ANSWER_TIMEOUT, all_done.recv()).await;
     }
 
-    /// Connects push consumers with their subscribers, until the port stops.
+    /// Connects push consumers with their subscribers, until the port stops. A dispatcher is woken
+    /// when they change, and restarted now and then in case it has failed.
     pub(super) async fn bind_subscribers(self: &Arc<Self>) {
         let StreamAppender { router, catalog, .. } = &*self.appender;
         let mut changes = catalog.changes();
+        let (clock, mut known) = (router.node.clock(), BTreeMap::<_, Vec<Identity>>::new());
+        let mut next_restart = clock.now();
         loop {
-            let streams = catalog.select(|it| !it.pushed.is_empty());
+            let (streams, restarts) =
+                (catalog.select(|it| !it.pushed.is_empty()), next_restart <= clock.now());
+            if restarts {
+                next_restart = clock.now() + SEARCH_INTERVAL_MAX;
+            }
+            let (mut earlier, mut pause) = (std::mem::take(&mut known), SEARCH_INTERVAL_MIN);
             for stream in &streams {
                 for pushed in &stream.pushed {
                     let to = StreamRecipients {
@@ -105,16 +118,24 @@ impl ConsumerDispatchers {
                         audience: Audience::All,
                         topic: Some(&stream.topic),
                     };
-                    for identity in router.with(|hub| hub.bound_identities(to, None)) {
+                    let key = (Bytes::clone(&stream.topic), pushed.id);
+                    let before = earlier.remove(&key).unwrap_or_default();
+                    let bound = router.with(|hub| hub.bound_identities(to, None));
+                    let wakes = restarts || bound != before;
+                    for identity in
+                        BTreeSet::from_iter(bound.iter().chain(&before).filter(|_| wakes))
+                    {
                         let Ok(group) = Bytes::from(pushed.name.clone()).try_into() else { break };
-                        self.send(&stream.topic, &group, &identity, DispatcherInput::Subscribers);
+                        self.send(&stream.topic, &group, identity, DispatcherInput::Subscribers);
                     }
+                    known.extend((!bound.is_empty()).then_some((key, bound)));
+                    pause += SEARCH_INTERVAL_STEP;
                 }
             }
-            sleep(SEARCH_INTERVAL_MIN).await;
+            sleep(pause).await;
             tokio::select! {
                 _ = changes.changed() => {}
-                _ = timeout(SEARCH_INTERVAL_MAX, self.subscribed.notified()), if !streams.is_empty() => {}
+                _ = timeout(SEARCH_INTERVAL_MAX, router.resubscribed.notified()), if !streams.is_empty() => {}
             }
         }
     }

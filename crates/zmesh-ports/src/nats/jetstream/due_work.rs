@@ -11,6 +11,7 @@ use super::catalog::{KnownStream, StreamCatalog, is_available};
 use super::error::ApiResult;
 use super::publication::{self, PreparedRecord};
 use super::schedule::{self, MessageSchedule};
+use super::stored::StreamMessage;
 use crate::log::request;
 use crate::log::subjects::{AppendOutcome, RecordCause, RecordSearch, SubjectFilter};
 use crate::log::table::GetDueWork;
@@ -67,9 +68,17 @@ impl DueRound<'_> {
             self.add(publication::caused(config, &marker, RecordCause::Expiry)?).await?;
         }
         for (due, offset) in work.due {
-            if let Some(record) = self.produce(due, offset).await? {
-                self.add(record).await?;
-            }
+            let record = if let Some(record) = self.produce(due, offset).await? {
+                record
+            } else {
+                // Otherwise it would stay due, ahead of the valid schedules.
+                let empty = StreamMessage {
+                    subject: (*self.topic.name).clone(),
+                    ..StreamMessage::default()
+                };
+                publication::caused(config, &empty, RecordCause::Unusable { offset })?
+            };
+            self.add(record).await?;
         }
         self.flush().await
     }

@@ -9,6 +9,7 @@ use super::search::MessageSearch;
 use super::stored::StreamMessage;
 use super::stream_config::StreamConfig;
 use super::{acks, json, names, publication};
+use crate::log::groups::{GroupOptions, PENDING_MAX};
 use crate::nats::decoder::Message;
 use crate::time::Time;
 
@@ -37,7 +38,9 @@ pub(in crate::nats) fn fuzz(message: &Message<'_>) {
             names::to_native(&config.name).expect("the name was checked"),
             config.definition(None),
         );
-        assert_eq!(definition.options.check(), Ok(()));
+        // With a subject index, any number of records may be pending.
+        let pending_max = definition.options.pending_max.min(PENDING_MAX);
+        assert_eq!(GroupOptions { pending_max, ..definition.options }.check(), Ok(()));
         assert_eq!(ConsumerConfig::of(&String::from_utf8_lossy(&group), &definition), config);
     }
     let message = StreamMessage::copy_of(message);

@@ -14,8 +14,9 @@ use crate::nats::info::{API_LEVEL, VERSION};
 
 pub(super) const DESCRIPTION_BYTES_MAX: usize = 4 << 10;
 const METADATA_BYTES_MAX: usize = 128 << 10;
-/// The largest request. Its tree takes many times as much.
-const REQUEST_BYTES_MAX: usize = 256 << 10;
+/// The memory of a parsed object, and of each value, apart from their texts.
+const OBJECT_BYTES: usize = 768;
+const VALUE_BYTES: usize = 128;
 
 /// The fields that select a feature which the port lacks.
 const UNSUPPORTED: [(&str, &str); 15] = [
@@ -41,6 +42,16 @@ pub(super) type ApiMetadata = BTreeMap<String, String>;
 /// Parses a request. An empty one has no fields, and `null` leaves a field unset.
 pub(super) fn parse<T: DeserializeOwned>(text: &[u8]) -> ApiResult<T> {
     serde_json::from_value(tree(text)?).map_err(ApiError::invalid_json)
+}
+
+/// Estimates the memory for parsing a request.
+pub(super) fn tree_bytes(text: &[u8]) -> usize {
+    let bytes = |byte: &u8| match byte {
+        b'{' => OBJECT_BYTES,
+        b',' | b'[' => VALUE_BYTES,
+        _ => 1,
+    };
+    text.iter().map(bytes).sum()
 }
 
 pub(super) fn encode(value: &impl Serialize) -> Bytes {
@@ -87,9 +98,6 @@ pub(super) fn remove_versions(metadata: &mut ApiMetadata) {
 }
 
 fn tree(text: &[u8]) -> ApiResult<Value> {
-    if text.len() > REQUEST_BYTES_MAX {
-        return Err(ApiError::invalid_json(format_args!("more than {REQUEST_BYTES_MAX} bytes")));
-    }
     let fields: Option<Map<String, Value>> = match text.trim_ascii() {
         [] => None,
         text => serde_json::from_slice(text).map_err(ApiError::invalid_json)?,

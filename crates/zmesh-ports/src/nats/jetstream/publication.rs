@@ -27,7 +27,7 @@ const TTL: &str = "Nats-TTL";
 
 const NO_SCHEDULES: ApiError = ApiError::fixed(400, 10188, "message schedules is disabled");
 const NO_TTL: ApiError = ApiError::fixed(400, 10166, "per-message TTL is disabled");
-pub(super) const INVALID_SCHEDULER: ApiError =
+const INVALID_SCHEDULER: ApiError =
     ApiError::fixed(400, 10212, "message schedules invalid scheduler");
 
 pub(super) type PreparedRecord = (WithHeaders, AppendTerms);
@@ -104,6 +104,7 @@ fn sequence(outcome: AppendOutcome) -> ApiResult<u64> {
     let not_stored = |description| ApiError::fixed(503, 10077, description);
     Err(match outcome {
         AppendOutcome::Duplicate(offset) | AppendOutcome::Stored(offset) => return Ok(offset + 1),
+        AppendOutcome::NotCancellable => INVALID_SCHEDULER,
         AppendOutcome::SubjectFull => not_stored("maximum messages per subject exceeded"),
         AppendOutcome::TooManyBytes => not_stored("maximum bytes exceeded"),
         AppendOutcome::TooManyRecords => not_stored("maximum messages exceeded"),
@@ -142,6 +143,7 @@ fn conditions(message: &StreamMessage) -> ApiResult<AppendTerms> {
     terms.offset = number("Nats-Expected-Last-Sequence");
     terms.subject_end = number("Nats-Expected-Last-Subject-Sequence");
     terms.end_of = text("Nats-Expected-Last-Subject-Sequence-Subject");
+    terms.cancels = text(schedule::SCHEDULER);
     terms.last_id = text("Nats-Expected-Last-Msg-Id");
     reject(
         terms.end_of.is_some() && terms.subject_end.is_none(),

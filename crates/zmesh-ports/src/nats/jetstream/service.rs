@@ -4,20 +4,21 @@ use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout_at};
 
 use super::api::ApiCall;
 use super::appender::StreamAppender;
+use super::backend::PAGE_BYTES;
 use super::catalog::{KnownStream, StreamCatalog};
 use super::dispatcher::{DispatcherInput, ReceivedAck};
 use super::dispatchers::ConsumerDispatchers;
 use super::pull::PullRequest;
+use super::reads::StreamReads;
 use super::requester::{StreamRequester, StreamUser};
 use super::route::{ApiPath, ApiRoute};
 use super::stored::{StreamMessage, status};
 use super::workload::ClientWorkload;
-use super::{acks, due_work, names};
+use super::{acks, due_work, json, names};
 use crate::access::{Identity, Rights, Verb};
 use crate::log::{Log, ValidName};
 use crate::nats::decoder::Message;
@@ -32,14 +33,12 @@ const START_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 /// The memory of a queued message, and that of a request with a task, apart from their texts.
 const MESSAGE_BYTES: usize = 512;
 const CALL_BYTES: usize = 8 << 10;
-/// The most stored messages that are read for requests at a time.
-const READS_MAX: usize = 64;
 
 pub(in crate::nats) struct JetStream {
     catalog: Arc<StreamCatalog>,
     appender: Arc<StreamAppender>,
     dispatchers: Arc<ConsumerDispatchers>,
-    reads: Arc<Semaphore>,
+    reads: Arc<StreamReads>,
     started: Time,
 }
 
@@ -52,11 +51,13 @@ enum StreamTaker<'a> {
 }
 
 impl JetStream {
-    pub(in crate::nats) fn new(router: Arc<Router>, log: Log) -> Self {
+    pub(in crate::nats) fn new(router: Arc<Router>, log: Log, payload_max: usize) -> Self {
+        let reads =
+            Arc::new(StreamReads::new(router.node.budget(), payload_max.max(PAGE_BYTES as usize)));
         let (catalog, started) = (Arc::new(StreamCatalog::new(log)), router.node.clock().now());
         let appender = Arc::new(StreamAppender::new(router, Arc::clone(&catalog)));
         let dispatchers = Arc::new(ConsumerDispatchers::new(Arc::clone(&appender)));
-        Self { catalog, appender, dispatchers, reads: Arc::new(Semaphore::new(READS_MAX)), started }
+        Self { catalog, appender, dispatchers, reads, started }
     }
 
     /// Does the work that no client asks for, until the port stops.
@@ -100,11 +101,6 @@ impl JetStream {
     /// Ends the pull requests of a client whose port stops, so that it repeats them at another.
     pub(in crate::nats) async fn dismiss(&self, client: ClientId) {
         self.dispatchers.dismiss(client).await;
-    }
-
-    /// Notes that a client may have become a recipient of a push consumer.
-    pub(in crate::nats) fn note_subscription(&self) {
-        self.dispatchers.subscribed.notify_one();
     }
 
     /// Returns what takes the messages of a subject.
@@ -218,7 +214,7 @@ impl StreamDestination<'_> {
             + reply.len()
             + headers.len()
             + payload.len()
-            + if is_queued { MESSAGE_BYTES } else { CALL_BYTES }
+            + if is_queued { MESSAGE_BYTES } else { CALL_BYTES + json::tree_bytes(payload) }
     }
 }
 

@@ -10,7 +10,7 @@ use std::fmt::Display;
 use bytes::Bytes;
 use zmesh_node::__private::kept_payload;
 
-use super::error::{ApiError, ApiResult};
+use super::error::{ApiError, ApiResult, reject};
 use crate::log::subjects::{HEADER_BYTES_HEADER, ID_HEADER};
 use crate::log::{Record, WithHeaders};
 use crate::nats::decoder::Message;
@@ -18,9 +18,15 @@ use crate::nats::headers;
 use crate::nats::trie::is_subject;
 use crate::port::subject::escape;
 use crate::protocol::envelope::Format;
+use crate::protocol::headers::{Headers, InvalidHeader};
 
 /// The prefix of the record headers that zmesh interprets. No client's header becomes one.
 const RESERVED: &str = "zmesh-";
+/// The record header with the size of a header block that precedes the payload, because the record's
+/// headers cannot hold it.
+const PREFIX_HEADER: &str = "zmesh-nats-prefix";
+/// The largest header block, as in `nats-server`.
+const BLOCK_BYTES_MAX: usize = 65_535;
 
 /// A message without a reply subject.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -39,7 +45,9 @@ impl StreamMessage {
 
     /// Returns the message of a record, and the format of its payload. A kept publication is unwrapped.
     pub(super) fn of_record(stored: WithHeaders, default_subject: &Bytes) -> (Format, Self) {
-        let WithHeaders { record: Record { key, value }, headers } = stored;
+        let WithHeaders { record: Record { key, mut value }, headers } = stored;
+        let prefix = headers.get(PREFIX_HEADER).and_then(|it| it.parse::<usize>().ok());
+        let prefix = prefix.filter(|it| *it <= value.len()).map(|it| value.split_to(it).to_vec());
         let mut subject = key.unwrap_or_else(|| default_subject.clone());
         let kept =
             kept_payload(&subject, &value).filter(|_| headers.get(HEADER_BYTES_HEADER).is_none());
@@ -47,10 +55,13 @@ impl StreamMessage {
         if !is_subject(&subject) || subject.iter().any(u8::is_ascii_whitespace) {
             subject = escape(&subject).into_owned().into();
         }
-        let block = headers::original(&headers).filter(|it| is_block(it)).unwrap_or_else(|| {
-            let id = headers.get(ID_HEADER).map(|id| ("Nats-Msg-Id", id));
-            headers::render(headers.iter().filter(|(name, _)| !is_reserved(name)).chain(id))
-        });
+        let block = prefix
+            .or_else(|| headers::original(&headers))
+            .filter(|it| is_block(it))
+            .unwrap_or_else(|| {
+                let id = headers.get(ID_HEADER).map(|id| ("Nats-Msg-Id", id));
+                headers::render(headers.iter().filter(|(name, _)| !is_reserved(name)).chain(id))
+            });
         (format, Self { subject, headers: block, payload })
     }
 
@@ -91,17 +102,32 @@ impl StreamMessage {
         header_bytes: usize,
         reserved: &[(&str, String)],
     ) -> ApiResult<WithHeaders> {
-        let record = Record::with_key(self.subject.clone(), self.payload.clone());
+        let mut record = Record::with_key(self.subject.clone(), self.payload.clone());
         // A payload that resembles a kept publication is told from one by its headers.
         if self.headers.is_empty() && kept_payload(&self.subject, &self.payload).is_none() {
             return Ok(record.into());
         }
-        let invalid = |error| ApiError::new(400, 10097, error);
-        let mut headers = headers::carrying(&self.headers).map_err(invalid)?;
-        headers.insert(HEADER_BYTES_HEADER, &header_bytes.to_string()).map_err(invalid)?;
-        for (name, value) in reserved {
-            headers.insert(name, value).map_err(invalid)?;
-        }
+        reject(
+            self.headers.len() > BLOCK_BYTES_MAX,
+            10097,
+            "header size exceeds maximum allowed of 64k",
+        )?;
+        let complete = |mut headers: Headers, counted: usize| {
+            headers.insert(HEADER_BYTES_HEADER, &counted.to_string())?;
+            for (name, value) in reserved {
+                headers.insert(name, value)?;
+            }
+            Ok::<_, InvalidHeader>(headers)
+        };
+        let headers = headers::carrying(&self.headers)
+            .and_then(|it| complete(it, header_bytes))
+            .or_else(|_| {
+                record.value = [&self.headers[..], &self.payload].concat().into();
+                let headers =
+                    Headers::from_pairs([(PREFIX_HEADER, self.headers.len().to_string())])?;
+                complete(headers, header_bytes.saturating_sub(self.headers.len()))
+            });
+        let mut headers = headers.map_err(|error| ApiError::new(400, 10097, error))?;
         for (name, value) in headers::pairs(&self.headers) {
             if !is_reserved(name) && !name.starts_with("Nats-Expected-") {
                 let _invalid_or_full = headers.insert(name, value);

@@ -13,7 +13,7 @@ use super::error::{ApiError, ApiResult, reject};
 use super::json::{self, ApiMetadata, DESCRIPTION_BYTES_MAX, is_default};
 use super::names;
 use super::times::{self, MILLISECOND, SECOND};
-use crate::log::subjects::filter::{PATTERNS_MAX, overlap};
+use crate::log::subjects::filter::{any_overlap, overlap};
 use crate::log::subjects::{SubjectOptions, SubjectRetention};
 
 const DUPLICATE_WINDOW: i64 = 120 * SECOND;
@@ -356,11 +356,7 @@ impl StreamConfig {
     }
 
     fn check_subjects(&self) -> ApiResult<()> {
-        forbid(
-            self.subjects.len() > PATTERNS_MAX,
-            &format!("a stream has at most {PATTERNS_MAX} subjects"),
-        )?;
-        for (at, subject) in self.subjects.iter().enumerate() {
+        for subject in &self.subjects {
             let overlaps = |other: &str| overlap(subject.as_bytes(), other.as_bytes());
             forbid(!names::is_filter(subject), "invalid subject")?;
             if !self.no_ack {
@@ -375,14 +371,26 @@ impl StreamConfig {
                     "subjects that overlap with system api require no-ack to be true",
                 )?;
             }
-            if let Some(other) = self.subjects[at + 1..].iter().find(|it| overlaps(it)) {
-                return Err(ApiError::invalid_config(format!(
-                    "subject {subject:?} overlaps with {other:?}"
-                )));
-            }
         }
-        Ok(())
+        let patterns = Vec::from_iter(self.subjects.iter().map(|it| Bytes::from(it.clone())));
+        let Some(pair) = overlapping(&patterns) else { return Ok(()) };
+        let [one, other] = pair.map(|it| String::from_utf8_lossy(it));
+        Err(ApiError::invalid_config(format!("subject {one:?} overlaps with {other:?}")))
     }
+}
+
+/// Finds two patterns that overlap, without comparing all pairs.
+fn overlapping(patterns: &[Bytes]) -> Option<[&Bytes; 2]> {
+    let (mut left, right) = patterns.split_at(patterns.len() / 2);
+    left.first()?;
+    if !any_overlap(left, right) {
+        return overlapping(left).or_else(|| overlapping(right));
+    }
+    while left.len() > 1 {
+        let (first, second) = left.split_at(left.len() / 2);
+        left = if any_overlap(first, right) { first } else { second };
+    }
+    Some([&left[0], right.iter().find(|it| overlap(&left[0], it))?])
 }
 
 fn forbid(is_violated: bool, description: &str) -> ApiResult<()> {

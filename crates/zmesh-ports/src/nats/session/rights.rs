@@ -67,7 +67,7 @@ impl Session<'_> {
         }
         self.rights = credentials.rights();
         self.stream_user = None;
-        self.port.jetstream.note_subscription();
+        self.port.router.resubscribed.notify_one();
         let (router, client, rights) = (&self.port.router, self.client, &self.rights);
         let interests: Vec<(InterestId, Box<[u8]>, _)> = router.with(|hub| {
             if let Some(outbox) = hub.outboxes.get(client) {

@@ -1,6 +1,5 @@
 //! Shell: The requests that define and describe consumers.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -12,16 +11,23 @@ use super::super::error::{ApiError, ApiResult, reject};
 use super::super::route::ApiPath;
 use super::super::stream_config::StreamConfig;
 use super::super::times::{self, ApiTime};
-use super::super::{json, names};
+use super::super::{json, names, relay};
 use super::{ApiCall, ApiListing, INFOS_MAX, NAMES_MAX};
 use crate::access::{Identity, Verb};
-use crate::log::request;
 use crate::log::subjects::{FilteredGroup, GroupDefinition, GroupVerdict};
 use crate::log::table::{DefineGroup, RemoveGroup};
+use crate::log::{self, Refusal, request};
 use crate::nats::hub::StreamRecipients;
 use crate::nats::inboxes::is_inbox;
 use crate::nats::subscriptions::Audience;
 use crate::port::subject::escape;
+
+const ON_STANDBY: ApiError = ApiError::fixed(
+    500,
+    10012,
+    "a standby cannot create or change consumers, which listing keys and watching need too: \
+     use the primary cluster, or `zmesh mirror promote`",
+);
 
 #[derive(serde::Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -57,7 +63,7 @@ impl ApiCall<'_> {
         reject(action == ConsumerAction::Create, 10148, "consumer already exists")?;
         config.check_update(&old)?;
         if config.deliver_subject != old.deliver_subject {
-            reject(!self.bound(&topic, &old).is_empty(), 10013, "consumer name already in use")?;
+            reject(self.is_bound(&topic, &group, &old), 10013, "consumer name already in use")?;
             self.check_deliver_subject(&topic, &config)?;
         }
         let group = self.define_group(&topic, &config, Some(group.definition)).await?;
@@ -149,7 +155,9 @@ impl ApiCall<'_> {
             definition: config.definition(old.as_ref()).into(),
             replaces: old.map(Box::new),
         };
-        match request::command(&topic.client, command).await? {
+        let verdict = request::command(&topic.client, command).await;
+        ON_STANDBY.when(matches!(verdict, Err(log::Error::Refused(Refusal::Mirror))))?;
+        match verdict? {
             GroupVerdict::Changed => Err(ApiError::CONTENDED),
             GroupVerdict::Defined(group) => {
                 self.learn_change(topic).await;
@@ -181,8 +189,20 @@ impl ApiCall<'_> {
         }
     }
 
+    /// Whether any port pushes the messages of a consumer.
+    fn is_bound(
+        &self,
+        topic: &StreamTopic,
+        group: &FilteredGroup,
+        config: &ConsumerConfig,
+    ) -> bool {
+        !self.bound(topic, config).is_empty()
+            || relay::address(topic, group, config)
+                .is_some_and(|it| it.is_shared(&self.appender.router))
+    }
+
     /// Those to whom this port pushes the messages of a consumer.
-    fn bound(&self, topic: &StreamTopic, config: &ConsumerConfig) -> BTreeSet<Identity> {
+    fn bound(&self, topic: &StreamTopic, config: &ConsumerConfig) -> Vec<Identity> {
         let to = StreamRecipients {
             subject: config.deliver_subject.as_bytes(),
             audience: Audience::All,
@@ -224,7 +244,7 @@ impl ApiCall<'_> {
             "num_redelivered": group.redelivered,
             "num_waiting": waiting,
             "num_pending": group.waiting,
-            "push_bound": (!self.bound(topic, &config).is_empty()).then_some(true),
+            "push_bound": self.is_bound(topic, group, &config).then_some(true),
             "paused": (group.is_paused || remaining.is_some()).then_some(true),
             "pause_remaining": remaining,
             "ts": times::format(self.now()),

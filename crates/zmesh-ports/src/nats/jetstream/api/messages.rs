@@ -77,6 +77,7 @@ impl ApiCall<'_> {
             search.batch().is_some() || search.bytes_max().is_some() || search.is_multi_last();
         ApiError::BAD_REQUEST.when(is_batch || search.is_empty() || search.is_contradictory())?;
         let (topic, stream) = self.readable(name, |_| true).await?;
+        let _turn = self.reads.turn_of_request().await?;
         let Some(FoundMessage { offset, time, message }) =
             self.find(&topic, &stream, &search).await?
         else {
@@ -119,6 +120,7 @@ impl ApiCall<'_> {
         if search.is_multi_last() {
             return Err(ApiError::unsupported("direct gets of several subjects (multi_last)"));
         }
+        let _turn = self.reads.turn_of_request().await?;
         if let Some(count) = search.batch() {
             BAD_SEARCH.when(!search.last_by_subj.is_empty())?;
             return Box::pin(self.send_batch(&topic, &stream, &search, count)).await;
@@ -135,7 +137,6 @@ impl ApiCall<'_> {
         search: &MessageSearch,
         mut count: u32,
     ) -> ApiResult<()> {
-        let _turn = self.reads.acquire().await;
         let mut room = search.bytes_max().unwrap_or(usize::MAX).min(BATCH_BYTES_MAX);
         let (mut last, mut pending) = (0, 1);
         while count > 0 && room > 0 && pending > 0 {
@@ -197,7 +198,6 @@ impl ApiCall<'_> {
         stream: &KnownStream,
         search: &MessageSearch,
     ) -> ApiResult<Option<FoundMessage>> {
-        let _turn = self.reads.acquire().await;
         let found = topic
             .find(stream.reader(&self.appender.router), search.filter(), search.search())
             .await?;

@@ -1,5 +1,6 @@
 //! Shell: The requests that define and describe streams.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use serde_json::{Map, Value, json};
@@ -60,7 +61,8 @@ impl ApiCall<'_> {
             reject(
                 is_taken,
                 10058,
-                "stream name already in use by a topic without a subject index",
+                "stream name already in use by a topic without a subject index: \
+                 empty it with `zmesh log trim`, or delete it",
             )?;
             let status = defined?;
             self.learn_change(&topic).await;
@@ -179,6 +181,7 @@ impl ApiCall<'_> {
 
     /// A stream receives what a subscription would, so new subjects need that right.
     fn check_captures(&self, config: &StreamConfig, old: &[String]) -> ApiResult<()> {
+        let old = BTreeSet::from_iter(old);
         config.subjects.iter().filter(|it| !old.contains(it)).try_for_each(|it| {
             let name = if is_inbox(it.as_bytes()) { it } else { &escape_pattern(it.as_bytes()) };
             self.user().require(Verb::Subscribe, name)

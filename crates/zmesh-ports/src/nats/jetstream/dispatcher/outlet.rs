@@ -23,8 +23,6 @@ use crate::time::Time;
 
 /// The most records of one exchange.
 const RECORDS_MAX: u32 = 1_024;
-/// The same for a queue group, whose members at other ports should get their share.
-const SHARED_RECORDS_MAX: u32 = 64;
 /// The largest limit of bytes that one exchange fills. Larger ones are approached in pages.
 const LAST_PAGE_BYTES: u64 = 4 * PAGE_BYTES as u64;
 /// The intervals at which it checks whether its clients are still there, and have caught up.
@@ -37,7 +35,7 @@ pub(super) struct ConsumerOutlet {
     pub(super) id: u64,
     pub(super) idle_timeout: Option<Duration>,
     pub(super) takes_acks: bool,
-    config: ConsumerConfig,
+    pub(super) config: ConsumerConfig,
     /// The consumer's counters, as of the last exchange.
     deliveries: u64,
     delivered_end: u64,
@@ -45,6 +43,8 @@ pub(super) struct ConsumerOutlet {
     pulls: VecDeque<WaitingPull>,
     /// `None` unless it pushes to subscribers.
     pace: Option<PushPace>,
+    /// The number of those subscribers.
+    pub(super) bound: usize,
     /// Whether some client has yet to take its earlier messages.
     is_congested: bool,
     /// Whether the current exchange asks for all the bytes that a request has left.
@@ -97,6 +97,7 @@ impl ConsumerOutlet {
             undelivered: group.waiting,
             pulls: VecDeque::new(),
             pace: None,
+            bound: 0,
             is_congested: false,
             is_last_page: false,
         }
@@ -154,10 +155,11 @@ impl ConsumerOutlet {
         let (to, group) = (self.subscribers(), Some(self.config.deliver_group.as_bytes()));
         let (bound, state) =
             self.router.with(|hub| (hub.bound_identities(to, group), hub.state_of(to)));
-        if bound.first() != Some(identity) {
-            self.pace = None;
+        if bound.iter().min() != Some(identity) {
+            (self.pace, self.bound) = (None, 0);
             return;
         }
+        self.bound = bound.len();
         self.is_congested = state != RecipientState::Ready;
         if self.pace.get_or_insert_with(|| PushPace::new(now)).take_heartbeat(&self.config, now) {
             self.push_status(&self.heartbeat(), "");
@@ -190,13 +192,7 @@ impl ConsumerOutlet {
         };
         if let Some(pace) = &self.pace {
             let bytes = pace.allowance(&self.config, now).min(page.bytes);
-            let records =
-                if self.config.deliver_group.is_empty() { RECORDS_MAX } else { SHARED_RECORDS_MAX };
-            return (bytes > 0 && !self.is_congested).then_some(RecordDemand {
-                records,
-                bytes,
-                ..page
-            });
+            return (bytes > 0 && !self.is_congested).then_some(RecordDemand { bytes, ..page });
         }
         let mut served = self.pulls.iter_mut().filter(|it| it.is_served);
         let WaitingPull {
@@ -235,6 +231,9 @@ impl ConsumerOutlet {
         let (bytes, message) =
             (message.bytes() + reply.len(), message.with_reply(reply.as_bytes()));
         if let Some(pace) = &mut self.pace {
+            // Another port may have taken it.
+            self.deliveries = self.deliveries.max(record.delivery);
+            self.delivered_end = self.delivered_end.max(record.offset.saturating_add(1));
             pace.count(&self.config, bytes, now);
             let is_delivered =
                 self.router.with(|hub| hub.deliver_stored(self.subscribers(), &message));
@@ -282,11 +281,6 @@ impl ConsumerOutlet {
     pub(super) fn confirm(&mut self, request: u64) {
         self.pace.iter_mut().for_each(|it| it.confirm(request));
         self.control_flow();
-    }
-
-    /// Whether it pushes to a queue group.
-    pub(super) fn is_shared(&self) -> bool {
-        !self.config.deliver_group.is_empty()
     }
 
     pub(super) fn is_used(&self) -> bool {

@@ -1,0 +1,157 @@
+"""Push consumers with subscribers at several ports, and requests that are large or many."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack
+from functools import partial
+from select import select
+
+import pytest
+from servers import CANDIDATE, Cluster, eventually
+from wire import Connection, delivery
+from workload import HOUR, define_consumer
+
+PORTS = [4221, 4222, 4223]
+STREAM = {"name": "S", "subjects": ["s.>"], "allow_direct": True, "allow_msg_schedules": True}
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    with Cluster(CANDIDATE, tmp_path_factory.mktemp("ports"), PORTS) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def client(cluster: Cluster) -> Iterator[Connection]:
+    cluster.await_ready()
+    with Connection(PORTS[0], 30) as client:
+        client.call("STREAM.DELETE.S")
+        client.succeed("STREAM.CREATE.S", STREAM)
+        yield client
+
+
+@pytest.fixture
+def subscribers(client: Connection) -> Iterator[list[Connection]]:
+    with ExitStack() as stack:
+        yield [stack.enter_context(Connection(it)) for it in (*PORTS, PORTS[-1])]
+
+
+def is_bound(client: Connection) -> bool:
+    return bool(client.succeed("CONSUMER.INFO.S.P").get("push_bound"))
+
+
+def bind(client: Connection, subscribers: list[Connection], subject: str, group: str = "") -> None:
+    """Returns when each subscriber has had a heartbeat, by which time the ports know of each other."""
+    config = {"deliver_subject": subject, "deliver_group": group, "idle_heartbeat": 500_000_000}
+    assert "error" not in client.request(*define_consumer("P", config)).json()
+    for it in subscribers:
+        it.subscribe(f"{subject} {group}")
+    assert all(it.receive().status for it in subscribers)
+
+
+def sequences(subscriber: Connection, count: int) -> list[int]:
+    found: list[int] = []
+    deadline = time.monotonic() + 10
+    while len(found) < count and time.monotonic() < deadline:
+        if not (message := subscriber.receive()).status:
+            found.append(delivery(message)["stream_seq"])
+    return found
+
+
+@pytest.mark.parametrize("subject", ["out", "_INBOX.out"])
+def test_each_subscriber_gets_all_in_order(
+    client: Connection, subscribers: list[Connection], subject: str
+) -> None:
+    bind(client, subscribers, subject)
+    for _ in range(100):
+        client.publish("s.a", "", "data")
+        client.request("s.a", "data")
+    for it in subscribers:
+        assert sequences(it, 200) == list(range(1, 201))
+
+
+def test_queue_group_shares_evenly(client: Connection, subscribers: list[Connection]) -> None:
+    bind(client, subscribers, "_INBOX.out", "workers")
+    for _ in range(200):
+        client.request("s.a", "data")
+    shares: list[list[int]] = [[] for _ in subscribers]
+
+    def has_all() -> bool:
+        for subscriber, share in zip(subscribers, shares, strict=True):
+            while select([subscriber.socket], [], [], 0)[0] or subscriber.buffer:
+                if not (message := subscriber.receive()).status:
+                    share.append(delivery(message)["stream_seq"])
+        return sum(map(len, shares)) >= 200
+
+    eventually("all messages", has_all)
+    assert sorted(it for share in shares for it in share) == list(range(1, 201))
+    # A port may learn of a member late.
+    assert min(map(len, shares)) >= 35
+
+
+def test_binding_shows_at_other_ports_until_it_ends(
+    cluster: Cluster, client: Connection, subscribers: list[Connection]
+) -> None:
+    bind(client, subscribers[1:2], "_INBOX.out")
+    assert is_bound(client)
+    subscribers[1].subscribe()
+    eventually("the end of the subscription", lambda: not is_bound(client))
+    bind(client, subscribers[2:3], "_INBOX.out")
+    assert is_bound(client)
+    with cluster.killed(PORTS[2]):
+        eventually("the end of the port", lambda: not is_bound(client))
+
+
+@pytest.mark.parametrize("size", [8_100, 65_000])
+def test_large_headers_are_stored(client: Connection, size: int) -> None:
+    headers = {"Large": "x" * size, "Nats-Msg-Id": "one"}
+    assert client.request("s.a", "data", headers).json()["seq"] == 1
+    assert client.request("s.a", "data", headers).json()["duplicate"]
+    found = client.request("$JS.API.DIRECT.GET.S.s.a")
+    assert (found.data, found.headers["Large"]) == ("data", headers["Large"])
+    assert client.request("s.a", "", {"Large": "x" * 66_000}).json()["error"]["err_code"] == 10097
+
+
+def test_large_requests_are_accepted(client: Connection) -> None:
+    client.succeed("STREAM.INFO.S", "{" + " " * 1_000_000 + "}")
+    subjects = [f"s.{it}.*" for it in range(3000)]
+    client.succeed("STREAM.UPDATE.S", STREAM | {"subjects": subjects})
+    refused = client.call("STREAM.UPDATE.S", STREAM | {"subjects": [*subjects, "s.7.a"]})
+    assert refused["error"]["description"] == 'subject "s.7.*" overlaps with "s.7.a"'
+
+
+def test_cancelling_a_schedule_makes_no_other_change(client: Connection) -> None:
+    client.request("s.plan", "", {"Nats-Schedule": "@every 1h", "Nats-Schedule-Target": "s.a"})
+    cancel = {"Nats-Schedule-Next": "purge", "Nats-Scheduler": "s.plan"}
+    assert client.request("s.a", "", cancel).json()["seq"] == 2
+    assert client.request("s.b", "", cancel | {"Nats-Scheduler": "s.a"}).json()["error"]["err_code"] == 10212
+    assert client.succeed("STREAM.INFO.S", {"subjects_filter": ">"})["state"]["subjects"] == {"s.a": 1}
+
+
+def test_invalid_due_records_do_not_starve_schedules(cluster: Cluster, client: Connection) -> None:
+    cluster.zmesh("log", "append", "S", "--key=s.native", "--header=zmesh-due=1", *["data"] * 300)
+    client.request("s.plan", "", {"Nats-Schedule": "@at 2020-01-01T00:00:00Z", "Nats-Schedule-Target": "s.a"})
+    eventually("the scheduled message", lambda: not client.request("$JS.API.DIRECT.GET.S.s.a").status)
+
+
+def test_many_watchers_get_an_update(client: Connection, subscribers: list[Connection]) -> None:
+    count, watcher = int(os.environ.get("WATCHERS", "1100")), subscribers[1]
+    watcher.socket.settimeout(60)
+    replies = client.subscribe()
+    config = {"flow_control": True, "idle_heartbeat": HOUR, "inactive_threshold": HOUR}
+
+    def create(inboxes: list[str]) -> bool:
+        for inbox in inboxes:
+            request = {"stream_name": "S", "config": config | {"deliver_subject": inbox}}
+            client.publish(f"$JS.API.CONSUMER.CREATE.S.{inbox.partition('.')[2]}", replies, request)
+        errors = list(filter(None, (client.receive().json().get("error") for _ in inboxes)))
+        assert all(it["code"] == 503 for it in errors), errors[0]
+        return not errors
+
+    for _ in range(0, count, 100):
+        eventually("the watchers", partial(create, [watcher.subscribe(replaces=False) for _ in range(100)]))
+    client.request("s.a", "data")
+    assert len({watcher.receive().reply for _ in range(count)}) == count
