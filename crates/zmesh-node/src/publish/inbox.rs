@@ -113,6 +113,8 @@ struct FeedState {
     early_bytes: usize,
     /// When the current gap in the sequence was detected. The missing messages may still arrive.
     incomplete: Option<Time>,
+    /// When the publisher was last asked for the missing messages. Their wait starts again then.
+    asked: Time,
     /// The number of this publisher's messages in the inbox.
     waiting: u64,
     lost: u64,
@@ -220,7 +222,9 @@ impl Inbox {
         counts: SentCounts,
     ) {
         if self.ended.is_none() && counts != SentCounts::default() {
-            self.source(feed, node).announce(counts);
+            let source = self.source(feed, node);
+            source.announce(counts);
+            source.asked = now;
             self.advance(now, feed);
         }
     }
@@ -249,6 +253,19 @@ impl Inbox {
 
     pub(super) fn poll_timeout(&self) -> Option<Time> {
         self.sources.values().filter_map(FeedState::due).min()
+    }
+
+    /// Keeps waiting for the missing messages of the publishers that are about to replay them.
+    pub(super) fn await_replay(
+        &mut self,
+        now: Time,
+        is_asked: impl Fn(&NodeId, Incarnation) -> bool,
+    ) {
+        for (feed, source) in &mut self.sources {
+            if source.incomplete.is_some() && is_asked(&source.node, feed.publisher) {
+                source.asked = now;
+            }
+        }
     }
 
     /// The next message or loss.
@@ -360,6 +377,7 @@ impl Inbox {
             early: BTreeMap::new(),
             early_bytes: 0,
             incomplete: None,
+            asked: Time::ZERO,
             waiting: 0,
             lost: 0,
             reported: ReadProgress::default(),
@@ -547,7 +565,7 @@ impl FeedState {
     }
 
     fn due(&self) -> Option<Time> {
-        self.incomplete.map(|since| since + REORDER_TIMEOUT)
+        self.incomplete.map(|since| since.max(self.asked) + REORDER_TIMEOUT)
     }
 
     fn progress(&self) -> ReadProgress {

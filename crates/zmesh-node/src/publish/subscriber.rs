@@ -407,6 +407,10 @@ impl Subscriber {
         let due = self.incomplete.iter().filter(|id| deadline(id).is_some_and(|due| due <= now));
         for id in Vec::from_iter(due.copied()) {
             if let Some(subscription) = self.subscriptions.get_mut(&id) {
+                subscription.inbox.await_replay(now, |node, incarnation| {
+                    let publisher = self.publishers.get(node);
+                    publisher.is_some_and(|it| it.incarnation == incarnation && it.is_resuming(now))
+                });
                 subscription.inbox.handle_timeout(now);
             }
             self.note_progress(now, id);

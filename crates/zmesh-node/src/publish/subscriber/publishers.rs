@@ -25,6 +25,8 @@ pub(super) const RETRY_DELAY: Duration = Duration::from_millis(200);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(5);
 /// How long a publisher may take to reconnect before a possible gap is reported.
 const RETURN_GRACE: Duration = Duration::from_secs(2);
+/// How long messages wait behind missing ones while a returned publisher is being asked for those.
+const RESUME_WAIT: Duration = Duration::from_secs(10);
 /// How long a node that was cut off may take to meet the publishers that have started meanwhile.
 const REJOIN_TIME: Duration = Duration::from_secs(5);
 /// How long a disconnected publisher is remembered at least. This is longer than a publisher
@@ -349,6 +351,11 @@ impl RemotePublisher {
             reports: BTreeSet::new(),
             report_at: None,
         }
+    }
+
+    /// Whether it has yet to confirm the full list, from which it learns what to replay.
+    pub(super) fn is_resuming(&self, now: Time) -> bool {
+        self.known == 0 && self.unanswered.is_none_or(|since| now < since + RESUME_WAIT)
     }
 
     /// When the next update to this publisher is due, if any.

@@ -174,3 +174,22 @@ fn timers_visit_only_subscriptions_that_miss_a_message() {
     assert_eq!(visited_after(ids[1], "b", 2), [ids[1]]);
     assert_eq!(visited_after(ids[1], "b", 1), [0; 0]);
 }
+
+/// The list that starts the replay may take a stale route first, while new messages already arrive.
+#[test]
+fn missing_messages_are_awaited_until_a_returned_publisher_has_answered() {
+    for (delay, is_whole) in [(3, true), (12, false)] {
+        let (mut subscriber, screening) = (subscriber(), Screening::default());
+        let id = subscriber.subscribe(options("a")).unwrap();
+        confirm_next(&mut subscriber, secs(0));
+        subscriber.joined(None);
+        let update = subscriber.poll_update(secs(0)).unwrap();
+        subscriber.receive(secs(0), &node("p"), message(id, "a", 2), &screening);
+        (0..delay).for_each(|second| subscriber.handle_timeout(secs(second)));
+        let counts = vec![(id, SentCounts { sent: 2, dropped: 0 })];
+        subscriber.answered(secs(delay), &update, Ok(Answer::Known(counts, None)));
+        subscriber.handle_timeout(secs(delay));
+        subscriber.receive(secs(delay), &node("p"), message(id, "a", 1), &screening);
+        assert_eq!(subscriber.take(|| secs(delay), id).unwrap().is_ok(), is_whole);
+    }
+}
