@@ -70,7 +70,7 @@ impl LeaderTask for Scheduler {
                 Some(ended) = self.runs.join_next() => {
                     let (id, wait) = ended?;
                     if let Err(error) = &wait && !std::mem::replace(&mut has_warned, true) {
-                        tracing::warn!(id.topic, id.name, error, "a periodic job cannot run");
+                        tracing::warn!(id.topic, id.name, %error, "a periodic job cannot run");
                     }
                     self.plan(id, wait.unwrap_or(Some(RETRY_DELAY)));
                 }
