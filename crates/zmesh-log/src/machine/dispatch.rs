@@ -113,6 +113,7 @@ impl LogMachine {
                 it.answer(|it| self.purge(&it.topic, it.filter, it.range))
             }
             LogCommand::RemoveGroup(it) => it.answer(|it| self.remove_group(&it)),
+            LogCommand::RestoreDetail(it) => it.answer(|it| self.restore_detail(it)),
             LogCommand::CancelScheduled(it) => it.answer(|it| self.cancel(&it)),
             LogCommand::ChangeGroups(it) => {
                 it.answer(|it| self.group(index, &it.topic, &it.command, effects))
@@ -173,6 +174,7 @@ impl LogMachine {
             }
             LogQuery::FindRecords(it) => it.answer(|it| self.find_records(&it, past)),
             LogQuery::GetCatalogEntry(it) => it.answer(|it| self.catalog_entry(&it.topic)),
+            LogQuery::GetDetail(it) => it.answer(|it| self.detail(it)),
             LogQuery::GetDueWork(it) => it.answer(|it| self.due_work(&it.topic)),
             LogQuery::GetSubjects(it) => it.answer(|it| self.subject_status(&it.topic)),
             LogQuery::ListCatalog(it) => it.answer(|it| Ok(self.list_catalog(&it, |_| true))),
