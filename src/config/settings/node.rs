@@ -60,7 +60,7 @@ settings! {
         /// Message transport: native, or libzmq with its I/O thread [default: native].
         ///
         /// The two transports interoperate. native is faster, but does not support inproc addresses
-        /// (which default to libzmq), and a node that stalls for ten seconds loses its connections.
+        /// (which default to libzmq), and a node that stalls for the ghost timeout loses its connections.
         #[arg(long, env = "ZMESH_TRANSPORT", value_name = "KIND", value_enum)]
         transport: Kind;
 
