@@ -27,6 +27,7 @@ mod machine;
 mod order;
 mod position;
 mod relayed;
+mod replaced;
 mod revocations;
 mod selection;
 mod snapshot;

@@ -99,6 +99,9 @@ pub(crate) enum PurgeRule {
     /// Those beyond the limit of their subject.
     #[wire(tag = 2)]
     Excess,
+    /// All, because a rollup replaces them.
+    #[wire(tag = 3)]
+    Replaced,
 }
 
 /// Removed records stay readable for a while, because one that was just taken has yet to be read.

@@ -3,7 +3,7 @@
 //! Pure and deterministic.
 
 use super::group::{ANYONE, DeliveryHistory, GroupState};
-use super::selection::GroupSelection;
+use super::selection::{DeliverableRow, GroupSelection};
 use super::{BATCH_MAX, Bounds, Groups, PENDING_MAX, Settlement, Verdict};
 use crate::log::AGE_MAX;
 use crate::log::subjects::{AckMode, OffsetVerdict, RecordDemand, TakenRecord, TakenRecords};
@@ -59,6 +59,7 @@ impl GroupState {
         let (wall, mut taken) = (now.time - now.ahead, TakenRecords::default());
         self.set_time(now.time);
         self.ahead = Some(now.ahead);
+        self.expire_replaced(wall);
         command.verdicts.iter().for_each(|(offset, verdict)| self.judge(*offset, *verdict, index));
         if let Some(demand) = command.demand.filter(|it| it.records > 0 && !is_paused) {
             self.hand_out(demand, index, bounds, &mut taken);
@@ -78,7 +79,7 @@ impl GroupState {
     }
 
     fn has_any(&self, bounds: Bounds) -> bool {
-        !self.available.is_empty() || self.has_new(bounds)
+        !self.available.is_empty() || self.has_new(bounds) || self.next_replaced().is_some()
     }
 
     fn hand_out(
@@ -93,7 +94,12 @@ impl GroupState {
             let again = self.available.keys().next().copied();
             let next =
                 again.or_else(|| self.has_new(bounds).then(|| self.next_waiting(&index.rows))?);
-            let Some(row) = next.and_then(|offset| index.rows.get(offset)) else { break };
+            let is_first = |row: &DeliverableRow| next.is_none_or(|offset| row.offset < offset);
+            let replaced = self.next_replaced().filter(|row| again.is_none() && is_first(row));
+            let Some(row) = replaced.or_else(|| index.rows.get(next?).map(DeliverableRow::from))
+            else {
+                break;
+            };
             let bytes = (row.bytes + u64::from(demand.record_overhead))
                 .saturating_sub(index.head.options.record_overhead.into());
             taken.is_cut = bytes > demand.bytes && !demand.takes_one;
@@ -101,12 +107,14 @@ impl GroupState {
                 break;
             }
             (demand.bytes, demand.takes_one) = (demand.bytes.saturating_sub(bytes), false);
-            if again.is_none() {
+            if replaced.is_some() {
+                self.take_replaced(row.offset);
+            } else if again.is_none() {
                 self.take_waiting(row.offset);
             }
             self.revocations.contested.extend(again.filter(|_| self.order.is_some()));
             let super::Delivered { offset, delivery, tries } = self.deliver(ANYONE, row.offset);
-            let waiting = self.selection_mut().waiting;
+            let waiting = self.selection_mut().undelivered();
             taken.records.push(TakenRecord { offset, time: row.time, delivery, tries, waiting });
             if self.selection_mut().terms.acks == AckMode::None {
                 self.acknowledge(offset);

@@ -16,7 +16,7 @@ use super::selection::GroupSelection;
 use crate::log::subjects::SubjectFilter;
 use crate::position::hash;
 use crate::replica::Logged;
-use crate::subjects::{IndexRows, millis};
+use crate::subjects::{IndexRow, IndexRows, millis};
 
 /// A port reports when the last subscriber of a consumer group leaves. One that has fallen silent may
 /// only pause, and its subscribers would never learn of the deletion.
@@ -33,13 +33,17 @@ impl Groups {
         is_needed
     }
 
-    pub(crate) fn row_removed(&mut self, offset: u64, subject: &[u8]) {
+    /// Forgets a row. If a newer one has replaced it, `replaced_at` is the wall time.
+    pub(crate) fn row_removed(&mut self, row: IndexRow, subject: &[u8], replaced_at: Option<u64>) {
+        let offset = row.offset;
         for group in self.groups.values_mut().filter(|it| it.needs(offset, subject)) {
             let group = Arc::make_mut(group);
-            group.add_skipped(1);
             if group.withdraw(offset).is_some() {
+                group.add_skipped(1);
                 group.release_key(offset);
             } else {
+                let is_kept = replaced_at.is_some_and(|wall| group.keep_replaced(row.into(), wall));
+                group.add_skipped(u64::from(!is_kept));
                 let selection = group.selection_mut();
                 selection.waiting = selection.waiting.saturating_sub(1);
                 selection.backlog.remove(&offset);
@@ -53,8 +57,9 @@ impl Groups {
 
     /// Ends a command on a topic that ends at `end`, and returns the offsets that it has finished.
     pub(crate) fn follow(&mut self, rows: &IndexRows, end: u64, now: Logged) -> Vec<u64> {
-        let groups = self.groups.values_mut().map(Arc::make_mut);
-        groups.flat_map(|group| group.follow(rows, end, now)).collect()
+        let mut finished = Vec::new();
+        self.groups.change_all(|group| finished.append(&mut group.follow(rows, end, now)));
+        finished
     }
 
     /// Reports the offsets that a purge has emptied as delivered and finished. No record that passes
@@ -113,6 +118,7 @@ impl GroupState {
         if selection.waiting == 0 && self.order.is_none() {
             self.next = self.next.max(end);
         }
+        self.expire_replaced(wall);
         std::mem::take(&mut self.selection_mut().finished)
     }
 
@@ -203,6 +209,7 @@ impl GroupState {
     }
 
     fn recount(&mut self, rows: &IndexRows) {
+        self.skip_replaced(|_| true);
         let placed = self.available.keys().chain(self.dead.keys()).copied();
         for offset in Vec::from_iter(placed.filter(|offset| rows.get(*offset).is_none())) {
             self.withdraw(offset);

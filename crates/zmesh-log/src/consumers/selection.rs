@@ -9,7 +9,7 @@ use bytes::{Bytes, BytesMut};
 use super::DeadLetter;
 use crate::codec::{Encoding, List, Malformed, Plain, Wire};
 use crate::log::subjects::GroupTerms;
-use crate::subjects::detached;
+use crate::subjects::{IndexRow, detached};
 
 type Pairs = List<(Plain, Plain)>;
 
@@ -34,6 +34,8 @@ pub(super) struct GroupSelection {
     pub(super) is_bound: bool,
     /// The records that have used up their attempts, until the next exchange.
     pub(super) exhausted: Vec<DeadLetter>,
+    /// The [replaced](super::replaced) records that it has yet to deliver, by offset and so by time.
+    pub(super) replaced: Vec<DeliverableRow>,
     /// The offsets before the start that are delivered first.
     #[wire(skip)]
     pub(super) backlog: BTreeSet<u64>,
@@ -45,7 +47,36 @@ pub(super) struct GroupSelection {
     pub(super) finished: Vec<u64>,
 }
 
+/// What an exchange needs of a row.
+#[derive(Clone, Copy, Debug, Eq, PartialEq, Wire)]
+pub(super) struct DeliverableRow {
+    pub(super) offset: u64,
+    pub(super) time: u64,
+    pub(super) bytes: u64,
+}
+
+impl From<IndexRow> for DeliverableRow {
+    fn from(row: IndexRow) -> Self {
+        Self { offset: row.offset, time: row.time, bytes: row.bytes }
+    }
+}
+
 impl GroupSelection {
+    /// The records that wait, and the replaced ones.
+    pub(super) fn undelivered(&self) -> u64 {
+        self.waiting.saturating_add(self.replaced.len() as u64)
+    }
+
+    /// Drops replaced records, and returns their number.
+    pub(super) fn drop_replaced(&mut self, is_dropped: impl Fn(&DeliverableRow) -> bool) -> u64 {
+        let before = self.replaced.len();
+        self.replaced.retain(|row| !is_dropped(row));
+        if self.replaced.is_empty() {
+            self.replaced.shrink_to_fit();
+        }
+        (before - self.replaced.len()) as u64
+    }
+
     /// The selection of the same consumer group at another position.
     pub(super) fn moved(&self, next: u64) -> Box<Self> {
         let Self { created, active_at, is_paused, .. } = *self;

@@ -25,6 +25,8 @@ impl Groups {
                 group.available.insert(offset, record.tried);
             }
             group.members.clear();
+            // A standby gets only the records that have rows.
+            group.skip_replaced(|_| true);
             group
                 .delayed
                 .values_mut()

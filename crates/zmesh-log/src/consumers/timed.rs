@@ -3,8 +3,8 @@
 //! Every command ends by finding the earliest of those. One record wakes thousands of watchers, whose
 //! exchanges must not each visit all the others. So the times are cached in an array.
 //!
-//! Pure. Invariant: any mutable access, except through [`TimedGroups::change`], drops the cache. No result
-//! depends on whether there is one.
+//! Pure. Invariant: any mutable access, except through [`TimedGroups::change`] and
+//! [`TimedGroups::change_all`], drops the cache. No result depends on whether there is one.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
@@ -45,6 +45,15 @@ impl TimedGroups {
             *times = GroupTimes::of(group);
         }
         Some(result)
+    }
+
+    /// Changes every consumer group, and fills the cache in the same visit.
+    pub(super) fn change_all(&mut self, mut change: impl FnMut(&mut GroupState)) {
+        self.times.clear();
+        for group in self.map.values_mut().map(Arc::make_mut) {
+            change(group);
+            self.times.push(GroupTimes::of(group));
+        }
     }
 
     /// The least of one kind of time.

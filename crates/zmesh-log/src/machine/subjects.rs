@@ -177,6 +177,7 @@ impl LogMachine {
                 topic.trim(topic.start());
                 topic.groups.pass_purged(&filter, start, topic.start());
             }
+            topic.groups.purge_replaced(&filter, &offsets, topic.first);
         })?;
         Ok((count, self.indexed(name, 0)?.1.is_purging()))
     }

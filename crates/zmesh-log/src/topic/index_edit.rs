@@ -103,7 +103,7 @@ impl<'a> IndexEdit<'a> {
         self.add(new);
         if let Some(rollup) = terms.rollup {
             let filter = SubjectFilter::new((rollup == Rollup::Subject).then_some(&new.subject));
-            self.purge(PurgeRule::All, filter, 0..new.row.offset);
+            self.purge(PurgeRule::Replaced, filter, 0..new.row.offset);
         }
         AppendOutcome::Stored(new.row.offset)
     }
@@ -132,18 +132,29 @@ impl<'a> IndexEdit<'a> {
         if !is_needed && index.head.options.retention == SubjectRetention::Interest {
             self.remove(row.offset);
         } else if !index.head.options.rejects_when_subject_full && self.has_excess(subject_id) {
-            self.index.rows.oldest_of(subject_id).and_then(|oldest| self.remove(oldest));
+            self.index
+                .rows
+                .oldest_of(subject_id)
+                .and_then(|oldest| self.remove_row(oldest, Some(self.now)));
         }
         self.budget += 1;
         self.keep_limits();
     }
 
     pub(crate) fn remove(&mut self, offset: u64) -> Option<(IndexRow, StoredSubject)> {
+        self.remove_row(offset, None)
+    }
+
+    fn remove_row(
+        &mut self,
+        offset: u64,
+        replaced_at: Option<u64>,
+    ) -> Option<(IndexRow, StoredSubject)> {
         let SubjectIndex { head, rows, .. } = &mut *self.index;
         let is_gap = rows.first != Some(offset);
         let (row, subject) = rows.remove(offset)?;
         head.gap_bytes = head.gap_bytes.wrapping_add(if is_gap { row.bytes } else { 0 });
-        self.groups.row_removed(offset, &subject.0);
+        self.groups.row_removed(row, &subject.0, replaced_at);
         Some((row, subject))
     }
 
@@ -167,12 +178,15 @@ impl<'a> IndexEdit<'a> {
             match rule {
                 PurgeRule::Excess if !self.has_excess(subject) => {}
                 PurgeRule::All | PurgeRule::Excess => drop(self.remove(offset)),
+                PurgeRule::Replaced => drop(self.remove_row(offset, Some(self.now))),
                 PurgeRule::Unneeded if self.index.rows.get(offset).is_some_and(|it| it.due > 0) => {
                 }
                 PurgeRule::Unneeded => self.remove_if_unneeded(offset),
             }
         }
         if let Some((from, _)) = rest {
+            // An explicit purge may cover the rest before its turn comes, so no watcher gets it.
+            let rule = if rule == PurgeRule::Replaced { PurgeRule::All } else { rule };
             let purges = &mut self.index.head.purges;
             purges.retain(|it| {
                 (it.rule, &it.filter) != (rule, &filter) || it.offsets.end > offsets.end

@@ -140,7 +140,8 @@ impl TopicState {
     /// are bytes here.
     fn pinned_by_rows(&self, name: &Bytes, index: &SubjectIndex) -> Option<PinnedQueue> {
         let (first, survivors) = (self.start(), index.rows.bytes + GARBAGE_BYTES_MIN);
-        let until = self.round_down(self.compactable_end().min(self.points.last()?.offset))?;
+        let end = self.compactable_end().min(self.groups.first_replaced().unwrap_or(u64::MAX));
+        let until = self.round_down(end.min(self.points.last()?.offset))?;
         let has_garbage =
             self.bytes > index.rows.bytes + survivors && index.head.gap_bytes > survivors;
         (until > first && has_garbage && index.rows.count < self.next - first).then(|| {

@@ -1,6 +1,7 @@
 //! A topic with a subject index equals a plain list, through restarts, compaction and a standby.
 
 mod limits;
+mod watchers;
 
 use std::collections::hash_map::RandomState;
 
