@@ -87,3 +87,15 @@ def test_purge_moves_the_ack_floor(cluster: Cluster) -> None:
     cluster.zmesh("log", "append", "P", *"abc")
     call("STREAM.PURGE.P")
     assert call("CONSUMER.INFO.P.c")["ack_floor"]["stream_seq"] == 3
+
+
+@pytest.mark.parametrize("limit", [-1, 100_000])
+def test_configuring_a_group_keeps_a_large_pending_limit(cluster: Cluster, limit: int) -> None:
+    create("WIDE")
+    name = f"C{limit}"
+    config = {"durable_name": name, "ack_policy": "explicit", "max_ack_pending": limit}
+    before = call(f"CONSUMER.CREATE.WIDE.{name}", {"stream_name": "WIDE", "config": config})["config"]
+    cluster.zmesh("log", "groups", "configure", "WIDE", name, "--tries-max=3")
+    assert call(f"CONSUMER.INFO.WIDE.{name}")["config"] == before | {"max_deliver": 3}
+    cluster.zmesh("log", "groups", "configure", "WIDE", name, "--tries-max=4", "--pending-max=9")
+    assert call(f"CONSUMER.INFO.WIDE.{name}")["config"] == before | {"max_deliver": 4, "max_ack_pending": 9}

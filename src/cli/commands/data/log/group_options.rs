@@ -1,7 +1,11 @@
 //! The flags that set the options and the backoff of a consumer group.
 
+use bytes::Bytes;
 use zmesh::config::Period;
-use zmesh::log::groups::{Backoff, GroupOptions, GroupPolicy, PENDING_MAX};
+use zmesh::log::groups::{Backoff, Group, GroupError, GroupOptions, GroupPolicy, PENDING_MAX};
+use zmesh_node::log::subjects::{GroupDefinition, GroupStart, GroupVerdict};
+use zmesh_node::log::table::{DefineGroup, ListFiltered};
+use zmesh_node::log::{Error, Refusal, ValidName, request};
 
 use super::out_of_limits;
 use crate::cli::output::failure::Failure;
@@ -44,37 +48,37 @@ pub(super) struct GroupOptionArgs {
 impl GroupOptionArgs {
     /// Applies the flags to `base`.
     pub(super) fn options(&self, base: GroupOptions) -> Result<GroupOptions, Failure> {
-        let counts = format!("1 to {PENDING_MAX}");
+        let (counts, valid) = (format!("1 to {PENDING_MAX}"), GroupOptions::default());
         let limits = [
             (
                 "--ack-timeout",
                 "1s to 24h",
-                self.ack_timeout.map(|it| GroupOptions { ack_timeout: it.0, ..base }),
+                self.ack_timeout.map(|it| GroupOptions { ack_timeout: it.0, ..valid }),
             ),
             (
                 "--session-timeout",
                 "1s to 24h",
-                self.session_timeout.map(|it| GroupOptions { session_timeout: it.0, ..base }),
+                self.session_timeout.map(|it| GroupOptions { session_timeout: it.0, ..valid }),
             ),
             (
                 "--tries-max",
                 "1 or more",
-                self.tries_max.map(|it| GroupOptions { tries_max: it, ..base }),
+                self.tries_max.map(|it| GroupOptions { tries_max: it, ..valid }),
             ),
             (
                 "--pending-max",
                 &counts,
-                self.pending_max.map(|it| GroupOptions { pending_max: it, ..base }),
+                self.pending_max.map(|it| GroupOptions { pending_max: it, ..valid }),
             ),
             (
                 "--member-pending-max",
                 &counts,
-                self.member_pending_max.map(|it| GroupOptions { member_pending_max: it, ..base }),
+                self.member_pending_max.map(|it| GroupOptions { member_pending_max: it, ..valid }),
             ),
             (
                 "--dead-max",
                 "0 to 65536",
-                self.dead_max.map(|it| GroupOptions { dead_max: it, ..base }),
+                self.dead_max.map(|it| GroupOptions { dead_max: it, ..valid }),
             ),
         ];
         for (option, limit, candidate) in limits {
@@ -110,5 +114,39 @@ impl GroupOptionArgs {
             backoff = checked(backoff.jitter(jitter), "--backoff-jitter", "0 to 1")?;
         }
         Ok(policy.backoff(backoff))
+    }
+}
+
+/// Like [`Group::configure`], but can keep a pending limit above [`PENDING_MAX`]. JetStream sets
+/// such limits, and only the definition of a consumer group can carry them.
+pub(super) async fn replace(
+    group: &Group,
+    options: GroupOptions,
+    policy: GroupPolicy,
+) -> Result<(), GroupError> {
+    if options.pending_max <= PENDING_MAX {
+        return group.configure(options, policy).await;
+    }
+    Ok(redefine(group, options, policy).await?)
+}
+
+async fn redefine(group: &Group, options: GroupOptions, policy: GroupPolicy) -> Result<(), Error> {
+    let topic: ValidName = group.topic().name_bytes().try_into()?;
+    let (client, name) = (group.topic().client().await?, Bytes::from(group.name().to_owned()));
+    let query = ListFiltered { topic: topic.clone(), from: name.clone().try_into()?, limit: 1 };
+    let found = request::query(&client, query).await?.pop().filter(|it| it.name == group.name());
+    let old = found.ok_or(Refusal::OptionsChanged)?.definition;
+    let command = DefineGroup {
+        topic,
+        group: name.try_into()?,
+        start: GroupStart::End,
+        definition: GroupDefinition { options, policy, terms: old.terms.clone() }.into(),
+        replaces: Some(old.into()),
+    };
+    match request::command(&client, command).await? {
+        GroupVerdict::Defined(_) => Ok(()),
+        GroupVerdict::Changed | GroupVerdict::Overlaps | GroupVerdict::TooMany => {
+            Err(Refusal::OptionsChanged.into())
+        }
     }
 }

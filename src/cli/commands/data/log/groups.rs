@@ -12,7 +12,7 @@ use zmesh::log::subjects::SubjectFilter;
 
 use super::dead_letters::{self, DropArgs, OffsetArgs, Settle};
 use super::from::StartPosition;
-use super::group_options::GroupOptionArgs;
+use super::group_options::{self, GroupOptionArgs};
 use super::unprocessed::{self, Consent};
 use super::{ErrorCode, LogSession, count, topics};
 use crate::cli::commands::data::kv::review;
@@ -288,7 +288,7 @@ async fn configure(args: &ConfigureArgs, context: &Context) -> Result<(), Failur
     let (session, (status, policy)) = session.check(current).await?;
     let options = args.options.options(status.options)?;
     let policy = args.options.policy(policy.policy)?;
-    session.change(group.configure(options, policy)).await?;
+    session.change(group_options::replace(&group, options, policy)).await?;
     print_done(group.name(), context)
 }
 
