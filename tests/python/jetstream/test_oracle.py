@@ -12,7 +12,7 @@ from comparison import Comparison
 from malformed import MALFORMED
 from servers import CANDIDATE, Cluster
 from timed import transcript
-from wire import Connection
+from wire import Connection, Json
 from workload import Step, Workload, api, define_consumer
 
 ORACLE_PORT = 4220
@@ -84,3 +84,16 @@ def test_work_queue_strands_no_job(both: Comparison) -> None:
     ):
         assert not both.run(step), step
     assert both.state["stream"]["state"]["messages"] == 0
+
+
+def test_only_an_update_accepts_mirror_direct(both: Comparison) -> None:
+    for method, is_set in ("CREATE", True), ("CREATE", False), ("UPDATE", True):
+        assert not both.run(api(f"STREAM.{method}.S", {"name": "S", "mirror_direct": is_set}))
+
+
+@pytest.mark.parametrize("config", [{}, {"durable_name": "A"}, {"inactive_threshold": 60 * 10**9}], ids=str)
+def test_repeated_creation_of_a_consumer(both: Comparison, config: Json) -> None:
+    assert not both.run(api("STREAM.CREATE.S", {"name": "S"}))
+    request = {"stream_name": "S", "action": "create", "config": {"ack_policy": "explicit"} | config}
+    for _ in range(2):
+        assert not both.run(api("CONSUMER.CREATE.S.A", request))

@@ -181,3 +181,18 @@ def test_deliveries_end_when_the_right_is_withdrawn(users: Users) -> None:
     eventually("the withdrawal", lambda: not users.may("former", get))
     assert users.may("admin", Step("s.a", SECRET))
     assert received(pushed) == received(pulled) == []
+
+
+@pytest.mark.parametrize(("owner", "other"), [("consumer", "admin"), ("admin", "messenger")])
+def test_pull_of_a_reconnecting_client_does_not_pass_to_another(users: Users, owner: str, other: str) -> None:
+    with users.connect(owner) as first:
+        inbox = first.subscribe()
+        first.publish(PULL.subject, inbox, {"batch": 2})
+        assert first.receive().data == SECRET
+    admin = users.connect("admin")
+    eventually("the disconnect", lambda: admin.succeed("CONSUMER.INFO.S.A")["num_waiting"] == 0)
+    stranger = users.listen(other, inbox)
+    assert users.may("admin", Step("s.a", SECRET))
+    assert not received(stranger)
+    assert users.listen(owner, inbox).receive().data == SECRET
+    assert not received(stranger)

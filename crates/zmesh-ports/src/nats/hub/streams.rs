@@ -4,6 +4,7 @@
 use super::SessionHub;
 use crate::access::{Identity, Verb};
 use crate::nats::decoder::Message;
+use crate::nats::inboxes::is_owner;
 use crate::nats::outboxes::{NodeOutbox, Outboxes};
 use crate::nats::subscriptions::{Audience, ClientId};
 
@@ -58,6 +59,19 @@ impl SessionHub {
             .map(state)
             .max()
             .unwrap_or(RecipientState::Absent)
+    }
+
+    /// Returns a client of this identity that subscribes to an inbox, and not as a monitor.
+    pub(in crate::nats) fn inbox_owner(
+        &mut self,
+        inbox: &[u8],
+        identity: &Identity,
+    ) -> Option<ClientId> {
+        let Self { table, outboxes, found, .. } = self;
+        let owned = table.matching(inbox, found).filter(|it| is_owner(&it.pattern));
+        owned.flat_map(|it| it.clients()).find(|client| {
+            outboxes.peek(*client).is_some_and(|it| it.identity.as_ref() == Some(identity))
+        })
     }
 
     /// Returns the identity of each subscriber of exactly this subject: a monitor does not start a

@@ -38,10 +38,10 @@ use crate::log::{ValidName, request};
 use crate::nats::router::PortMailbox;
 use crate::nats::subscriptions::ClientId;
 use crate::time::{Clock, Time, earliest};
-use outlet::{ConsumerOutlet, WaitingPull};
+use outlet::{ConsumerOutlet, RECONNECT_TIMEOUT, WaitingPull};
 
 /// How long a dispatcher without clients stays.
-const LINGER: Duration = Duration::from_secs(10);
+const LINGER: Duration = RECONNECT_TIMEOUT;
 /// The pause after the log has failed, or after a replica has not known the consumer.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// The least time between two commands that only keep a consumer from expiring.

@@ -2,6 +2,7 @@
 //!
 //! A client that the policy restricts gets its replies on its own connection only. So its reply
 //! subject needs no rule: it neither publishes anything, nor shows another client what was read.
+//! A pull request can move to another connection of the same identity, to survive a reconnect.
 
 use std::sync::Arc;
 
@@ -17,6 +18,7 @@ use crate::nats::subscriptions::{Audience, ClientId};
 use crate::port::problem::Problem;
 
 /// A connection, until its rights change.
+#[derive(Clone)]
 pub(in crate::nats) struct StreamUser {
     pub(super) router: Arc<Router>,
     pub(super) client: ClientId,
@@ -53,6 +55,14 @@ impl StreamRequester {
         let audience =
             if rights.is_unrestricted() { Audience::All } else { Audience::Only(*client) };
         StreamRecipients { subject: &self.reply, audience, topic }
+    }
+
+    /// Moves to the connection of the same identity that now has the inbox, if there is one.
+    pub(super) fn follow_inbox(&mut self) -> bool {
+        let owner = self.user.router.with(|hub| hub.inbox_owner(&self.reply, &self.user.identity));
+        let Some(client) = owner else { return false };
+        Arc::make_mut(&mut self.user).client = client;
+        true
     }
 
     pub(super) async fn respond(&self, headers: &[u8], payload: &[u8]) {

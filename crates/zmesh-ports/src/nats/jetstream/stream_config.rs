@@ -45,7 +45,7 @@ pub(super) struct StreamConfig {
     #[serde(skip_serializing_if = "is_default")]
     pub(super) first_seq: u64,
     pub(super) allow_direct: bool,
-    mirror_direct: bool,
+    pub(super) mirror_direct: bool,
     #[serde(skip_serializing_if = "is_default")]
     discard_new_per_subject: bool,
     pub(super) sealed: bool,
@@ -290,7 +290,6 @@ impl StreamConfig {
     }
 
     fn check_identity(&self) -> ApiResult<()> {
-        forbid(self.mirror_direct, "stream has no mirror but does have mirror direct")?;
         forbid(
             !names::is_valid(&self.name),
             r"stream name is required and can not contain '.', '*', '>', '\', '/'",

@@ -44,6 +44,7 @@ impl ApiCall<'_> {
         let request = ConsumerRequest::parse(path, must_be_durable, &self.request.payload)?;
         let (topic, action) = (self.user().log.stream(path.stream)?, request.action);
         let stream = StreamConfig::of(&topic.name, &topic.status().await?.options);
+        let is_repeatable = request.is_repeatable(&stream);
         let mut config = request.resolve(&stream, self.appender.router.node.unique_id())?;
         let Some(group) = topic.group(&config.name).await? else {
             reject(action == ConsumerAction::Update, 10149, "consumer does not exist")?;
@@ -57,7 +58,7 @@ impl ApiCall<'_> {
         };
         let old = ConsumerConfig::of(&group.name, &group.definition);
         config.pause_until = old.pause_until;
-        if config == old {
+        if config == old && is_repeatable {
             return Ok(self.describe_in_use(&topic, &group).await);
         }
         reject(action == ConsumerAction::Create, 10148, "consumer already exists")?;

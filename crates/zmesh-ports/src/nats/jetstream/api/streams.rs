@@ -41,6 +41,8 @@ impl ApiCall<'_> {
         let config = StreamConfig::parse(name, &self.request.payload)?;
         ApiError::invalid_config("stream configuration for create can not be sealed")
             .when(config.sealed)?;
+        ApiError::invalid_config("stream has no mirror but does have mirror direct")
+            .when(config.mirror_direct)?;
         let (topic, options) = (self.user().log.stream(name)?, config.initial_options());
         let status = if let Some(status) = existing(&topic).await? {
             let differs = StreamConfig::of(&topic.name, &status.options)

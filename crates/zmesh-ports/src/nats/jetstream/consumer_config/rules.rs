@@ -96,6 +96,15 @@ impl ConsumerRequest {
         Ok(request)
     }
 
+    /// Whether it succeeds if an equal consumer exists. For `nats-server`, the default threshold of
+    /// an ephemeral consumer is a difference.
+    pub(in crate::nats::jetstream) fn is_repeatable(&self, stream: &StreamConfig) -> bool {
+        self.action != ConsumerAction::Create
+            || !self.config.durable_name.is_empty()
+            || self.config.inactive_threshold > 0
+            || stream.consumer_limits.inactive_threshold > 0
+    }
+
     /// Returns the checked configuration with its defaults. `unique` names a consumer without a name.
     pub(in crate::nats::jetstream) fn resolve(
         self,

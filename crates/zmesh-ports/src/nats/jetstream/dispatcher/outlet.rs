@@ -28,6 +28,9 @@ const LAST_PAGE_BYTES: u64 = 4 * PAGE_BYTES as u64;
 /// The intervals at which it checks whether its clients are still there, and have caught up.
 const PRESENCE_INTERVAL: Duration = Duration::from_secs(1);
 const CONGESTION_INTERVAL: Duration = Duration::from_millis(5);
+/// How long a pull request waits for its client to reconnect, and the interval at which it checks.
+pub(super) const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+const RECONNECT_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) struct ConsumerOutlet {
     router: Arc<Router>,
@@ -60,11 +63,31 @@ pub(super) struct WaitingPull {
     is_served: bool,
     /// Whether its next message is taken alone, to find out exactly whether it fits.
     is_tight: bool,
+    /// Since when nobody receives its replies. Meanwhile it takes nothing, and is not counted.
+    absent_since: Option<Time>,
 }
 
 impl WaitingPull {
     pub(super) fn new(request: PullRequest, requester: StreamRequester) -> Self {
-        Self { request, requester, is_new: true, is_served: false, is_tight: false }
+        Self {
+            request,
+            requester,
+            is_new: true,
+            is_served: false,
+            is_tight: false,
+            absent_since: None,
+        }
+    }
+
+    /// Looks for its client, which may have reconnected.
+    fn locate(&mut self, stream: &KnownStream, now: Time) -> RecipientState {
+        let mut state = self.state(stream);
+        if state == RecipientState::Absent && self.requester.follow_inbox() {
+            state = self.state(stream);
+        }
+        self.absent_since =
+            (state == RecipientState::Absent).then_some(self.absent_since.unwrap_or(now));
+        state
     }
 
     fn end(&self, code: u16, description: &str) {
@@ -132,17 +155,17 @@ impl ConsumerOutlet {
         }
     }
 
-    /// Forgets the clients that have left, ends expired requests, and sends heartbeats. Of the
+    /// Forgets the clients that stay away, ends expired requests, and sends heartbeats. Of the
     /// identities that subscribe to a deliver subject, the first one fetches for all.
     pub(super) fn tend(&mut self, identity: &Identity, now: Time) {
         self.is_congested = false;
         self.expire(now);
         self.pulls.retain_mut(|pull| {
-            let state = pull.state(&self.stream);
+            let state = pull.locate(&self.stream, now);
             pull.is_served = state == RecipientState::Ready;
             pull.is_new &= pull.is_served;
             self.is_congested |= state == RecipientState::Congested;
-            state != RecipientState::Absent
+            pull.absent_since.is_none_or(|it| now < it + RECONNECT_TIMEOUT)
         });
         for at in 0..self.pulls.len() {
             if self.pulls[at].request.take_heartbeat(now) {
@@ -284,11 +307,11 @@ impl ConsumerOutlet {
     }
 
     pub(super) fn is_used(&self) -> bool {
-        self.pace.is_some() || !self.pulls.is_empty()
+        self.pace.is_some() || self.pulls.iter().any(|it| it.absent_since.is_none())
     }
 
     pub(super) fn waiting(&self) -> usize {
-        self.pulls.len()
+        self.pulls.iter().filter(|it| it.absent_since.is_none()).count()
     }
 
     /// When it must next be [tended](Self::tend).
@@ -296,7 +319,8 @@ impl ConsumerOutlet {
         let check = now + if self.is_congested { CONGESTION_INTERVAL } else { PRESENCE_INTERVAL };
         let pushed = self.pace.as_ref().and_then(|it| it.deadline(&self.config, now));
         let pulled = self.pulls.iter().filter_map(|it| it.request.deadline());
-        pulled.chain(pushed).chain(self.is_used().then_some(check)).min()
+        let absent = (self.waiting() < self.pulls.len()).then_some(now + RECONNECT_INTERVAL);
+        pulled.chain(pushed).chain(absent).chain(self.is_used().then_some(check)).min()
     }
 
     fn expire(&mut self, now: Time) {
