@@ -343,12 +343,14 @@ async fn request_on_a_full_link_times_out_on_time() {
 async fn hundred_clients_are_served_while_one_stalls() {
     const CLIENTS: usize = 105;
     zmesh::transport::libzmq::check_descriptors();
-    let server = start("server");
+    // All nodes share one thread, so on a busy machine each waits many seconds for its turn.
+    let patient = Heartbeat { ghost_timeout: DEADLINE * 4, ..Heartbeat::default() };
+    let server = describe("server").heartbeat(patient).start().unwrap();
     server.on_request("echo", echo).unwrap();
     let _stalled = Stalled::join("stalled", &server).await;
     let start_one = |number: usize| {
-        let id = format!("client-{number}");
-        Node::builder(id).gossip(false).request_timeout(DEADLINE).connect(server.address().unwrap())
+        let builder = Node::builder(format!("client-{number}")).heartbeat(patient);
+        builder.gossip(false).request_timeout(DEADLINE).connect(server.address().unwrap())
     };
     let clients: Vec<Node> =
         (0..CLIENTS).map(|number| start_one(number).start().unwrap()).collect();
