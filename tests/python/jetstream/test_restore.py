@@ -30,9 +30,7 @@ class Sites(NamedTuple):
 
 @pytest.fixture
 def sites(tmp_path: Path) -> Iterator[Sites]:
-    one, other = (
-        Cluster("zmesh", tmp_path, [port], "--log-groups=1") for port in (4301, 4302)
-    )
+    one, other = (Cluster("zmesh", tmp_path, [port], "--log-groups=1") for port in (4301, 4302))
     with one, other:
         one.await_ready()
         other.await_ready()
@@ -46,15 +44,11 @@ def create_stream(site: Connection, **config: object) -> None:
 
 def create_consumer(site: Connection, name: str, **config: object) -> None:
     usual = {"durable_name": name, "ack_policy": "explicit", "ack_wait": 600 * 10**9}
-    site.succeed(
-        f"CONSUMER.CREATE.S.{name}", {"stream_name": "S", "config": usual | config}
-    )
+    site.succeed(f"CONSUMER.CREATE.S.{name}", {"stream_name": "S", "config": usual | config})
 
 
 def pull(site: Connection, name: str) -> Message:
-    return site.request(
-        f"$JS.API.CONSUMER.MSG.NEXT.S.{name}", {"batch": 1, "no_wait": True}
-    )
+    return site.request(f"$JS.API.CONSUMER.MSG.NEXT.S.{name}", {"batch": 1, "no_wait": True})
 
 
 def drain(site: Connection, name: str) -> Iterator[dict[str, int]]:
@@ -79,10 +73,7 @@ def test_work_queue_remembers_its_finished_jobs(sites: Sites) -> None:
         reply = target.request("s.done", "", {"Nats-Msg-Id": number}).json()
         assert (reply["seq"], reply.get("duplicate")) == (number + 1, True)
     assert info(target, "STREAM.INFO.S") == info(source, "STREAM.INFO.S")
-    assert (
-        target.request("s.done", "", {"Nats-Expected-Last-Msg-Id": 2}).json()["seq"]
-        == 4
-    )
+    assert target.request("s.done", "", {"Nats-Expected-Last-Msg-Id": 2}).json()["seq"] == 4
 
 
 def test_consumers_keep_their_positions_sequences_and_attempts(sites: Sites) -> None:
@@ -106,17 +97,13 @@ def test_consumers_keep_their_positions_sequences_and_attempts(sites: Sites) -> 
                     source.request(message.reply, verdict)
     sites.restore()
     for name in consumers:
-        assert info(target, f"CONSUMER.INFO.S.{name}") == info(
-            source, f"CONSUMER.INFO.S.{name}"
-        )
+        assert info(target, f"CONSUMER.INFO.S.{name}") == info(source, f"CONSUMER.INFO.S.{name}")
         assert list(drain(target, name)) == list(drain(source, name))
 
 
 def test_schedule_keeps_its_next_time(sites: Sites) -> None:
     create_stream(sites.source, allow_msg_schedules=True)
-    sites.source.request(
-        "s.plan", "", {"Nats-Schedule": "@every 5s", "Nats-Schedule-Target": "s.run"}
-    )
+    sites.source.request("s.plan", "", {"Nats-Schedule": "@every 5s", "Nats-Schedule-Target": "s.run"})
     eventually(
         "the first run",
         lambda: info(sites.source, "STREAM.INFO.S")["state"]["messages"] > 1,
@@ -127,7 +114,5 @@ def test_schedule_keeps_its_next_time(sites: Sites) -> None:
         lambda: info(sites.target, "STREAM.INFO.S")["state"]["messages"] > 2,
     )
     lines = map(json.loads, sites.dump(1).read_text().splitlines())
-    planned, _, second, *_ = (
-        line["indexed"]["time"] for line in lines if "indexed" in line
-    )
+    planned, _, second, *_ = (line["indexed"]["time"] for line in lines if "indexed" in line)
     assert second - planned > 8_500
