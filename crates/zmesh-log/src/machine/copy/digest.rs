@@ -112,13 +112,8 @@ impl LogMachine {
         {
             digests.part(&scheduled).numbers(&[*id, *due, (*bytes).into(), (*checksum).into()]);
         }
-        Some(RecordDigest {
-            name,
-            topic,
-            part: part("records"),
-            next: topic.start(),
-            latest: HashMap::new(),
-        })
+        let (part, next) = (part("records"), topic.start());
+        Some(RecordDigest { name, topic, part, next, latest: HashMap::new() })
     }
 }
 
