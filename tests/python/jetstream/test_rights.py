@@ -191,8 +191,8 @@ def test_pull_of_a_reconnecting_client_does_not_pass_to_another(users: Users, ow
         assert first.receive().data == SECRET
     admin = users.connect("admin")
     eventually("the disconnect", lambda: admin.succeed("CONSUMER.INFO.S.A")["num_waiting"] == 0)
-    stranger = users.listen(other, inbox)
+    outsider = users.listen(other, inbox)
     assert users.may("admin", Step("s.a", SECRET))
-    assert not received(stranger)
+    assert not received(outsider)
     assert users.listen(owner, inbox).receive().data == SECRET
-    assert not received(stranger)
+    assert not received(outsider)
