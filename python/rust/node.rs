@@ -218,6 +218,12 @@ impl Node {
         Ok(Operation::new(self.inner.engine(), unfinished))
     }
 
+    fn flush(&self, timeout: Seconds) -> PyResult<Operation> {
+        self.operation(|node| async move {
+            Ok(Vec::from_iter(node.flush(timeout.0).await.iter().map(ToString::to_string)))
+        })
+    }
+
     fn stop(&self) -> PyResult<Operation> {
         self.operation(|node| async move {
             node.stop().await;

@@ -61,6 +61,8 @@ mod subscription;
 pub(crate) mod turns;
 mod wire;
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use serde::Serialize;
 
@@ -77,8 +79,9 @@ pub use sending::Publish;
 pub(crate) use start::start_service;
 pub use subscription::{GROUP_BYTES_MAX, Subscribe, Subscription};
 
-use service::Service;
+use service::{ReceiptsOf, Service};
 
+use crate::id::NodeId;
 use crate::node::Node;
 
 impl Node {
@@ -103,6 +106,22 @@ impl Node {
     /// Like [`publish`](Self::publish), with a payload of raw bytes.
     pub fn publish_raw(&self, subject: &str, payload: impl Into<Bytes>) -> Publish {
         Publish::new(self.clone(), subject, self.raw(payload))
+    }
+
+    /// Waits until the subscribers' nodes have received what this node has published so far, or have
+    /// reported it as [missed](Loss::Missed). Returns the nodes that have not confirmed that within
+    /// `limit`.
+    ///
+    /// No broker keeps messages for a subscriber that pauses or is cut off, so call this before the
+    /// program exits. A subscriber that has crashed looks the same, and takes the whole `limit`.
+    /// Messages that were published [via](Publish::via) a peer are that peer's to deliver.
+    ///
+    /// # Cancel safety
+    ///
+    /// Safe to drop and to call again.
+    #[must_use = "these nodes may lack messages"]
+    pub async fn flush(&self, limit: Duration) -> Vec<NodeId> {
+        Service::of(self).collect_receipts(self, ReceiptsOf::All, limit).await
     }
 
     /// Subscribes to all subjects that match a pattern, with `*` for one word and `>` for the rest,

@@ -515,6 +515,17 @@ class Node:
         connection.has_first_links = True
         return subscribers
 
+    async def flush(self, timeout: Duration = 60.0) -> list[str]:
+        """Waits until the subscribers have what was published so far. Returns the nodes that may not.
+
+        No broker keeps messages for a subscriber that pauses or is cut off, so call this before the program
+        exits. A subscriber that has crashed looks the same, and takes the whole ``timeout``.
+
+        >>> await node.flush()
+        []
+        """
+        return await self._runtime.wait(self._native.flush(timeout))
+
     def subscribe(
         self,
         pattern: str,

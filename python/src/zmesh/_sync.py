@@ -151,6 +151,7 @@ class Node(_Entered[aio.Node]):
     drain = blocking(aio.Node.drain)
     drain_on_signal = direct(aio.Node.drain_on_signal)
     events = wrapping(aio.Node.events, Steps[Event])
+    flush = blocking(aio.Node.flush)
     on_request = direct(aio.Node.on_request)
     on_tick = direct(aio.Node.on_tick)
     peers = direct(aio.Node.peers)

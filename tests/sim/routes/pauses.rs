@@ -152,6 +152,53 @@ fn long_pause_loses_nothing_of_a_running_publisher() {
     }
 }
 
+/// The publisher has finished during the outage. Whether it waits decides whether its messages arrive.
+#[test]
+fn flush_outlasts_an_outage_or_names_the_subscriber() {
+    for (subscriber, publisher) in PAIRS {
+        for (outage, count, limit) in [(16, 10, 60), (16, 140, 60), (4, 10, 1)] {
+            simulate(async {
+                let (world, events) = paused_subscriber(subscriber, Duration::ZERO).await;
+                let node = start(&world, "publisher", 11, publisher).await;
+                let _healthy =
+                    start(&world, "other", 12, subscriber).await.subscribe("event").await;
+                sleep(SECOND * 3).await;
+                let script = async {
+                    sleep(SECOND / 10).await;
+                    publish(&node, count).await;
+                    let missing = node.flush(SECOND * limit).await;
+                    node.stop().await;
+                    Vec::from_iter(missing.iter().map(ToString::to_string))
+                };
+                let ((), missing) =
+                    tokio::join!(cut_off_subscriber(&world, SECOND * outage), script);
+                let case = format!("{subscriber:?}, {publisher:?}, {outage} s, {count}");
+                if limit < outage {
+                    assert_eq!(missing, ["subscriber"], "{case}");
+                } else {
+                    let seen = (missing, read(events).await.0);
+                    assert_eq!(seen, (vec![], Vec::from_iter(0..count)), "{case}");
+                }
+            });
+        }
+    }
+}
+
+#[test]
+fn flush_waits_neither_for_readers_nor_for_a_subscriber_that_has_stopped() {
+    for (subscriber, publisher) in PAIRS {
+        simulate(async {
+            let (world, _unread) = paused_subscriber(subscriber, Duration::ZERO).await;
+            let node = start(&world, "publisher", 11, publisher).await;
+            let other = start(&world, "other", 12, subscriber).await;
+            let _events = other.subscribe("event").await.unwrap();
+            publish(&node, 30).await;
+            other.stop().await;
+            assert!(node.flush(SECOND / 2).await.is_empty(), "{subscriber:?}, {publisher:?}");
+        });
+    }
+}
+
 /// The later publisher starts when the mesh has given the subscriber up.
 #[test]
 fn losses_of_a_long_pause_are_reported() {

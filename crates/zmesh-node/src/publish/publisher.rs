@@ -30,11 +30,13 @@ use crate::time::{Time, earliest};
 mod bursts;
 mod expected;
 mod groups;
+mod receipts;
 mod replay;
 mod rights;
 
 pub(super) use bursts::BurstAudience;
 use expected::ExpectedInterest;
+pub(super) use receipts::{AwaitedReceipt, ReceiptState};
 use replay::ReplayBuffer;
 pub(super) use replay::{HoldFor, RecentTick, TickContent, replay_bytes};
 
@@ -112,6 +114,8 @@ struct RemoteSubscription {
     unclaimed: u64,
     /// How many of the messages that count as sent wait for its node to return.
     held: u64,
+    /// How many of them its node has [confirmed](receipts).
+    confirmed: u64,
 }
 
 /// The flow-control credit of a blocking subscription.
@@ -627,6 +631,7 @@ impl RemoteSubscription {
             turn: 0,
             unclaimed: 0,
             held: 0,
+            confirmed: counts.sent,
         }
     }
 
@@ -654,6 +659,7 @@ impl RemoteSubscription {
                 credit.stalled = false;
             }
         }
+        self.confirmed = self.confirmed.max(progress.taken);
         self.progress = progress;
     }
 }

@@ -38,9 +38,11 @@ use crate::time::{Clock, Time, earliest};
 mod bridging;
 mod drain;
 mod lookup;
+mod receipts;
 mod replay;
 mod subscribing;
 
+pub(super) use receipts::ReceiptsOf;
 pub(super) use subscribing::CONFIRM_TIMEOUT;
 use subscribing::Subscribing;
 

@@ -12,7 +12,7 @@ use super::screening::Screening;
 use super::sending::publish;
 use super::service::Service;
 use super::wire::{
-    BURST, INTEREST, Interest, LOOKUP, MESSAGE, Publication, PublishEnvelope, RELAY,
+    BURST, INTEREST, Interest, LOOKUP, MESSAGE, Publication, PublishEnvelope, RECEIPT, RELAY,
 };
 use crate::codec::{Malformed, Reader};
 use crate::error::ErrorCode;
@@ -58,6 +58,11 @@ fn handle(node: &Node, service: &Arc<Service>) -> Result<(), RegisterError> {
     })?;
     node.on_system(BURST, Role::Client).concurrent(usize::MAX).tick_raw(move |call| {
         receive_burst(&call.peer, PublishEnvelope::decode_burst(call.payload))
+    })?;
+    let receiver = Arc::clone(service);
+    node.on_system(RECEIPT, Role::Client).concurrent(usize::MAX).request_raw(move |call| {
+        let asked = PublishEnvelope::decode_burst(call.payload).map_err(malformed);
+        std::future::ready(asked.map(|it| Bytes::from(vec![receiver.has_received(&it).into()])))
     })?;
     let relay = node.on_system(RELAY, Role::Client).concurrent(RELAYED_MAX);
     relay.request_raw(|call| async move {

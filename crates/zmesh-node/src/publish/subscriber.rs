@@ -381,6 +381,21 @@ impl Subscriber {
         }
     }
 
+    /// Whether each pattern that still exists has reached its count of a publisher's messages.
+    pub(super) fn has_received(
+        &self,
+        publisher: Incarnation,
+        counts: &[(u64, SentCounts)],
+    ) -> bool {
+        counts.iter().all(|&(id, counts)| {
+            let owner =
+                self.patterns.get(&id).and_then(|it| self.subscriptions.get(&it.subscription));
+            owner.is_none_or(|it| {
+                it.inbox.counts(PublisherFeed { publisher, id }).sent >= counts.sent
+            })
+        })
+    }
+
     /// Schedules the progress reports that a change of a subscription requires.
     fn note_progress(&mut self, now: Time, subscription: u64) {
         let Some(LocalSubscription { inbox, .. }) = self.subscriptions.get_mut(&subscription)

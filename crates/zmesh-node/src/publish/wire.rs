@@ -18,6 +18,8 @@ use crate::protocol::headers::Headers;
 pub(super) const INTEREST: &str = "_publish.interest";
 /// The request for the [`Interest`] that a silent node has sent to a peer.
 pub(super) const LOOKUP: &str = "_publish.lookup";
+/// The request that asks a subscriber whether its messages have arrived.
+pub(super) const RECEIPT: &str = "_publish.receipt";
 /// The request that asks a peer to publish a message on the sender's behalf.
 pub(super) const RELAY: &str = "_publish.relay";
 /// The tick that carries a published message.

@@ -2,13 +2,15 @@
 
 use serde_json::json;
 use zmesh::__private::via_legacy_relay;
+use zmesh::config::Period;
 use zmesh::log::Log;
 use zmesh::publish::PublishError;
+use zmesh::{Effect, ErrorCode, NodeId};
 
 use super::request::{parse_json, standard_input};
 use crate::cli::arguments::headers::HeaderArgs;
 use crate::cli::connect::client::Client;
-use crate::cli::output::failure::Failure;
+use crate::cli::output::failure::{Exit, Failure};
 use crate::cli::{Connect, Context};
 
 /// Arguments of `zmesh publish`.
@@ -26,6 +28,10 @@ pub(crate) struct Args {
     /// Also append the message to this topic, for later subscribers.
     #[arg(long, value_name = "TOPIC")]
     keep: Option<String>,
+    /// Wait this long for subscribers that pause or are cut off, and fail if one does not confirm
+    /// the message.
+    #[arg(long, value_name = "DURATION")]
+    flush: Option<Period>,
     #[command(flatten)]
     headers: HeaderArgs,
     #[command(flatten)]
@@ -62,13 +68,28 @@ pub(crate) async fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     };
     let sent =
         if reaches_all { via_legacy_relay(message) } else { message.via(&client.peer) }.await;
+    let missing = match args.flush {
+        Some(limit) => client.node.flush(limit.0).await,
+        None => Vec::new(),
+    };
     client.close().await;
     let sent = sent.map_err(failed)?;
+    if !missing.is_empty() {
+        return Err(unconfirmed(&missing));
+    }
     if context.out.is_json() {
         return context.out.json(&json!({ "subscribers": sent }));
     }
     let plural = if sent == 1 { "" } else { "s" };
     context.out.text(&format!("sent to {sent} subscriber{plural}"))
+}
+
+fn unconfirmed(nodes: &[NodeId]) -> Failure {
+    let nodes = Vec::from_iter(nodes.iter().map(NodeId::as_str)).join(", ");
+    let message = format!("the message was published, but may not have reached {nodes}");
+    let code = ErrorCode::RequestTimeout;
+    Failure::coded(Exit::of(code, Effect::Unknown), code, message)
+        .next("see `zmesh peers`; if you publish it again, the other subscribers get it twice")
 }
 
 fn failed(error: PublishError) -> Failure {

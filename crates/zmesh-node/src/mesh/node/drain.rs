@@ -23,8 +23,8 @@ const TRANSIT_GRACE: Duration = Duration::from_millis(50);
 /// How long a drain waits for the application to release its locks. A lock may be held for the life
 /// of the program, even by the caller of the drain, so this cannot be the whole limit.
 const GUARD_GRACE: Duration = Duration::from_secs(2);
-/// How long a stop waits for dropped locks and consumers to be released, and for relayed messages to
-/// be acknowledged.
+/// How long a stop waits for dropped locks and consumers to be released, and for relayed and published
+/// messages to be confirmed.
 const RELEASE_LIMIT: Duration = Duration::from_millis(800);
 
 impl Node {
@@ -92,6 +92,7 @@ impl Node {
         let items = [Item::Delivery, Item::Write, Item::Release];
         let items: usize = items.iter().map(|&item| lifecycle.tally(item).count()).sum();
         let left = left + items + overdue.unwrap_or_else(|| guards.count());
+        self.settle(RELEASE_LIMIT.min(deadline - shared.clock.now())).await;
         shared.stop();
         self.stop().await;
         left
@@ -120,6 +121,9 @@ impl Node {
     /// Requests that handlers are working on are not answered, and locks that are still held expire
     /// after their TTL: use [`drain`](Self::drain) to complete them.
     ///
+    /// Logs a warning if a subscriber does not confirm its messages: [`flush`](Self::flush) waits
+    /// longer.
+    ///
     /// Returns when everything is closed, within 2 s regardless of the peers. Idempotent.
     ///
     /// # Cancel safety
@@ -129,16 +133,31 @@ impl Node {
         let stops = StopOnDrop(&self.handle.shared);
         let releases = self.handle.shared.lifecycle.tally(Item::Release);
         let shared = &self.handle.shared;
-        if releases.count() > 0 || shared.read(Core::has_unsettled_tunnels) {
-            shared.with(Core::hurry_tunnels);
-            let settled = shared.until(|core, _| (!core.has_unsettled_tunnels()).then_some(()));
-            let both = async { tokio::join!(releases.idle(), settled) };
-            let _late = tokio::time::timeout(RELEASE_LIMIT, both).await;
-        }
+        let released = async {
+            if releases.count() > 0 || shared.read(Core::has_unsettled_tunnels) {
+                shared.with(Core::hurry_tunnels);
+                let settled = shared.until(|core, _| (!core.has_unsettled_tunnels()).then_some(()));
+                let both = async { tokio::join!(releases.idle(), settled) };
+                let _late = tokio::time::timeout(RELEASE_LIMIT, both).await;
+            }
+        };
+        tokio::join!(released, self.settle(RELEASE_LIMIT));
         drop(stops);
         let mut finished = self.handle.finished.clone();
         // An error means that the driver has ended, which is what we wait for.
         drop(finished.wait_for(|finished| *finished).await);
+    }
+
+    /// Lets the participants [settle](super::lifecycle::Participant::settle), unless the node has
+    /// stopped.
+    async fn settle(&self, limit: Duration) {
+        let participants = self.handle.shared.lifecycle.participants();
+        for participant in participants.into_iter().filter(|_| !self.is_stopped()) {
+            if let Some(settling) = participant.settle(self.weak(), limit) {
+                // The caller's runtime may have no timers.
+                drop(self.spawn(settling).await);
+            }
+        }
     }
 
     /// Runs `steps` and empties the send queues, for at most `limit`. Returns the number of

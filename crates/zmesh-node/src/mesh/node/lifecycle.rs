@@ -16,6 +16,7 @@ use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::Poll;
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -44,6 +45,12 @@ pub(crate) trait Participant: Send + Sync + 'static {
     /// [counts](Node::hold). They are added to the result of the drain.
     fn unfinished(&self, _stage: Stage) -> usize {
         0
+    }
+
+    /// Waits at most `limit` for the peers to confirm what was sent, because `node` is about to
+    /// stop. `None` if there is nothing to confirm.
+    fn settle(self: Arc<Self>, _node: Node, _limit: Duration) -> Option<Draining> {
+        None
     }
 
     /// The system ticks to send just before the node's goodbye. Called when the node

@@ -5,8 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::{CONFIRM_TIMEOUT, Service};
+use super::{CONFIRM_TIMEOUT, ReceiptsOf, Service};
+use crate::node::Node;
 use crate::node::lifecycle::{Draining, LastTick, Participant, Stage};
+use crate::publish::error::names;
 use crate::publish::subscriber::Subscriber;
 use crate::publish::wire::{BURST, PublishEnvelope};
 
@@ -32,6 +34,22 @@ impl Participant for Service {
             Stage::Output => self.pending.load(Ordering::SeqCst),
             Stage::Claims => 0,
         }
+    }
+
+    fn settle(self: Arc<Self>, node: Node, limit: Duration) -> Option<Draining> {
+        if self.awaited_receipts().is_empty() {
+            return None;
+        }
+        Some(Box::pin(async move {
+            let missing = self.collect_receipts(&node, ReceiptsOf::Linked, limit).await;
+            if !missing.is_empty() {
+                tracing::warn!(
+                    nodes = names(&missing),
+                    "stopping without a receipt: these subscribers may lack published messages; \
+                     call `flush` first to wait for them"
+                );
+            }
+        }))
     }
 
     fn last_ticks(&self) -> Vec<LastTick> {

@@ -251,7 +251,7 @@ impl<T> Core<T> {
                 let messages: usize =
                     window.into_unacknowledged().iter().map(|it| it.messages).sum();
                 self.counters.dropped_not_connected += messages as u64;
-                tracing::warn!(%peer, messages, "stopping without an acknowledgement: relayed messages may be lost");
+                tracing::warn!(%peer, "stopping without an acknowledgement: relayed messages may be lost");
             }
             self.links.close(route_of(id));
         }
