@@ -27,6 +27,9 @@ use crate::log::{InvalidCommand, ValidName, record};
 /// Maximum number of points that one command replaces.
 pub(crate) const SOURCES_MAX: usize = 512;
 
+/// As the end of a round in a topic with a subject index, this includes the last point.
+pub(crate) const WHOLE_TOPIC: u64 = u64::MAX;
+
 /// A compaction round in progress.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct CompactionRound {

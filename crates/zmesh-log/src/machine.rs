@@ -26,7 +26,8 @@ use crate::log::command::{Append, Expected};
 use crate::log::options::TopicOptions;
 use crate::log::subjects::{PurgeRange, SubjectFilter};
 use crate::log::table::{
-    AcknowledgeJobs, AppendEach, ListCursors, ListTopics, LogCommand, ReadRecords, peek,
+    AcknowledgeJobs, AppendEach, ListCursors, ListTopics, LogCommand, PlaceBarrier, ReadRecords,
+    peek,
 };
 use crate::replica::{
     Alarm, AppliedLog, DiskUse, Effects, Footprint, Growth, Image, Inspector, InvalidSnapshot,
@@ -37,6 +38,7 @@ use crate::subjects::IndexPager;
 use crate::topic::{RecordLocation, TopicState};
 use catalog::SubjectCatalog;
 use copy::standby::LogStandby;
+use erasure::ErasureState;
 use legacy::apply_timer_changes;
 use part::RelocationPart;
 use relayed::RelayState;
@@ -49,6 +51,7 @@ mod clock;
 pub mod copy;
 mod costs;
 mod dispatch;
+pub(crate) mod erasure;
 mod groups;
 pub(crate) mod key_scans;
 mod legacy;
@@ -96,6 +99,7 @@ pub struct LogMachine {
     catalog: SubjectCatalog,
     pager: IndexPager,
     standby: Option<LogStandby>,
+    erasure: ErasureState,
     /// Measures record age: seconds elapsed while there was a leader and an age limit to enforce.
     pub(crate) clock: u32,
     /// Tracks the total size of all commands.
@@ -385,6 +389,7 @@ impl LogMachine {
             if let Some(name) =
                 topic.filter(|it| part.is_next_of(it) && may_move(it)).map(|_| &part.topic)
             {
+                self.repeat_erasure(name);
                 self.with(name, |topic| topic.carry(index)).ok();
             }
         }
@@ -529,6 +534,14 @@ impl Machine for LogMachine {
 
     fn log_bytes_since(&self, index: u64) -> u64 {
         self.log_floor().map_or(0, |floor| self.extent.since(index.max(floor)))
+    }
+
+    fn is_barrier(&self, command: &Bytes) -> bool {
+        PlaceBarrier::matches(command)
+    }
+
+    fn last_barrier(&self) -> Option<u64> {
+        self.erasure.barrier
     }
 
     fn alarms(&self) -> Vec<Alarm> {

@@ -70,6 +70,8 @@ pub(crate) struct IndexHead {
     pub(crate) unmarked_since: u64,
     /// The bytes ever removed behind the first record, which only a compaction round reclaims.
     pub(crate) gap_bytes: u64,
+    /// The number of records ever erased, from which a standby learns that it must erase too.
+    pub(crate) erased: u64,
     /// Rises whenever the ports must read the topic's catalog entry again.
     pub(crate) revision: u64,
     /// Whether there was work, and the sum and number of the consumer groups' ids, at that revision.

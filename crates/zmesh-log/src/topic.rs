@@ -2,8 +2,9 @@
 //!
 //! Pure and deterministic. Invariants: the records from `first` to `next` are in the entries that
 //! the index points cover, and every append to the topic between a point's first and last entry was
-//! applied. Reading those entries in order therefore yields the offset of every record. The last
-//! point is never compacted, so a record exists at or after every offset below `next`.
+//! applied. Reading those entries in order therefore yields the offset of every record. Without a
+//! subject index, the last point is never compacted, so a record exists at or after every offset
+//! below `next`.
 
 mod adoption;
 mod index_edit;
@@ -16,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use crate::changes::TopicSource;
-use crate::compaction::{Compact, CompactionRound, SOURCES_MAX, SourcePoint};
+use crate::compaction::{Compact, CompactionRound, SOURCES_MAX, SourcePoint, WHOLE_TOPIC};
 use crate::consumers::{Bounds, Groups};
 use crate::control::MARK;
 use crate::index::points::{IndexPoint, POINT_BYTES, Points, checksum};
@@ -316,12 +317,16 @@ impl TopicState {
     /// start of a point; within a page, [`Self::page_in`] does that. Returns that end offset, or
     /// `None` if no round can start.
     pub(crate) fn begin_round(&mut self, index: u64, until: u64) -> Option<u64> {
-        let until = self.round_down(until)?;
+        let is_whole = until == WHOLE_TOPIC && self.subjects.is_some();
+        let until = if is_whole { self.next } else { self.round_down(until)? };
         let is_queue = self.options.compaction.is_none();
         let from = if is_queue { self.first } else { self.cleaned.max(self.first) };
         let may_begin = !is_queue || self.queue.options.until_consumed || self.subjects.is_some();
         if !may_begin || self.points.swept() > 0 || until <= from {
             return None;
+        }
+        if is_whole {
+            self.close();
         }
         // Readers must accept the gaps of a queue even if its round is aborted.
         self.cleaned = self.cleaned.max(is_queue.into());
@@ -342,7 +347,7 @@ impl TopicState {
         if !self.points.page_in(points) {
             return false;
         }
-        if let Some(round) = self.round {
+        if let Some(round) = self.round.filter(|round| round.until < self.next) {
             let until = self.round_down(round.until).unwrap_or(round.until);
             self.round = Some(CompactionRound { until, ..round });
             self.settle_round();
@@ -370,6 +375,10 @@ impl TopicState {
         // Drop any new point whose records are all below the oldest retained offset.
         self.trim(self.first);
         self.settle_round();
+        if self.points.settle() && self.points.len() == 0 {
+            self.first = self.next;
+            self.take_skip();
+        }
         true
     }
 
@@ -380,12 +389,13 @@ impl TopicState {
             return None;
         }
         let source = |(position, (index, checksum)): (usize, &(u64, u32))| {
-            let (point, next) = (self.points.at(position)?, self.points.at(position + 1)?);
+            let (point, end) = (self.points.at(position)?, self.end_of(position));
             let matches = (point.index, point.checksum) == (*index, *checksum)
-                && next.offset <= until
+                && end <= until
                 && self.points.page(position).is_none();
-            let newest = (next.timestamp, next.stamp);
-            matches.then_some(SourcePoint { point: *point, end: next.offset, newest })
+            let next = self.points.at(position + 1);
+            let newest = next.map_or((self.timestamp, self.stamp), |it| (it.timestamp, it.stamp));
+            matches.then_some(SourcePoint { point: *point, end, newest })
         };
         (self.points.swept()..).zip(&step.sources).map(source).collect()
     }

@@ -6,6 +6,7 @@
 
 pub(crate) mod cleaner;
 mod disk_space;
+mod eraser;
 mod key_scans;
 mod pager;
 mod queues;
@@ -118,6 +119,7 @@ fn maintain(replica: &Replica, upkeep: Upkeep, keys_max: usize) {
         upkeep,
         keys_max,
         queues: queues::QueueRounds::default(),
+        eraser: eraser::Eraser::new(),
     });
 }
 
@@ -127,6 +129,7 @@ struct Maintenance {
     upkeep: Upkeep,
     keys_max: usize,
     queues: queues::QueueRounds,
+    eraser: eraser::Eraser,
 }
 
 impl LeaderTask for Maintenance {
@@ -139,10 +142,12 @@ impl LeaderTask for Maintenance {
         // Compact first, because dropped records need no relocation.
         let compacted = compact(leader, self.keys_max).await;
         let thinned = self.thin_queues(leader).await;
+        let erased = self.eraser.run(leader, self.upkeep.every).await;
         let relocated = relocate(leader, self.upkeep.slack_bytes).await;
         paged.map_err(|error| format!("index paging failed: {error}"))?;
         compacted.map_err(|error| format!("compaction failed: {error}"))?;
         thinned.map_err(|error| format!("discarding consumed records failed: {error}"))?;
+        erased.map_err(|error| format!("erasing records failed: {error}"))?;
         Ok(relocated.map_err(|error| format!("record relocation failed: {error}"))?)
     }
 }
@@ -151,7 +156,8 @@ impl Maintenance {
     /// Runs one round for every queue that is due.
     async fn thin_queues(&mut self, leader: &Leader) -> Result<(), TaskError> {
         for queue in self.queues.due(leader).await? {
-            let survivors = if let Some(runs) = queues::present(leader, &queue).await? {
+            let present = queues::present(leader, &queue.topic, queue.id, queue.until).await?;
+            let survivors = if let Some(runs) = present {
                 Some(RoundSurvivors::Present(runs))
             } else {
                 // Without a consumer group, a queue keeps everything.

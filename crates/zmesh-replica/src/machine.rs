@@ -69,6 +69,19 @@ pub trait Machine {
         0
     }
 
+    /// Whether applying this command may make it the [last barrier](Self::last_barrier). A replica
+    /// asks before it writes the command, so the answer must not depend on the state.
+    fn is_barrier(&self, _command: &Bytes) -> bool {
+        false
+    }
+
+    /// The index of the last applied barrier. A replica starts a WAL segment and takes a snapshot
+    /// there. It deletes all earlier ones once it has applied a later entry, and the [low-water
+    /// mark](Self::log_floor) has passed the barrier.
+    fn last_barrier(&self) -> Option<u64> {
+        None
+    }
+
     /// Whether a [blocking query](Self::poll_query) that had no result at index `since` may have
     /// one now. If true, the query is polled. This is called for every blocking query whenever
     /// commands are applied, so it must be cheap.

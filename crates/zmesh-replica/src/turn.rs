@@ -140,6 +140,9 @@ impl TurnWork {
             {
                 persist.absorb(next);
             }
+            if let Some(index) = core.barrier_among(&persist.entries) {
+                store.wal().start_segment_at(index);
+            }
             return NextWork::OnDisk(DiskTask::Write(persist));
         }
         if !core.is_leader() && core.apply_with(self.pause.unwrap_or(|| {})) {

@@ -228,6 +228,8 @@ pub struct Wal {
     unfinished: u32,
     /// The segment preallocated for an upcoming [reset](Self::reset_to).
     prepared: Option<Segment>,
+    /// See [`Self::start_segment_at`].
+    segment_start: Option<u64>,
     has_space: bool,
     /// Disk space that allocating a new segment must leave free.
     free_bytes_min: u64,
@@ -295,8 +297,8 @@ impl Wal {
     }
 
     /// Writes entries, replacing any existing entries from the first one's index onwards. They are
-    /// readable immediately, and durable after [`Self::sync`]. A batch is never split between
-    /// segments.
+    /// readable immediately, and durable after [`Self::sync`]. A batch is split between segments
+    /// only [on request](Self::start_segment_at).
     ///
     /// # Errors
     ///
@@ -311,6 +313,12 @@ impl Wal {
             return Ok(());
         };
         let bytes = self.check_batch(first, entries)?;
+        if let Some(start) = self.segment_start.take().filter(|_| self.has_space) {
+            let (before, rest) = entries.split_at(entries.partition_point(|it| it.index < start));
+            self.append(before)?;
+            self.try_rotate(bytes, self.smallest_segment())?;
+            return self.append(rest);
+        }
         if self.free_bytes() < bytes {
             self.rotate(bytes, self.smallest_segment())?;
         }
@@ -324,6 +332,13 @@ impl Wal {
         self.synced_index = self.synced_index.min(first.index - 1);
         entries.iter().for_each(|entry| self.index_entry(entry));
         Ok(())
+    }
+
+    /// Makes the next [append](Self::append) start a segment at the entry `index`, unless the disk is
+    /// full. [Compacting](Self::compact) up to there then leaves no earlier entry in any file. If that
+    /// append fails, the entries before `index` may have been written.
+    pub const fn start_segment_at(&mut self, index: u64) {
+        self.segment_start = Some(index);
     }
 
     /// The term of the entry at `index`, which may be the compaction point (0 before the first

@@ -56,6 +56,7 @@ fn table_of_subject_commands_has_the_bytes_of_the_code() {
         rows::ExchangeRecords { topic: t(), group: g(), id: 2, verdicts, demand }.request(),
         rows::RemoveGroup { topic: t(), group: g(), if_idles: true }.request(),
         rows::RestoreDetail { topic: t(), id: 2, detail: IndexDetail::Dues(vec![]) }.request(),
+        rows::PlaceBarrier { covers: 7 }.request(),
     ];
     assert_eq!(commands.len(), count(LogCommand::ROWS));
     check_rows("Commands of subject indexes", commands.into_iter().map(Result::unwrap));
@@ -85,6 +86,7 @@ fn table_of_subject_queries_has_the_bytes_of_the_code() {
         rows::FindOverlap { topic: t(), patterns: vec!["a.*".into()] }.request(),
         rows::GetDueWork { topic: t() }.request(),
         rows::GetDetail { topic: t(), key: DetailKey::Head }.request(),
+        rows::GetErasure {}.request(),
     ];
     assert_eq!(queries.len(), count(LogQuery::ROWS));
     check_rows("Queries of subject indexes", queries.into_iter().map(Result::unwrap));

@@ -167,6 +167,7 @@ pub(super) fn disk_use(command: &Bytes) -> DiskUse {
         | C::HoldRecords(_)
         | C::LearnKeys(_)
         | C::MoveIndexPage(_)
+        | C::PlaceBarrier(_)
         | C::SetCursor(_) => DiskUse::Transient,
     }
 }

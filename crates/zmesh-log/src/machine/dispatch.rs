@@ -109,9 +109,11 @@ impl LogMachine {
                 it.answer(|it| self.define_subjects(index, &it, effects))
             }
             LogCommand::ExchangeRecords(it) => it.answer(|it| self.exchange(it)),
-            LogCommand::PurgeRecords(it) => {
-                it.answer(|it| self.purge(&it.topic, it.filter, it.range))
-            }
+            LogCommand::PurgeRecords(it) => it.answer(|it| self.purge_or_erase(it)),
+            LogCommand::PlaceBarrier(it) => it.answer(|it| {
+                self.place_barrier(index, it.covers);
+                Ok(())
+            }),
             LogCommand::RemoveGroup(it) => it.answer(|it| self.remove_group(&it)),
             LogCommand::RestoreDetail(it) => it.answer(|it| self.restore_detail(it)),
             LogCommand::CancelScheduled(it) => it.answer(|it| self.cancel(&it)),
@@ -190,6 +192,7 @@ impl LogMachine {
                 it.answer(|it| Ok(self.existing(&it.topic)?.cursors.get(&*it.cursor).copied()))
             }
             LogQuery::GetDiskReport(it) => it.answer(|_| Ok(self.disk_report())),
+            LogQuery::GetErasure(it) => it.answer(|_| Ok(self.erasure_report())),
             LogQuery::GetIntake(it) => it.answer(|it| Ok(self.intake(&it.topic, it.source))),
             LogQuery::GetIntakeAt(it) => {
                 it.answer(|it| Ok(self.intake_at(&it.topic, it.source, it.revision)))

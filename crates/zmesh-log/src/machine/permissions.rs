@@ -70,6 +70,7 @@ impl Inspector for LogInspector {
             LogQuery::QueryGroups(it) => inspection.require(Consume, &it.topic),
             LogQuery::ReadRecords(it) => inspection.require(Consume, &it.read.topic),
             LogQuery::GetDiskReport(_)
+            | LogQuery::GetErasure(_)
             | LogQuery::NextRelocationBelow(_)
             | LogQuery::ListCopies(_)
             | LogQuery::ListPermitted(_)
@@ -138,6 +139,7 @@ fn check_command(inspection: &mut Inspection<'_>, command: &LogCommand) -> Resul
         | LogCommand::CompactTopic(_)
         | LogCommand::LearnKeys(_)
         | LogCommand::MoveIndexPage(_)
+        | LogCommand::PlaceBarrier(_)
         | LogCommand::ReleaseScheduled(_)
         | LogCommand::RelocateRecords(_) => upkeep(inspection),
     }

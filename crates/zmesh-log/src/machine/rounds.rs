@@ -23,7 +23,11 @@ impl LogMachine {
         level: u32,
     ) -> Result<Answer, Refusal> {
         let step = Compact::from_bytes(step).map_err(|_| Refusal::Invalid)?;
-        self.topics.get(&step.topic).filter(|it| it.id == step.id).ok_or(Refusal::TopicUnknown)?;
+        let topic = self.topics.get(&step.topic).filter(|it| it.id == step.id);
+        let topic = topic.ok_or(Refusal::TopicUnknown)?;
+        if topic.points.swept() + step.sources.len() > self.movable_points(topic) {
+            return Err(Refusal::RoundOver);
+        }
         let done = self.with(&step.topic, |topic| match step.round {
             0 => topic.begin_round(index, step.until).map(Answer::Offset),
             _ => topic.compact(index, &step, level).then_some(Answer::Done),
@@ -52,6 +56,9 @@ impl LogMachine {
         match until {
             0 if topic.points.swept() == 0 => {}
             0 => carry.add(name, topic)?,
+            // The round may have completed the sweep, which must not start again.
+            _ if topic.subjects.is_some() && topic.round.is_none() && topic.points.swept() == 0 => {
+            }
             until => carry.add_until(name, topic, until)?,
         }
         Ok(carry.finish())

@@ -159,7 +159,9 @@ impl LogMachine {
         let counted =
             |offsets: Range<u64>| (rows.count_matching(&filter, offsets.clone()), offsets);
         let (count, offsets) = match range {
-            PurgeRange::At(offset) => counted(offset..offset.saturating_add(1)),
+            PurgeRange::At(offset) | PurgeRange::Erase(offset) => {
+                counted(offset..offset.saturating_add(1))
+            }
             PurgeRange::Before(offset) => counted(0..offset.min(end)),
             PurgeRange::Keep(kept) => {
                 let removed = rows.count_matching(&filter, 0..end).saturating_sub(kept);
@@ -173,7 +175,7 @@ impl LogMachine {
                 .into_iter()
                 .for_each(|mut it| it.purge(PurgeRule::All, filter.clone(), offsets.clone()));
             // Whoever purges may be short of disk space.
-            if !matches!(range, PurgeRange::At(_)) {
+            if !matches!(range, PurgeRange::At(_) | PurgeRange::Erase(_)) {
                 topic.trim(topic.start());
                 topic.groups.pass_purged(&filter, start, topic.start());
             }

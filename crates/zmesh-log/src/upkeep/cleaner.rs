@@ -8,11 +8,12 @@
 //! Pure: the cleaner returns the next query or proposal, and the caller passes back the result.
 
 use std::hash::BuildHasher;
+use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
 
 use crate::codec::Wire;
-use crate::compaction::Compact;
+use crate::compaction::{Compact, WHOLE_TOPIC};
 use crate::index::key_offsets::{Latest, put_survivors};
 use crate::index::points;
 use crate::log::Record;
@@ -58,7 +59,7 @@ pub(crate) struct Cleaner<S> {
 /// The records that a round keeps.
 pub(crate) enum RoundSurvivors<S> {
     /// These runs of offsets, which have rows in a subject index.
-    Present(Vec<std::ops::Range<u64>>),
+    Present(Vec<Range<u64>>),
     Latest(Latest<S>),
     /// In a queue, those that any of these consumer groups needs.
     Unfinished(Vec<GroupPosition>),
@@ -108,6 +109,19 @@ impl<S: BuildHasher> Cleaner<S> {
         let PinnedQueue { topic, id, until, .. } = queue;
         let dirty = Dirty { topic, id, from: until, until, tombstones: 0 };
         Self::keeping(dirty, survivors)
+    }
+
+    /// Prepares a round that keeps the `present` records of a subject index, and all from `end` on.
+    pub(crate) fn of_whole_topic(
+        topic: Bytes,
+        id: u64,
+        mut present: Vec<Range<u64>>,
+        end: u64,
+    ) -> Self {
+        present.retain(|run| run.start < end);
+        present.push(end..u64::MAX);
+        let dirty = Dirty { topic, id, from: end, until: WHOLE_TOPIC, tombstones: 0 };
+        Self::keeping(dirty, RoundSurvivors::Present(present))
     }
 
     fn keeping(dirty: Dirty, survivors: RoundSurvivors<S>) -> Self {

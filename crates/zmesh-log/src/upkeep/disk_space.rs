@@ -47,22 +47,29 @@ impl LeaderTask for Reclaimer {
             }
             return Ok(());
         };
-        // A sweep stops at points that are paged out.
-        pager::run(leader).await?;
-        let answer = Answer::decode(&leader.query(NextRelocationBelow { end }.request()?).await?)?;
-        let Answer::Spare(parts) = answer else {
-            return Err(format!("cannot read the records to relocate: {answer:?}").into());
-        };
-        if parts.is_empty() {
+        if !relocate_below(leader, end).await? {
             let (_, DiskReport { retained, log, .. }) = report(leader).await?;
             let overhead = log.saturating_sub(retained + GAIN_BYTES_MIN / 2);
             (self.pass, self.overhead_per_mib) = (None, overhead / (retained >> 20).max(1));
-        } else {
-            leader.propose(Command::Carry(parts).encode()?).await?;
-            tokio::time::sleep(PAUSE).await;
         }
         Ok(())
     }
+}
+
+/// Relocates some of the records below the log index `end`, and returns whether there were any.
+pub(super) async fn relocate_below(leader: &Leader, end: u64) -> Result<bool, TaskError> {
+    // A sweep stops at points that are paged out.
+    pager::run(leader).await?;
+    let answer = Answer::decode(&leader.query(NextRelocationBelow { end }.request()?).await?)?;
+    let Answer::Spare(parts) = answer else {
+        return Err(format!("cannot read the records to relocate: {answer:?}").into());
+    };
+    if parts.is_empty() {
+        return Ok(false);
+    }
+    leader.propose(Command::Carry(parts).encode()?).await?;
+    tokio::time::sleep(PAUSE).await;
+    Ok(true)
 }
 
 /// The report, and the log index after the last applied entry.

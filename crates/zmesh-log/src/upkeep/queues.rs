@@ -91,14 +91,16 @@ pub(super) async fn positions(
 /// The runs of offsets that have rows in a subject index, or `None` if the topic has none.
 pub(super) async fn present(
     leader: &Leader,
-    queue: &PinnedQueue,
+    topic: &Bytes,
+    id: u64,
+    until: u64,
 ) -> Result<Option<Vec<Range<u64>>>, TaskError> {
     let mut all = Vec::<Range<u64>>::new();
     loop {
         let from = all.last().map_or(0, |run| run.end);
-        let query = ListPresent { topic: queue.topic.clone().try_into()?, id: queue.id, from };
+        let query = ListPresent { topic: topic.clone().try_into()?, id, from };
         match ListPresent::response(&leader.query(query.request()?).await?) {
-            Some(runs) if runs.is_empty() || from >= queue.until => return Ok(Some(all)),
+            Some(runs) if runs.is_empty() || from >= until => return Ok(Some(all)),
             Some(runs) => all.extend(runs),
             None => return Ok(None),
         }

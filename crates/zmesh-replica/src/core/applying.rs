@@ -306,6 +306,9 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         if std::mem::take(&mut self.applier.effects.marked) {
             self.mark(point);
         }
+        if self.machine.last_barrier() == Some(point.index) {
+            self.capture_barrier();
+        }
         let is_stale = std::mem::take(&mut self.applier.effects.is_stale);
         self.decide_proposals(point, response, is_stale);
     }

@@ -22,7 +22,7 @@ use crate::machine::Machine;
 use crate::options::Options;
 use crate::status::Snapshots as Status;
 use crate::time::Time;
-use crate::wal::{Entry, HardState, Point};
+use crate::wal::{Entry, EntryKind, HardState, Point};
 use retention::{Offered, Retention};
 
 mod retention;
@@ -104,6 +104,10 @@ pub(super) struct SnapshotKeeper {
     replay: ReplayCost,
     /// The point of the snapshot being written, and the value of `replay` when it was taken.
     writing: Option<(Point, ReplayCost)>,
+    /// The snapshot at a [barrier](Machine::last_barrier), until it is its turn to be written.
+    at_barrier: Option<(Point, Job)>,
+    /// Whether the last pruning had to spare an obsolete snapshot that was being sent.
+    has_spared: bool,
     pressure: DiskPressure,
     /// The largest size of the state since the newest snapshot.
     state_peak: u64,
@@ -148,6 +152,8 @@ impl SnapshotKeeper {
             newest,
             replay: ReplayCost::default(),
             writing: None,
+            at_barrier: None,
+            has_spared: false,
             pressure: DiskPressure::default(),
             jobs: VecDeque::new(),
             busy: false,
@@ -248,8 +254,9 @@ impl SnapshotKeeper {
     fn is_due(&self, applied: u64, options: &Options) -> bool {
         let start = self.newest.as_ref().map_or(Bootstrap::INDEX, |newest| newest.point.index);
         let entries = applied - start;
-        // On a full disk, a snapshot frees the space of the log.
+        // On a full disk, a snapshot frees the space of the log. So does the one after a barrier.
         let is_needed = self.log_is_full
+            || self.retention.barrier == Some(start)
             || self.pressure.stranded.is_some_and(|last| start <= last && last < applied);
         if self.wanted || (is_needed && entries > 0) {
             return true;
@@ -281,8 +288,10 @@ impl SnapshotKeeper {
     fn prune(&mut self) {
         let mut keep: Vec<Point> = self.transfers.snapshots_in_use().collect();
         let oldest = keep.iter().map(|point| point.index).min().unwrap_or(u64::MAX);
+        self.has_spared = false;
         if let Some(base) = self.retention.prune(self.low_water) {
             let index = base.index.min(oldest);
+            self.has_spared = index < base.index;
             self.transfers.push_work(FileWork::Compact { index });
         }
         keep.extend(self.retention.points());
@@ -360,7 +369,8 @@ impl SnapshotKeeper {
         self.low_water = low_water;
         let is_low = self.pressure.is_urgent();
         self.retention.set_low_on_space(self.log_is_full || self.was_refused() || is_low);
-        if self.retention.needs_pruning(low_water) {
+        let is_released = self.has_spared && self.transfers.snapshots_in_use().next().is_none();
+        if is_released || self.retention.needs_pruning(low_water) {
             self.prune();
         }
         let offered = match self.retention.offered(low_water) {
@@ -447,6 +457,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
 
     /// Updates the snapshot that the consensus layer offers.
     pub(super) fn update_offered_snapshot(&mut self) {
+        self.snapshots.retention.barrier = self.machine.last_barrier();
         if self.snapshots.update_low_water_mark(self.machine.log_floor()) {
             self.consensus.set_snapshot(self.snapshots.offered.clone());
         }
@@ -511,6 +522,7 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
         tracing::info!(index, term, bytes = snapshot.bytes, "continuing from a snapshot");
         self.applier.skip_to(snapshot.point);
         self.snapshots.installed += 1;
+        self.snapshots.at_barrier = None;
         self.snapshots.retention.begin_with(snapshot.clone());
         // The consensus layer offers the snapshot it has installed.
         self.snapshots.offered = Some(snapshot.clone());
@@ -555,14 +567,32 @@ impl<M: Machine, T, L: Log> Core<M, T, L> {
             self.snapshots.find_snapshot_for_follower();
         }
         let waits = self.snapshots.writing.is_some() || self.now < self.snapshots.not_before;
-        if waits || !self.snapshots.is_due(self.applier.index(), &self.options) {
+        if waits {
             return;
         }
-        let point = self.applier.point();
-        let membership = self.consensus.membership().clone();
-        let image = self.machine.snapshot();
+        let (point, job) = match self.snapshots.at_barrier.take() {
+            Some(captured) => captured,
+            None if self.snapshots.is_due(self.applier.index(), &self.options) => self.capture(),
+            None => return,
+        };
         self.snapshots.writing = Some((point, self.snapshots.replay));
         self.snapshots.state_peak = self.snapshots.pressure.state_bytes;
-        self.snapshots.jobs.push_back(Job::Write { point, membership, image });
+        self.snapshots.jobs.push_back(job);
+    }
+
+    /// The index of the last barrier among entries that are about to be written.
+    pub(crate) fn barrier_among(&self, entries: &[Entry]) -> Option<u64> {
+        let mut commands = entries.iter().filter(|entry| entry.kind == EntryKind::Normal);
+        commands.rfind(|entry| self.machine.is_barrier(&entry.data)).map(|entry| entry.index)
+    }
+
+    /// Keeps the current state for the next snapshot. A later state would not precede the low-water mark.
+    pub(super) fn capture_barrier(&mut self) {
+        self.snapshots.at_barrier = Some(self.capture());
+    }
+
+    fn capture(&self) -> (Point, Job) {
+        let (point, membership) = (self.applier.point(), self.consensus.membership().clone());
+        (point, Job::Write { point, membership, image: self.machine.snapshot() })
     }
 }

@@ -119,6 +119,14 @@ impl<M: Machine> Machine for Sessions<M> {
         self.inner.log_bytes_since(index)
     }
 
+    fn is_barrier(&self, submission: &Bytes) -> bool {
+        submission::command_of(submission).is_some_and(|command| self.inner.is_barrier(&command))
+    }
+
+    fn last_barrier(&self) -> Option<u64> {
+        self.inner.last_barrier()
+    }
+
     fn may_answer(&self, query: &Bytes, since: u64) -> bool {
         self.inner.may_answer(query, since)
     }

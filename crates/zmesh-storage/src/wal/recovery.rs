@@ -121,6 +121,7 @@ fn assemble(
         buffer: Vec::new(),
         unfinished: replay.offset,
         prepared: None,
+        segment_start: None,
         has_space: false,
         free_bytes_min: 0,
         gauge: Default::default(),

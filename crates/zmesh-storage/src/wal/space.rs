@@ -125,7 +125,7 @@ impl Wal {
     }
 
     /// Starts a new segment unless the disk is full.
-    fn try_rotate(&mut self, bytes: u64, smallest: u64) -> Result<(), WalError> {
+    pub(super) fn try_rotate(&mut self, bytes: u64, smallest: u64) -> Result<(), WalError> {
         match self.rotate(bytes, smallest) {
             Err(WalError::NoSpace { .. }) => Ok(()),
             result => result,

@@ -50,6 +50,7 @@ impl LogMachine {
             extent: _,
             schedules: _,
             standby: _,
+            erasure: _,
             pager: _,
             // Derived from the topics.
             catalog: _,

@@ -192,6 +192,7 @@ impl LogMachine {
             | C::CompactTopic(_)
             | C::LearnKeys(_)
             | C::MoveIndexPage(_)
+            | C::PlaceBarrier(_)
             | C::ReleaseScheduled(_)
             | C::RelocateRecords(_) => return Ok(()),
         };
@@ -290,6 +291,7 @@ impl LogMachine {
             }
             TopicChange::Index { piece } => {
                 let piece = IndexPiece::from_bytes(piece).map_err(|_| Refusal::Invalid)?;
+                self.follow_erasure(name, &piece);
                 let taken =
                     self.with(name, |topic| topic.subjects.get_or_insert_default().take(piece))?;
                 taken.map_err(|_| Refusal::Invalid)

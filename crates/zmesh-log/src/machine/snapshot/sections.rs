@@ -12,6 +12,7 @@
 //! 10 standby  first staged entry, optional                                           of the machine
 //! 11        see `subjects.rs`
 //! 12 claims   count u32 | (topic | token u64 | until ms u64 | patterns)...           of the machine
+//! 13 erasure  requests u64 | barrier, optional | open u32 | (id u64 | number u64)... of the machine
 //! ```
 //!
 //! Pure. A section is a row in [`OF_TOPIC`] or [`OF_MACHINE`].
@@ -26,6 +27,7 @@ use crate::codec::{Encoding, List, Name, Plain};
 use crate::log::name::put_name;
 use crate::log::relayed::Lineage;
 use crate::machine::LogMachine;
+use crate::machine::erasure::ErasureState;
 use crate::machine::relayed::RelayState;
 use crate::machine::timers::LogTimer;
 use crate::replica::{InvalidSnapshot, Logged};
@@ -33,6 +35,7 @@ use crate::topic::queue::QueueState;
 use crate::topic::{Copied, TopicState};
 
 type CopyEncoding = (Plain, Plain);
+type ErasureEncoding = ((Plain, Plain), List<(Plain, Plain)>);
 type QueueEncoding = (Plain, List<(Name, Plain)>);
 
 /// A part of the state of a `T`.
@@ -72,6 +75,8 @@ pub(super) const OF_MACHINE: &[Section<LogMachine>] = &[
     Section { tag: 10, put: put_standby, read: read_standby },
     // The subjects that topics are about to capture.
     Section { tag: 12, put: put_claims, read: read_claims },
+    // What is left to do for erased records.
+    Section { tag: 13, put: put_erasure, read: read_erasure },
 ];
 
 /// Whether `state` has nothing to store in any section.
@@ -255,4 +260,23 @@ fn read_claims(
 ) -> Result<(), InvalidSnapshot> {
     machine.catalog.claims = Plain::decode(input.rest()?).unwrap_or_default();
     require(!machine.catalog.claims.is_empty(), "invalid claims section")
+}
+
+fn put_erasure(out: &mut BytesMut, machine: &LogMachine) {
+    if machine.erasure != ErasureState::default() {
+        let ErasureState { count, requests, barrier } = machine.erasure.clone();
+        ErasureEncoding::write(&((count, barrier), Vec::from_iter(requests)), out);
+    }
+}
+
+fn read_erasure(
+    input: &mut SnapshotInput<'_>,
+    machine: &mut LogMachine,
+) -> Result<(), InvalidSnapshot> {
+    let (section, mut canonical) = (input.rest()?, BytesMut::new());
+    if let Ok(((count, barrier), open)) = ErasureEncoding::decode(section.clone()) {
+        machine.erasure = ErasureState { count, requests: Vec::into_iter(open).collect(), barrier };
+    }
+    put_erasure(&mut canonical, machine);
+    require(canonical == section, "invalid erasure section")
 }

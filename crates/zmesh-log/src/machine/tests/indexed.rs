@@ -115,11 +115,24 @@ impl World {
         self.machine = restored;
     }
 
-    /// Runs a compaction round if one is due.
+    /// Runs the compaction rounds that are due. Without a barrier, that of an erasure stays due.
     fn thin(&mut self) {
+        for (topic, (id, end)) in self.get(GetErasure {}).topics {
+            let present = self.get(ListPresent { topic: valid("t"), id, from: 0 });
+            self.run_round(Cleaner::of_whole_topic(topic, id, present, end));
+            let offsets = Vec::from_iter(0..end);
+            let (_, stored) =
+                self.get(ReadOffsets { topic: valid("t"), id, bytes_max: u32::MAX, offsets });
+            let rows = &self.machine.indexed(&name("t"), id).unwrap().1.rows;
+            let mut stored = stored.iter().flat_map(|batch| batch.base..batch.end().unwrap());
+            assert!(stored.all(|offset| rows.get(offset).is_some()));
+        }
         let Some(due) = self.machine.topics[&name("t")].pinned(&name("t"), 0) else { return };
         let present = self.get(ListPresent { topic: valid("t"), id: 0, from: 0 });
-        let mut cleaner = Cleaner::<RandomState>::of_queue(due, RoundSurvivors::Present(present));
+        self.run_round(Cleaner::of_queue(due, RoundSurvivors::Present(present)));
+    }
+
+    fn run_round(&mut self, mut cleaner: Cleaner<RandomState>) {
         loop {
             let answer = match cleaner.step() {
                 CleanerStep::Over => return self.compact(),
@@ -287,7 +300,7 @@ impl RecordList {
                 let (filter, before) = (filter_of(filter), self.records.len());
                 let found = self.matching(&filter);
                 match range {
-                    PurgeRange::At(at) => {
+                    PurgeRange::At(at) | PurgeRange::Erase(at) => {
                         self.records.retain(|it, _| *it != at || !found.contains(it))
                     }
                     PurgeRange::Before(end) => {
@@ -388,6 +401,7 @@ fn index_step() -> impl Strategy<Value = IndexStep> {
     });
     let range = prop_oneof![
         (0..20_u64).prop_map(PurgeRange::At),
+        (0..8_u64).prop_map(PurgeRange::Erase),
         (0..600_u64).prop_map(PurgeRange::Before),
         (0..4_u64).prop_map(PurgeRange::Keep),
     ];

@@ -178,6 +178,8 @@ zmesh_protocol::table! {
     #[wire(ensure = |it: &Self| it.detail.is_valid())]
     [33, 7] Subjects => RestoreDetail { topic: ValidName, id: u64, detail: IndexDetail }
         -> () as AsSubjects;
+    /// Declares that no later entry has a record that was erased by a request up to the number `covers`.
+    [33, 8] Subjects => PlaceBarrier { covers: u64 } -> () as AsSubjects;
 }
 
 zmesh_protocol::table! {
@@ -306,6 +308,24 @@ zmesh_protocol::table! {
     /// A detail for a dump, if there is one.
     [33, 11] Subjects => GetDetail { topic: ValidName, key: DetailKey }
         -> Option<IndexDetail> as AsSubjects;
+    /// What is left to do for erased records.
+    [33, 12] Subjects => GetErasure {} -> ErasureReport as AsSubjects;
+}
+
+/// What the leader of a Raft group must know to erase records.
+#[derive(Clone, Debug, Eq, PartialEq, Wire)]
+pub struct ErasureReport {
+    /// The number of the last request, if any waits for a barrier.
+    pub request: Option<u64>,
+    /// The name, the id and the end of each topic that needs a compaction round before that.
+    #[wire(with = List<(Name, (Plain, Plain))>)]
+    pub topics: Vec<(Bytes, (u64, u64))>,
+    /// The log index of the last barrier.
+    pub barrier: Option<u64>,
+    /// The log index of the oldest entry that is needed.
+    pub low_water_mark: Option<u64>,
+    /// The bytes of the records that are retained or scheduled.
+    pub retained: u64,
 }
 
 /// What the records of a Raft group take on disk, in bytes.

@@ -42,6 +42,8 @@ pub(super) struct Retention {
     compacted: u64,
     /// The size of the log from the low-water mark on.
     log_bytes: u64,
+    /// The index of the last [barrier](crate::Machine::last_barrier), whose snapshot must become S0.
+    pub(super) barrier: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -83,7 +85,7 @@ impl Retention {
             older.into_iter().map(|point| KeptSnapshot::new(point, None)).collect();
         kept.extend(newest.map(|file| KeptSnapshot::new(file.point, Some(file))));
         assert!(kept.is_sorted_by(|a, b| a.point.index < b.point.index), "snapshots in order");
-        Self { kept, is_low_on_space: false, compacted: 0, log_bytes: 0 }
+        Self { kept, ..Self::default() }
     }
 
     /// Adds the newest snapshot, replacing any snapshot at the same index.
@@ -139,6 +141,7 @@ impl Retention {
         while self.kept.len() > KEPT_MAX {
             // The first two end the step that is being freed, and the last two are always needed.
             let between = 2..self.kept.len() - 2;
+            let between = between.filter(|at| Some(self.kept[*at].point.index) != self.barrier);
             let gap = |at: &usize| self.kept[at - 1].distance(&self.kept[at + 1]);
             let is_small = |at: &usize| gap(at).0 <= self.log_bytes / LOG_PARTS;
             let Some(closest) = between.min_by_key(gap).filter(is_small) else { break };
@@ -152,9 +155,10 @@ impl Retention {
     /// Whether [`Self::prune`] would advance the compaction point.
     pub(super) fn needs_pruning(&self, low_water: Option<u64>) -> bool {
         let Some(base) = self.base(low_water) else { return false };
-        // On a full disk, the log before the oldest snapshot can be compacted even if no snapshot
-        // is dropped.
-        base > 0 || (self.is_low_on_space && self.kept[0].point.index > self.compacted)
+        // On a full disk or after a barrier, the log before the oldest snapshot is compacted even if
+        // no snapshot is dropped.
+        let is_urgent = self.is_low_on_space || self.barrier.is_some();
+        base > 0 || (is_urgent && self.kept[0].point.index > self.compacted)
     }
 
     /// The snapshot for a follower that needs compacted entries: the newest one that precedes every

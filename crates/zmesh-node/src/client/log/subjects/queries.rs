@@ -46,6 +46,10 @@ pub enum PurgeRange {
     /// The one with this offset.
     #[wire(tag = 2)]
     At(u64),
+    /// Like [`At`](Self::At), and its bytes later leave the files of every member. That rewrites all
+    /// records of the Raft group in the background.
+    #[wire(tag = 3)]
+    Erase(u64),
 }
 
 #[derive(Clone, Debug, Default, Eq, PartialEq, Wire)]

@@ -37,8 +37,7 @@ struct StreamPurge {
 #[serde(default, deny_unknown_fields)]
 struct MessageRemoval {
     seq: u64,
-    #[serde(rename = "no_erase")]
-    _no_erase: bool,
+    no_erase: bool,
 }
 
 impl ApiCall<'_> {
@@ -57,7 +56,7 @@ impl ApiCall<'_> {
 
     pub(super) async fn delete_message(&self, name: &str) -> ApiResult<Value> {
         ApiError::BAD_REQUEST.when(self.is_empty())?;
-        let MessageRemoval { seq, .. } = json::parse(&self.request.payload)?;
+        let MessageRemoval { seq, no_erase } = json::parse(&self.request.payload)?;
         let topic = self.user().log.stream(name)?;
         let status = topic.status().await?;
         let config = StreamConfig::of(&topic.name, &status.options);
@@ -65,7 +64,8 @@ impl ApiCall<'_> {
         ApiError::SEALED.when(config.sealed)?;
         failed("message delete not permitted").when(config.deny_delete)?;
         failed("stream store EOF").when(seq > status.next)?;
-        let range = PurgeRange::At(seq.checked_sub(1).ok_or_else(|| failed("no message found"))?);
+        let offset = seq.checked_sub(1).ok_or_else(|| failed("no message found"))?;
+        let range = if no_erase { PurgeRange::At(offset) } else { PurgeRange::Erase(offset) };
         let removed = self.native(&topic).purge(SubjectFilter::default(), range).await?;
         failed("no message found").when(removed == 0)?;
         Ok(json!({ "success": true }))
