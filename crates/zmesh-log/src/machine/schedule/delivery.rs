@@ -14,6 +14,7 @@ use crate::machine::LogMachine;
 use crate::machine::part::RelocationPart;
 use crate::replica::AppliedLog;
 use crate::schedule::payloads::ScheduledPayloads;
+use crate::schedule::pending::ScheduleEntry;
 use crate::schedule::release;
 use crate::topic::TopicState;
 
@@ -33,7 +34,11 @@ impl LogMachine {
     /// and a full topic for its consumers.
     pub(in crate::machine) fn due_topics(&self) -> impl Iterator<Item = (&Bytes, &TopicState)> {
         let topics = self.schedules.due.iter().filter_map(|it| Some((it, &**self.topics.get(it)?)));
-        topics.filter(|(_, topic)| !topic.is_mirror() && !topic.is_full())
+        topics.filter(|(_, topic)| {
+            !topic.is_mirror()
+                && !topic.is_full()
+                && (topic.subjects.is_none() || topic.releasable(self.time.time).next().is_some())
+        })
     }
 
     /// Builds the next release, which is empty if nothing is due.
@@ -49,15 +54,13 @@ impl LogMachine {
         let (mut out, mut failure) = (BytesMut::new(), None);
         out.extend_from_slice(ReleaseScheduled::OPCODE);
         for (name, topic) in topics {
-            let share = |all: usize, room| usize::try_from(room).unwrap_or(all).min(all / shares);
-            let (records, bytes) = topic.room();
             let mut due =
-                topic.schedule.due(self.time.time).take(share(RELEASE_RECORDS, records)).peekable();
+                topic.releasable(self.time.time).take(RELEASE_RECORDS / shares).peekable();
             let first_bytes = due.peek().map_or(0, |(_, first)| first.bytes as usize);
             if out.len() > 1 && out.len() + first_bytes > RELEASE_BYTES {
                 continue;
             }
-            match payloads.read(due, share(RELEASE_BYTES, bytes)) {
+            match payloads.read(due, RELEASE_BYTES / shares) {
                 Ok(items) => release::put_part(&mut out, name, topic.id, &items),
                 // A topic that cannot be read must not hold up the others.
                 Err(refusal) => failure = Some(refusal),
@@ -83,20 +86,23 @@ impl LogMachine {
     }
 
     /// The ids in a part of a release, provided that all are pending, due, unaltered and in order,
-    /// and that the topic has room for as many.
+    /// and that the topic has room for them.
     fn due_ids(&self, part: &RelocationPart) -> Option<Vec<u64>> {
         let topic =
             self.topics.get(&part.topic).filter(|it| it.id == part.id && !it.is_mirror())?;
-        let (mut ids, mut last) = (Vec::new(), None);
+        let (mut ids, mut last, mut fits) = (Vec::new(), None, topic.fitting());
         for (item, _) in release::items(part.batches.clone()) {
             let pending = topic.schedule.get(item.base)?;
             let key = Some((pending.due, item.base));
-            (last < key && pending.due < self.time.time && pending.is(&item.records))
-                .then_some(())?;
+            (last < key
+                && pending.due < self.time.time
+                && pending.is(&item.records)
+                && fits(pending))
+            .then_some(())?;
             last = key;
             ids.push(item.base);
         }
-        (ids.len() as u64 <= topic.room().0).then_some(ids)
+        Some(ids)
     }
 
     /// Applies a part of the relocation at `index`, which `following` bytes of its command follow.
@@ -118,5 +124,31 @@ impl LogMachine {
             }
         })
         .ok();
+    }
+}
+
+impl TopicState {
+    /// The records that are due at log time `now`, as far as the topic has room.
+    fn releasable(&self, now: u64) -> impl Iterator<Item = (u64, ScheduleEntry)> {
+        let mut fits = self.fitting();
+        self.schedule.due(now).take_while(move |(_, pending)| fits(pending))
+    }
+
+    /// Tells for one record after another whether a subject index has room for it. Sizes are
+    /// overestimated, so an empty index takes any record, which could otherwise wait forever.
+    fn fitting(&self) -> impl FnMut(&ScheduleEntry) -> bool {
+        let (mut records, mut bytes) = self.room();
+        let (overhead, mut is_empty) = self.subjects.as_ref().map_or((0, false), |index| {
+            let options = &index.head.options;
+            let overhead =
+                u64::from(options.record_overhead) + options.default_subject.len() as u64;
+            (overhead, index.rows.count == 0)
+        });
+        move |pending| {
+            let size = u64::from(pending.bytes) + overhead;
+            let fits = std::mem::take(&mut is_empty) || records > 0 && size <= bytes;
+            (records, bytes) = (records.saturating_sub(1), bytes.saturating_sub(size));
+            fits
+        }
     }
 }
