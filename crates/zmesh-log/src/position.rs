@@ -136,3 +136,9 @@ pub(crate) fn hash(key: &[u8]) -> u64 {
     let mix = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01B3);
     key.iter().fold(0xCBF2_9CE4_8422_2325, mix).max(1)
 }
+
+/// Scatters numbers, so that the changes of two versions do not cancel in their sum.
+pub(crate) fn mix(number: u64) -> u64 {
+    let round = |it: u64| (it ^ it >> 31).wrapping_mul(0x9E37_79B9_7F4A_7C15);
+    round(round(number))
+}

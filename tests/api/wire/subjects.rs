@@ -80,7 +80,7 @@ fn table_of_subject_queries_has_the_bytes_of_the_code() {
         rows::CountSubjects { topic: t(), filter: filter(), skip: 7, limit: 9 }.request(),
         rows::ListPresent { topic: t(), id: 2, from: 7 }.request(),
         rows::ListFiltered { topic: t(), from: empty(), limit: 9 }.request(),
-        rows::CanExchange { topic: t(), group: name("g"), id: 2 }.request(),
+        rows::ListReady { topic: t(), known: 2 }.request(),
         rows::ListCatalog { after: empty(), known: Some(7) }.request(),
         rows::GetCatalogEntry { topic: t() }.request(),
         rows::FindOverlap { topic: t(), patterns: vec!["a.*".into()] }.request(),

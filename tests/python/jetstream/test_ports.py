@@ -137,6 +137,21 @@ def test_invalid_due_records_do_not_starve_schedules(cluster: Cluster, client: C
     eventually("the scheduled message", lambda: not client.request("$JS.API.DIRECT.GET.S.s.a").status)
 
 
+def test_waiting_pull_follows_changes_at_another_port(
+    client: Connection, subscribers: list[Connection]
+) -> None:
+    puller = subscribers[1]
+    client.request("s.b", "data")
+    for name, subject in [("P", "s.a"), ("Other", "s.>"), ("P", "s.b")]:
+        assert "error" not in client.request(*define_consumer(name, {"filter_subject": subject})).json()
+        if subject == "s.a":
+            puller.publish("$JS.API.CONSUMER.MSG.NEXT.S.P", puller.subscribe(), {"batch": 2})
+            time.sleep(0.2)
+    assert sequences(puller, 1) == [1]
+    client.succeed("CONSUMER.DELETE.S.P")
+    assert "409" in str(puller.receive().status)
+
+
 def test_many_watchers_get_an_update(client: Connection, subscribers: list[Connection]) -> None:
     count, watcher = int(os.environ.get("WATCHERS", "1100")), subscribers[1]
     watcher.socket.settimeout(60)

@@ -19,8 +19,8 @@ use crate::subjects::{SubjectIndex, detached};
 
 /// The memory of an offset in a backlog.
 const BACKLOG_BYTES: usize = 24;
-/// The most that a list has for a consumer group, besides its name and the subject that it pushes to.
-const LISTED_BYTES: usize = 64;
+/// The memory with which the summary finds a consumer group by one pattern.
+const PATTERN_BYTES: usize = 48;
 
 impl Groups {
     /// Why a definition must not take effect, if there is a reason.
@@ -66,7 +66,11 @@ impl Groups {
             return Err(Refusal::Options);
         }
         let (name, rows) = (String::from_utf8_lossy(&command.group).into_owned(), &index.rows);
-        let group = Arc::make_mut(self.groups.entry(name).or_insert_with(|| {
+        if let Some(mut group) = self.groups.get_mut(&name) {
+            group.configure(options, policy).map_err(|_| Refusal::Options)?;
+            group.next = group.unread(end);
+        }
+        let mut group = Arc::unwrap_or_clone(self.groups.remove(&name).unwrap_or_else(|| {
             let next = match command.start {
                 GroupStart::End | GroupStart::LastOfEach => end,
                 GroupStart::Last => rows.last_matching(&terms.filter).unwrap_or(end),
@@ -85,17 +89,18 @@ impl Groups {
             it.finished_end = it.delivered_end;
             Arc::new(group)
         }));
-        group.configure(options, policy).map_err(|_| Refusal::Options)?;
         group.set_time(now.time);
         let it = group.selection_mut();
         let has_other_filter = it.is_counted && it.terms.filter != terms.filter;
         it.is_counted &= !has_other_filter;
-        (it.terms, it.active_at) = (terms, now.time);
+        it.is_paused = terms.paused_until > now.time - now.ahead;
+        (it.terms, it.active_at, it.revision) = (terms, now.time, it.revision.wrapping_add(1));
         // The new filter may match what the old one has passed since the last delivery.
         let resumed = (has_other_filter && it.backlog.is_empty()).then_some(it.delivered_end);
         if group.order.as_ref().is_none_or(|order| order.undelivered() == 0) {
             group.next = resumed.unwrap_or(group.next);
         }
+        self.groups.insert(name, group);
         Ok(has_other_filter)
     }
 
@@ -143,18 +148,27 @@ impl Groups {
         all.collect()
     }
 
+    /// The id and the revision of each consumer group, by id.
+    pub(crate) fn revisions(&self) -> Vec<(u64, u64)> {
+        let all =
+            self.groups.values().filter_map(|it| Some((it.id, it.selection.as_ref()?.revision)));
+        let mut all = Vec::from_iter(all);
+        all.sort_unstable();
+        all
+    }
+
     /// Whether the lists of all consumer groups, such as that of the catalog, are as long as a response may be.
     pub(super) fn fills_a_page(&self) -> bool {
-        let rows = self.groups.iter().map(|(name, group)| {
-            let subject = group.selection.as_ref().map_or(0, |it| it.terms.pushes_to.len());
-            LISTED_BYTES + name.len() + subject
-        });
-        rows.sum::<usize>() >= zmesh_base::limit::RECORD_PAGE_BYTES as usize
+        self.groups.summary().listed_bytes >= zmesh_base::limit::RECORD_PAGE_BYTES as usize
     }
 
     /// The memory that the subject index adds to the consumer groups.
     pub(crate) fn selection_memory(&self) -> u64 {
         let all = self.groups.values().flat_map(|group| &group.selection);
-        all.map(|it| it.size() + it.backlog.len() * BACKLOG_BYTES).sum::<usize>() as u64
+        let sizes = all.map(|it| {
+            let patterns = it.terms.filter.patterns().len();
+            it.size() + it.backlog.len() * BACKLOG_BYTES + patterns * PATTERN_BYTES
+        });
+        sizes.sum::<usize>() as u64
     }
 }

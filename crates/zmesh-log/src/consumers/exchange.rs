@@ -4,6 +4,7 @@
 
 use super::group::{ANYONE, DeliveryHistory, GroupState};
 use super::selection::{DeliverableRow, GroupSelection};
+use super::summary::ready_token;
 use super::{BATCH_MAX, Bounds, Groups, PENDING_MAX, Settlement, Verdict};
 use crate::log::AGE_MAX;
 use crate::log::subjects::{AckMode, OffsetVerdict, RecordDemand, TakenRecord, TakenRecords};
@@ -22,11 +23,9 @@ impl Groups {
     ) -> Option<(TakenRecords, Vec<u64>)> {
         let name = str::from_utf8(&command.group).ok()?;
         let is_paused = self.is_paused(name);
-        self.groups.get(name).filter(|it| [0, it.id].contains(&command.id))?;
-        self.groups.change(name, |group| {
-            let taken = group.exchange(command, index, bounds, now, is_paused);
-            (taken, group.follow(&index.rows, bounds.next, now))
-        })
+        let mut group = self.groups.get_mut(name).filter(|it| [0, it.id].contains(&command.id))?;
+        let taken = group.exchange(command, index, bounds, now, is_paused);
+        Some((taken, group.follow(&index.rows, bounds.next, now)))
     }
 
     /// The most records that an exchange adds to its consumer group. Up to [`PENDING_MAX`], and while
@@ -40,10 +39,21 @@ impl Groups {
         (new > 0 && group.pending() >= PENDING_MAX.into()).then_some(new)
     }
 
-    pub(crate) fn can_exchange(&self, name: &str, id: u64, bounds: Bounds) -> Option<bool> {
-        let group = self.groups.get(name).filter(|it| [0, it.id].contains(&id))?;
-        let has_news = group.selection.as_ref().is_some_and(|it| !it.exhausted.is_empty());
-        Some(has_news || !self.is_paused(name) && group.has_any(bounds))
+    /// The id and the number of exchanges of each consumer group for which one would find something.
+    pub(crate) fn ready(&self) -> Vec<(u64, u64)> {
+        let ready = self.groups.summary().ready.up_to(u64::MAX).filter_map(|name| {
+            let group = self.groups.get(&**name)?;
+            ready_token(group, self.paused.contains(&**name))?;
+            Some((group.id, group.selection.as_ref()?.exchanges))
+        });
+        ready.collect()
+    }
+
+    /// A hash of [`ready`](Self::ready). The summary does not know of an operator's pauses.
+    pub(crate) fn ready_version(&self) -> u64 {
+        let paused = self.paused.iter().filter_map(|name| self.groups.get(name));
+        let silenced = paused.filter_map(|it| ready_token(it, false).xor(ready_token(it, true)));
+        silenced.fold(self.groups.summary().ready_sum, u64::wrapping_sub)
     }
 }
 
@@ -74,11 +84,13 @@ impl GroupState {
         ] {
             *time = if is_now { wall } else { *time };
         }
+        it.exchanges = it.exchanges.wrapping_add(1);
+        taken.exchanges = it.exchanges;
         let exhausted = std::mem::take(&mut it.exhausted);
         TakenRecords { exhausted, delivered_end: it.delivered_end, waiting: it.waiting, ..taken }
     }
 
-    fn has_any(&self, bounds: Bounds) -> bool {
+    pub(super) fn has_any(&self, bounds: Bounds) -> bool {
         !self.available.is_empty() || self.has_new(bounds) || self.next_replaced().is_some()
     }
 

@@ -6,8 +6,6 @@
 //! Pure and deterministic. Invariant: a record in flight, available, delayed or dead has a row. The
 //! queues of an ordered consumer group drop a removed record only when its turn comes.
 
-use std::sync::Arc;
-
 use super::Groups;
 use super::group::GroupState;
 use super::keys::{SCAN_RECORDS_MAX, ScannedKeys};
@@ -26,18 +24,21 @@ impl Groups {
     /// Counts a new row, and returns whether some consumer group needs it.
     pub(crate) fn row_added(&mut self, offset: u64, subject: &[u8]) -> bool {
         let mut is_needed = false;
-        for group in self.groups.values_mut().filter(|it| it.awaits(offset, subject)) {
-            let selection = Arc::make_mut(group).selection_mut();
-            (selection.waiting, is_needed) = (selection.waiting.saturating_add(1), true);
-        }
+        let awaits = |group: &GroupState| group.awaits(offset, subject);
+        self.groups.change_near(subject, awaits, |group| {
+            group.next = group.unread(offset);
+            let it = group.selection_mut();
+            (it.waiting, it.matched_end) = (it.waiting.saturating_add(1), offset.saturating_add(1));
+            is_needed = true;
+        });
         is_needed
     }
 
     /// Forgets a row. If a newer one has replaced it, `replaced_at` is the wall time.
     pub(crate) fn row_removed(&mut self, row: IndexRow, subject: &[u8], replaced_at: Option<u64>) {
         let offset = row.offset;
-        for group in self.groups.values_mut().filter(|it| it.needs(offset, subject)) {
-            let group = Arc::make_mut(group);
+        let needs = |group: &GroupState| group.needs(offset, subject);
+        self.groups.change_near(subject, needs, |group| {
             if group.withdraw(offset).is_some() {
                 group.add_skipped(1);
                 group.release_key(offset);
@@ -48,46 +49,50 @@ impl Groups {
                 selection.waiting = selection.waiting.saturating_sub(1);
                 selection.backlog.remove(&offset);
             }
-        }
+        });
     }
 
     pub(crate) fn need(&self, offset: u64, subject: &[u8]) -> bool {
-        self.groups.values().any(|group| group.needs(offset, subject))
+        self.groups.near(subject).any(|(_, group)| group.needs(offset, subject))
     }
 
     /// Ends a command on a topic that ends at `end`, and returns the offsets that it has finished.
     pub(crate) fn follow(&mut self, rows: &IndexRows, end: u64, now: Logged) -> Vec<u64> {
         let mut finished = Vec::new();
-        self.groups.change_all(|group| finished.append(&mut group.follow(rows, end, now)));
+        let due = self.groups.summary().unfollowed.up_to(now.time - now.ahead);
+        let due = Vec::from_iter(due.cloned());
+        self.groups.change_each(&due, |group| finished.append(&mut group.follow(rows, end, now)));
         finished
     }
 
     /// Reports the offsets that a purge has emptied as delivered and finished. No record that passes
     /// `filter` is left before `start`, and none at all before `first`.
     pub(crate) fn pass_purged(&mut self, filter: &SubjectFilter, start: u64, first: u64) {
-        for group in self.groups.values_mut().map(Arc::make_mut) {
+        let overlaps = |group: &GroupState| {
+            group.selection.as_ref().is_some_and(|it| filter.overlaps(&it.terms.filter))
+        };
+        self.groups.change_where(overlaps, |_, group| {
             let (is_idle, deliveries) = (group.pending() == 0, group.deliveries);
             let it = group.selection_mut();
-            if filter.overlaps(&it.terms.filter) {
-                let passed = if filter.covers(&it.terms.filter) { start } else { first };
-                it.delivered_end = it.delivered_end.max(passed);
-                it.finished_end = it.finished_end.max(passed);
-                if is_idle {
-                    (it.finished_deliveries, it.finished_end) = (deliveries, it.delivered_end);
-                }
+            let passed = if filter.covers(&it.terms.filter) { start } else { first };
+            it.delivered_end = it.delivered_end.max(passed);
+            it.finished_end = it.finished_end.max(passed);
+            if is_idle {
+                (it.finished_deliveries, it.finished_end) = (deliveries, it.delivered_end);
             }
-        }
+        });
     }
 
     /// The log time at which a pause or an idle timeout ends next.
     pub(crate) fn next_change(&self, ahead: u64) -> Option<u64> {
-        self.groups.earliest(|times| times.idle.min(times.resumption.saturating_add(ahead)))
+        let summary = self.groups.summary();
+        let resumption = summary.resumptions.least().map(|wall| wall.saturating_add(ahead));
+        resumption.into_iter().chain(summary.idle.least()).min()
     }
 
     /// Deletes the consumer groups whose idle timeout has passed, and returns their number.
     pub(crate) fn forget_idle(&mut self, now: u64) -> usize {
-        let idle = self.groups.iter().filter(|(_, it)| it.idle_at().is_some_and(|at| at <= now));
-        let names = Vec::from_iter(idle.map(|(name, _)| name.clone()));
+        let names = Vec::from_iter(self.groups.summary().idle.up_to(now).cloned());
         names.iter().for_each(|name| self.forget(name));
         names.len()
     }
@@ -108,18 +113,25 @@ impl GroupState {
             self.selection_mut().finished_end = oldest.unwrap_or(self.next);
         }
         if !self.selection_mut().is_counted {
-            self.recount(rows);
+            self.recount(rows, end);
         }
-        let (is_used, selection) = (!self.members.is_empty(), self.selection_mut());
-        if is_used || selection.is_paused {
+        let holds_any = self.pending() > 0 || !self.dead.is_empty();
+        let selection = self.selection_mut();
+        selection.has_strays &= holds_any;
+        if selection.is_paused {
             selection.active_at = now.time;
         }
         selection.is_paused = selection.terms.paused_until > wall;
-        if selection.waiting == 0 && self.order.is_none() {
-            self.next = self.next.max(end);
-        }
+        self.next = self.unread(end);
         self.expire_replaced(wall);
         std::mem::take(&mut self.selection_mut().finished)
+    }
+
+    /// The offset from which it reads on in a topic that ends at `end`. While no record waits, `next`
+    /// stays behind, so that appends of other subjects need not move it.
+    pub(super) fn unread(&self, end: u64) -> u64 {
+        let is_idle = self.selection.as_ref().is_some_and(|it| it.is_counted && it.waiting == 0);
+        if is_idle && self.order.is_none() { self.next.max(end) } else { self.next }
     }
 
     /// Gives the queues of an ordered consumer group the keys that they ask for.
@@ -208,7 +220,7 @@ impl GroupState {
             && selection.terms.filter.matches(subject)
     }
 
-    fn recount(&mut self, rows: &IndexRows) {
+    fn recount(&mut self, rows: &IndexRows, end: u64) {
         self.skip_replaced(|_| true);
         let placed = self.available.keys().chain(self.dead.keys()).copied();
         for offset in Vec::from_iter(placed.filter(|offset| rows.get(*offset).is_none())) {
@@ -221,6 +233,7 @@ impl GroupState {
         let queued = read.filter(|(offset, id)| self.awaits(*offset, rows.name(*id))).count();
         let unread = rows.count_matching(&filter, self.next..u64::MAX);
         let it = self.selection_mut();
+        (it.matched_end, it.has_strays) = (end, true);
         it.backlog
             .retain(|at| rows.get(*at).is_some_and(|row| filter.matches(rows.name(row.subject))));
         (it.waiting, it.is_counted) = (unread + (queued + it.backlog.len()) as u64, true);

@@ -282,8 +282,8 @@ impl GroupState {
         GroupStatus {
             name: name.to_owned(),
             options: self.options,
-            floor: self.low_water_mark(),
-            next: self.next,
+            floor: self.low_water_mark(bounds.next),
+            next: self.unread(bounds.next),
             lag: self
                 .pending()
                 .saturating_add(self.selection.as_ref().map_or(unread, |it| it.waiting)),
@@ -313,7 +313,7 @@ impl GroupState {
     }
 
     /// The low-water mark: the lowest offset that is neither done nor a dead letter.
-    fn low_water_mark(&self) -> u64 {
+    fn low_water_mark(&self, end: u64) -> u64 {
         let first = [
             self.in_flight.keys().next(),
             self.available.keys().next(),
@@ -321,7 +321,13 @@ impl GroupState {
             self.selection.as_ref().and_then(|it| it.backlog.first()),
         ];
         let undelivered = self.order.as_ref().and_then(KeyOrder::low_water_mark);
-        first.into_iter().flatten().copied().chain(undelivered).min().unwrap_or(self.next)
+        first
+            .into_iter()
+            .flatten()
+            .copied()
+            .chain(undelivered)
+            .min()
+            .unwrap_or_else(|| self.unread(end))
     }
 
     /// The number of unfinished records, counting only those dead letters that exceed `dead_max`.
@@ -503,6 +509,9 @@ impl GroupState {
             self.note_failure(offset, member, reason);
         }
         self.members.remove(&member);
+        if let Some((selection, clock)) = self.selection.as_mut().zip(self.clock.as_ref()) {
+            selection.active_at = clock.now;
+        }
     }
 
     /// Takes a record from its consumer.

@@ -2,8 +2,6 @@
 //!
 //! Pure and deterministic.
 
-use std::sync::Arc;
-
 use super::group::DeliveryHistory;
 use super::{Groups, PENDING_MAX};
 use crate::log::subjects::details::{GroupHistory, UnfinishedDelivery};
@@ -40,7 +38,8 @@ impl Groups {
     /// Completes a consumer group that was [placed](Self::place), unless it has been used since. An
     /// ordered one has its unfinished records in its queues, where they have no attempts.
     pub(crate) fn restore_history(&mut self, name: &str, history: GroupHistory) {
-        let Some(group) = self.groups.get_mut(name).map(Arc::make_mut) else { return };
+        let Some(mut guard) = self.groups.get_mut(name) else { return };
+        let group = &mut *guard;
         let is_used = group.deliveries > 1
             || !group.in_flight.is_empty()
             || !group.delayed.is_empty()

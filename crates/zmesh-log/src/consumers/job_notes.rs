@@ -30,7 +30,7 @@ impl GroupState {
     }
 
     fn has_finished(&self, offset: u64) -> bool {
-        offset < self.next
+        offset < self.unread(u64::MAX)
             && self.last_delivery(offset).is_none()
             && self.order.as_ref().is_none_or(|order| !order.may_hold(offset))
     }
@@ -39,8 +39,8 @@ impl GroupState {
 impl Groups {
     /// Has a consumer group take notes. Log time is `ahead` of the wall clocks.
     pub(crate) fn take_notes(&mut self, name: &str, ahead: u64) {
-        if let Some(group) = self.groups.get_mut(name).filter(|it| it.ahead != Some(ahead)) {
-            Arc::make_mut(group).ahead = Some(ahead);
+        if let Some(mut group) = self.groups.get_mut(name) {
+            group.ahead = Some(ahead);
         }
     }
 
@@ -65,7 +65,7 @@ impl Groups {
         let oldest = |(name, group): (&String, &Arc<GroupState>)| {
             let undelivered = group.order.as_ref().and_then(KeyOrder::low_water_mark);
             let waiting = group.available.keys().copied().take(1).chain(undelivered);
-            let waiting = waiting.fold(group.next, u64::min).max(bounds.first);
+            let waiting = waiting.fold(group.unread(bounds.next), u64::min).max(bounds.first);
             OldestJobs {
                 group: name.clone(),
                 waiting: (waiting < bounds.next).then_some(waiting),

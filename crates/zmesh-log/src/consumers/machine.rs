@@ -12,11 +12,11 @@ use super::group::GroupState;
 use super::keys::ScannedKeys;
 use super::legacy::{AlarmChange, GroupAlarm, alarms_of, compare};
 use super::order::KeyOrder;
+use super::roster::{GroupGuard, GroupRoster};
 use super::table::{
     ConsumerCommand, FetchRecords, PostponeRecords, RetryRecords, SettleRecords, SkipRecords,
     TurnWheel,
 };
-use super::timed::TimedGroups;
 use super::{
     BATCH_MAX, Bounds, DeadLetter, Delivered, GROUPS_MAX, GroupCommand, GroupOptions, GroupPolicy,
     GroupQuery, GroupResponse, GroupStatus, MemberStatus, Outcome, PolicyStatus, Refusal, Start,
@@ -32,7 +32,7 @@ use crate::subjects::IndexRows;
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
 pub struct Groups {
     /// Copy-on-write between clones.
-    pub(super) groups: TimedGroups,
+    pub(super) groups: GroupRoster,
     /// The consumer groups that deliver nothing.
     pub(super) paused: BTreeSet<String>,
     /// The last [`GROUPS_MAX`] names that were deleted, oldest first.
@@ -227,21 +227,21 @@ impl Groups {
     /// Drops the state of records below `first`. Correctness does not depend on this call, because
     /// commands and queries also receive the topic's bounds; it only frees memory sooner.
     pub fn trim(&mut self, first: u64, alarms: &mut Vec<AlarmChange>) {
-        for (name, group) in &mut *self.groups {
+        self.groups.change_all(|name, group| {
             let before = alarms_of(name, group);
-            Arc::make_mut(group).trim(first);
+            group.trim(first);
             compare(&before, &alarms_of(name, group), alarms);
-        }
+        });
     }
 
     /// Like [`trim`](Self::trim), for the ordered consumer groups, where a removed record would
     /// block its key. Returns whether there are any.
     pub(crate) fn trim_ordered(&mut self, first: u64) -> bool {
         let mut has_ordered = false;
-        for group in self.groups.values_mut().filter(|group| group.order.is_some()) {
-            Arc::make_mut(group).trim(first);
+        self.groups.change_where(is_ordered, |_, group| {
+            group.trim(first);
             has_ordered = true;
-        }
+        });
         has_ordered
     }
 
@@ -249,28 +249,28 @@ impl Groups {
     /// that have read everything before them, and so spares those a scan.
     pub(crate) fn appended(&mut self, base: u64, batch: &Batch) {
         let mut keys = None;
-        for group in self.groups.values_mut() {
-            if group.order.as_ref().is_some_and(KeyOrder::has_capacity) && group.next == base {
-                let read = || ScannedKeys::of(base, &[Batch { base, ..batch.clone() }]);
-                if let Ok(keys) = keys.get_or_insert_with(read) {
-                    Arc::make_mut(group).learn(keys);
-                }
+        let is_at_end = |group: &GroupState| {
+            group.order.as_ref().is_some_and(KeyOrder::has_capacity) && group.next == base
+        };
+        self.groups.change_where(is_at_end, |_, group| {
+            let read = || ScannedKeys::of(base, &[Batch { base, ..batch.clone() }]);
+            if let Ok(keys) = keys.get_or_insert_with(read) {
+                group.learn(keys);
             }
-        }
+        });
     }
 
     /// Tells the ordered consumer groups that the records below `until` have been compacted.
     pub(crate) fn compacted(&mut self, until: u64) {
-        let ordered = self.groups.values_mut().filter(|group| group.order.is_some());
-        ordered.for_each(|group| Arc::make_mut(group).compacted(until));
+        self.groups.change_where(is_ordered, |_, group| group.compacted(until));
     }
 
     /// Passes scanned keys to the consumer group with this id.
     pub(crate) fn learn(&mut self, id: u64, bounds: Bounds, keys: &ScannedKeys, counts_gaps: bool) {
-        let group = self.groups.values_mut().find(|group| group.id == id);
-        if let Some(group) = group.filter(|_| keys.until <= bounds.next) {
-            Arc::make_mut(group).pass_gaps(counts_gaps, |group| group.learn(keys));
-        }
+        self.groups.change_where(
+            |group| group.id == id && keys.until <= bounds.next,
+            |_, group| group.pass_gaps(counts_gaps, |group| group.learn(keys)),
+        );
     }
 
     /// The consumer groups that need a scan of a topic that ends at `end`: the name, the id, and the
@@ -333,22 +333,22 @@ impl Groups {
 
     /// When the first timer on the clock is due.
     pub(crate) fn next_timer(&self) -> Option<u64> {
-        self.groups.earliest(|times| times.timer)
+        self.groups.summary().timers.least()
     }
 
     /// Runs timers that are due at log time `now`, in a topic that begins at `first`.
     pub(crate) fn run_timers(&mut self, now: u64, first: u64) {
-        let is_due = |group: &GroupState| group.next_timer().is_some_and(|due| due <= now);
-        for group in self.groups.values_mut().filter(|group| is_due(group)).map(Arc::make_mut) {
+        let due = Vec::from_iter(self.groups.summary().timers.up_to(now).cloned());
+        self.groups.change_each(&due, |group| {
             group.set_time(now);
             group.trim(first);
             group.run_timers();
-        }
+        });
     }
 
     /// Restarts the ack and session timeouts at log time `now`. This ends all [alarms](Self::alarms).
     pub(crate) fn restart_timeouts(&mut self, now: u64) {
-        self.groups.values_mut().for_each(|group| Arc::make_mut(group).restart_timeouts(now));
+        self.groups.change_all(|_, group| group.restart_timeouts(now));
     }
 
     /// All active timers, for a new leader to start or for a topic deletion to cancel.
@@ -422,7 +422,7 @@ impl Groups {
                 respond(it, || self.group(name, now)?.keep_alive(it.member))
             }
             ConsumerCommand::LeaveGroup(it) => {
-                respond(it, || self.group(name, now).map(|group| group.leave(it.member)))
+                respond(it, || self.group(name, now).map(|mut group| group.leave(it.member)))
             }
             ConsumerCommand::MoveGroup(it) => respond(it, || self.move_to(context, name, it.start)),
             ConsumerCommand::NoteDeleted(it) => respond(it, || {
@@ -434,10 +434,10 @@ impl Groups {
                 respond(it, || Ok(self.group(name, now)?.postpone(it, bounds)))
             }
             ConsumerCommand::RestoreFailures(it) => respond(it, || {
-                self.group(name, now).map(|group| group.restore_failures(&it.failures))
+                self.group(name, now).map(|mut group| group.restore_failures(&it.failures))
             }),
             ConsumerCommand::RenewMember(it) => respond(it, || {
-                let group = self.group(name, now)?;
+                let mut group = self.group(name, now)?;
                 group.keep_alive(it.member).map(|()| group.options)
             }),
             ConsumerCommand::RequeueDead(it) => {
@@ -448,11 +448,11 @@ impl Groups {
                 Ok(self.group(name, now)?.settle(it.member, again, true, &it.deliveries, bounds))
             }),
             ConsumerCommand::SettleRecords(it) => respond(it, || {
-                let group = self.group(name, now)?;
+                let mut group = self.group(name, now)?;
                 Ok(group.settle(it.member, it.verdict, false, &it.deliveries, bounds))
             }),
             ConsumerCommand::SkipRecords(it) => respond(it, || {
-                let group = self.group(name, now)?;
+                let mut group = self.group(name, now)?;
                 group.trim(bounds.first);
                 // A gap ends at a record. A subject index knows its gaps.
                 let gap = if it.gap.end < bounds.next && context.rows.is_none() {
@@ -471,8 +471,9 @@ impl Groups {
 
     fn turn_wheel(&mut self, turn: &TurnWheel, first: u64) {
         // The consumer group may have been deleted or recreated since the timer was set.
-        if let Some(group) = self.groups.get_mut(&turn.group).filter(|group| group.id == turn.id) {
-            let group = Arc::make_mut(group);
+        if let Some(mut group) =
+            self.groups.get_mut(&turn.group).filter(|group| group.id == turn.id)
+        {
             group.trim(first);
             group.end_round(turn.wheel, turn.round);
         }
@@ -485,7 +486,7 @@ impl Groups {
         fetch: &FetchRecords,
     ) -> Result<(Vec<Delivered>, Option<u64>), Refusal> {
         let max = if self.is_paused(&fetch.group) { 0 } else { fetch.max };
-        let group = self.group(&fetch.group, context.now)?;
+        let mut group = self.group(&fetch.group, context.now)?;
         let delivered = group.fetch(
             fetch.member,
             max,
@@ -511,7 +512,7 @@ impl Groups {
                 GroupPolicy::default(),
             )?;
         }
-        let group = self.group(name, context.now)?;
+        let mut group = self.group(name, context.now)?;
         group.join(context.index, consumer).map(|()| (context.index, group.options))
     }
 
@@ -522,7 +523,7 @@ impl Groups {
         start: Start,
     ) -> Result<(), Refusal> {
         let GroupContext { index, bounds, now, .. } = context;
-        let group = self.group(name, now)?;
+        let mut group = self.group(name, now)?;
         group.trim(bounds.first);
         *group = group.moved(index, start.resolve(bounds), bounds);
         Ok(())
@@ -550,7 +551,7 @@ impl Groups {
             None => {
                 let group =
                     GroupState::new(context.index, options, policy, start.resolve(context.bounds));
-                self.groups.insert(name.to_owned(), Arc::new(group));
+                self.groups.insert(name.to_owned(), group);
                 Ok(())
             }
         }
@@ -580,8 +581,8 @@ impl Groups {
         self.groups.get(name).map(Arc::as_ref).ok_or(Refusal::NoGroup)
     }
 
-    fn group(&mut self, name: &str, now: Option<u64>) -> Result<&mut GroupState, Refusal> {
-        let group = self.groups.get_mut(name).map(Arc::make_mut).ok_or(Refusal::NoGroup)?;
+    fn group(&mut self, name: &str, now: Option<u64>) -> Result<GroupGuard<'_>, Refusal> {
+        let mut group = self.groups.get_mut(name).ok_or(Refusal::NoGroup)?;
         now.into_iter().for_each(|now| group.set_time(now));
         Ok(group)
     }
@@ -593,6 +594,10 @@ fn respond<R: Row>(
     handler: impl FnOnce() -> Result<R::Response, Refusal>,
 ) -> Result<Bytes, Refusal> {
     handler().map(|response| R::Reply::encode(&response))
+}
+
+fn is_ordered(group: &GroupState) -> bool {
+    group.order.is_some()
 }
 
 /// The number of rows in a page.

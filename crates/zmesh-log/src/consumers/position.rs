@@ -3,7 +3,6 @@
 //! Pure and deterministic.
 
 use std::ops::Bound;
-use std::sync::Arc;
 
 use super::group::{DeliveryHistory, GroupState};
 use super::order::KeyOrder;
@@ -11,11 +10,11 @@ use super::{Bounds, Groups, PENDING_MAX};
 use crate::position::GroupPosition;
 
 impl Groups {
-    /// The position of the first consumer group whose name follows `after`.
-    pub(crate) fn position_after(&self, after: &str) -> Option<GroupPosition> {
+    /// The position of the first consumer group whose name follows `after`, in a topic that ends at `end`.
+    pub(crate) fn position_after(&self, after: &str, end: u64) -> Option<GroupPosition> {
         let later = (Bound::Excluded(after), Bound::Unbounded);
         let (name, group) = self.groups.range::<str, _>(later).next()?;
-        let GroupState { options, policy, next, repeats: finished, .. } = **group;
+        let GroupState { options, policy, repeats: finished, .. } = **group;
         let alive =
             group.in_flight.keys().chain(group.available.keys()).chain(group.delayed.keys());
         let (mut open, keys) = match &group.order {
@@ -28,7 +27,7 @@ impl Groups {
         let mut backlog = group.selection.iter().flat_map(|it| &it.backlog).copied();
         let room = (PENDING_MAX as usize).saturating_sub(open.len() + group.dead.len());
         open.extend(backlog.by_ref().take(room));
-        let mut next = backlog.next().unwrap_or(next);
+        let mut next = backlog.next().unwrap_or_else(|| group.unread(end));
         open.sort_unstable();
         let (name, mut dead) = (name.clone(), group.dead_letters(0, usize::MAX));
         // The same goes for more unfinished records than a position has room for.
@@ -65,7 +64,7 @@ impl Groups {
         group.deliveries = u64::from(!group.dead.is_empty() || !group.available.is_empty());
         group.selection =
             self.groups.get(&name).and_then(|it| Some(it.selection.as_ref()?.moved(next)));
-        self.groups.insert(name, Arc::new(group));
+        self.groups.insert(name, group);
         true
     }
 }

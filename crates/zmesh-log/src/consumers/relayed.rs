@@ -18,6 +18,11 @@ impl Groups {
         self.groups.values().map(|group| group.id)
     }
 
+    /// The wrapping sum of the [ids](Self::ids).
+    pub(crate) fn id_sum(&self) -> u64 {
+        self.groups.summary().id_sum
+    }
+
     /// The commands that acknowledge the last delivery of each record, whoever received it.
     pub(crate) fn acknowledgements(&self, name: &str, offsets: &[u64]) -> Vec<GroupCommand> {
         let last = |&offset: &u64| {

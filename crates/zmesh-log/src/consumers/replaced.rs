@@ -7,7 +7,6 @@
 //! Pure and deterministic. Invariant: a replaced record has no row, and does not count as waiting.
 
 use std::ops::Range;
-use std::sync::Arc;
 
 use super::Groups;
 use super::group::GroupState;
@@ -32,13 +31,13 @@ impl Groups {
         offsets: &Range<u64>,
         first: u64,
     ) {
-        for group in self.groups.values_mut().filter(|it| !it.replaced().is_empty()) {
-            let group = Arc::make_mut(group);
+        let has_replaced = |group: &GroupState| !group.replaced().is_empty();
+        self.groups.change_where(has_replaced, |_, group| {
             let overlaps = filter.overlaps(&group.selection_mut().terms.filter);
             group.skip_replaced(|row| {
                 row.offset < first || overlaps && offsets.contains(&row.offset)
             });
-        }
+        });
     }
 }
 
@@ -72,6 +71,12 @@ impl GroupState {
         let it = self.selection_mut();
         it.delivered_end = it.delivered_end.max(offset + 1);
         it.drop_replaced(|row| row.offset == offset);
+    }
+
+    /// The wall time from which [`expire_replaced`](Self::expire_replaced) drops a record.
+    pub(super) fn replaced_until(&self) -> Option<u64> {
+        let oldest = self.replaced().first()?;
+        Some(if self.is_watching() { oldest.time.saturating_add(REPLACED_AGE_MS) } else { 0 })
     }
 
     /// Drops the replaced records that are too old, or all if nobody watches any more.

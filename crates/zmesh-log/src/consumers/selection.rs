@@ -29,6 +29,13 @@ pub(super) struct GroupSelection {
     pub(super) waiting: u64,
     /// Whether `waiting` is right. If not, the end of the command counts it.
     pub(super) is_counted: bool,
+    /// No record that matches the filter has this offset or a later one.
+    pub(super) matched_end: u64,
+    /// Whether an unfinished or dead record may not match the filter, as after a change of that.
+    pub(super) has_strays: bool,
+    /// How often it was defined, and how many exchanges it has had.
+    pub(super) revision: u64,
+    pub(super) exchanges: u64,
     pub(super) is_paused: bool,
     /// Whether the last exchange had a demand, which shows that somebody listens.
     pub(super) is_bound: bool,
@@ -79,9 +86,18 @@ impl GroupSelection {
 
     /// The selection of the same consumer group at another position.
     pub(super) fn moved(&self, next: u64) -> Box<Self> {
-        let Self { created, active_at, is_paused, .. } = *self;
+        let Self { created, active_at, revision, exchanges, is_paused, .. } = *self;
         let (terms, delivered_end) = (self.terms.clone(), next);
-        Box::new(Self { terms, created, active_at, is_paused, delivered_end, ..Self::default() })
+        Box::new(Self {
+            terms,
+            created,
+            active_at,
+            revision,
+            exchanges,
+            is_paused,
+            delivered_end,
+            ..Self::default()
+        })
     }
 
     /// Writes it with its sets.

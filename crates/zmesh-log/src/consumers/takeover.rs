@@ -2,8 +2,6 @@
 //!
 //! Pure and deterministic.
 
-use std::sync::Arc;
-
 use super::{GroupOptions, GroupPolicy, Groups};
 
 impl Groups {
@@ -19,7 +17,7 @@ impl Groups {
     /// Continues at log time `now`, which is `shift` ahead of the source's. The consumers stay with the
     /// source. Their records are not at fault, so those lose no attempt.
     pub(crate) fn take_over(&mut self, now: u64, shift: i64) {
-        for group in self.groups.values_mut().map(Arc::make_mut) {
+        self.groups.change_all(|_, group| {
             for (offset, mut record) in std::mem::take(&mut group.in_flight) {
                 record.tried.tries -= 1;
                 group.available.insert(offset, record.tried);
@@ -32,6 +30,6 @@ impl Groups {
                 .values_mut()
                 .for_each(|it| it.time = it.time.saturating_add_signed(shift));
             group.restart_timeouts(now);
-        }
+        });
     }
 }

@@ -10,13 +10,17 @@ use crate::log::HolderKind;
 
 impl Groups {
     /// The lowest offset that each consumer group has not finished, with its name.
-    pub(crate) fn oldest_unfinished(&self) -> impl Iterator<Item = (u64, HolderKind, &[u8])> {
-        self.groups.iter().map(|(name, group)| {
-            let GroupState { in_flight, available, delayed, dead, order, next, .. } = &**group;
+    pub(crate) fn oldest_unfinished(
+        &self,
+        end: u64,
+    ) -> impl Iterator<Item = (u64, HolderKind, &[u8])> {
+        self.groups.iter().map(move |(name, group)| {
+            let GroupState { in_flight, available, delayed, dead, order, .. } = &**group;
             let firsts = [in_flight.keys().next(), available.keys().next(), delayed.keys().next()];
             let alive = firsts.into_iter().flatten().copied();
-            let alive =
-                alive.chain(order.as_ref().and_then(KeyOrder::oldest)).fold(*next, u64::min);
+            let alive = alive
+                .chain(order.as_ref().and_then(KeyOrder::oldest))
+                .fold(group.unread(end), u64::min);
             match dead.keys().next().filter(|dead| **dead <= alive) {
                 Some(dead) => (*dead, HolderKind::DeadLetter, name.as_bytes()),
                 None => (alive, HolderKind::Group, name.as_bytes()),

@@ -13,7 +13,7 @@ use crate::log::subjects::filter::any_overlap;
 use crate::log::subjects::{CatalogEntry, CatalogPage};
 use crate::log::table::{ClaimSubjects, FindOverlap, ListCatalog};
 use crate::log::{PAGE_ROWS_MAX, Refusal};
-use crate::position::hash;
+use crate::position::{hash, mix};
 use crate::scope::is_of_cluster;
 use crate::subjects::detached;
 
@@ -79,6 +79,7 @@ impl LogMachine {
             version: self.catalog.versions.get(name).copied().unwrap_or(0),
             options: index.head.options.clone(),
             pushed: topic.groups.pushed(),
+            revisions: topic.groups.revisions(),
             has_work: index.head.has_work,
         })
     }
@@ -109,10 +110,4 @@ impl LogMachine {
 /// A topic that was moved aside leaves its subjects to the one that has taken its place.
 fn is_served(name: &[u8]) -> bool {
     str::from_utf8(name).is_ok_and(is_of_cluster)
-}
-
-/// Scatters numbers, so that the changes of two versions do not cancel in their sum.
-fn mix(number: u64) -> u64 {
-    let round = |it: u64| (it ^ it >> 31).wrapping_mul(0x9E37_79B9_7F4A_7C15);
-    round(round(number))
 }

@@ -64,7 +64,7 @@ impl LogMachine {
     pub(super) fn must_wait(&self, bytes: &Bytes) -> bool {
         match LogQuery::parse(bytes) {
             Ok(LogQuery::FindRelayed(it)) => self.find_relayed(&it) == RelayedOffset::Pending,
-            Ok(LogQuery::CanExchange(it)) => self.can_exchange(&it) == Some(false),
+            Ok(LogQuery::ListReady(it)) => it.known == self.ready_version(&it.topic),
             Ok(LogQuery::ListCatalog(it)) => it.known == Some(self.catalog.version),
             Ok(LogQuery::ListPermitted(_)) => Restriction::detach(bytes)
                 .is_some_and(|(_, query)| ListCatalog::matches(&query) && self.must_wait(&query)),
@@ -169,7 +169,7 @@ impl LogMachine {
     fn handle_query(&self, bytes: &Bytes, past: &dyn AppliedLog) -> Result<Bytes, Refusal> {
         match LogQuery::parse(bytes)? {
             LogQuery::CountScheduled(it) => it.answer(|it| Ok(self.count_scheduled(&it, |_| true))),
-            LogQuery::CanExchange(it) => it.answer(|it| Ok(self.can_exchange(&it))),
+            LogQuery::ListReady(it) => it.answer(|it| Ok(self.list_ready(&it.topic))),
             LogQuery::CountSubjects(it) => it.answer(|it| self.count_subjects(&it)),
             LogQuery::FindOverlap(it) => {
                 it.answer(|it| check_patterns(&it.patterns).map(|()| self.has_overlap(&it)))

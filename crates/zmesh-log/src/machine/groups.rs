@@ -118,7 +118,8 @@ impl LogMachine {
             ConsumerQuery::ListPaused(it) => it.answer(|_| Ok(groups.paused())),
             ConsumerQuery::ListPolicies(it) => it.answer(|_| Ok(groups.policies())),
             ConsumerQuery::NextPosition(it) => it.answer(|it| {
-                let position = groups.position_after(&String::from_utf8_lossy(&it.after));
+                let position =
+                    groups.position_after(&String::from_utf8_lossy(&it.after), bounds.next);
                 let found =
                     position.map(|it| (self.lineage(name, &it.name).unwrap_or_default(), it));
                 Ok(AsPosition::encode(&found))

@@ -37,7 +37,7 @@ impl Inspector for LogInspector {
             LogQuery::CountScheduled(_) | LogQuery::ListCatalog(_) | LogQuery::ListTopics(_) => {
                 return Ok(Some(filtered(inspection, bytes)));
             }
-            LogQuery::CanExchange(it) => inspection.require(Consume, &it.topic),
+            LogQuery::ListReady(it) => require_any(inspection, &it.topic),
             LogQuery::CountSubjects(it) => inspection.require(Consume, &it.topic),
             LogQuery::FindOverlap(it) => inspection.require(Manage, &it.topic),
             LogQuery::FindRecords(it) => inspection.require(Consume, &it.topic),

@@ -87,7 +87,7 @@ impl TopicState {
         let finished = edit.groups.follow(&edit.index.rows, end, now);
         finished.into_iter().for_each(|offset| edit.remove_if_unneeded(offset));
         edit.expire();
-        let group_ids = edit.groups.ids().fold(0, u64::wrapping_add);
+        let group_ids = edit.groups.id_sum();
         let has_work = !edit.index.expired.is_empty() || edit.index.due().next().is_some();
         edit.index.head.has_lower_limits &= edit.index.is_purging();
         let head = &mut edit.index.head;

@@ -91,7 +91,7 @@ impl TopicState {
 
     /// The lowest offset that is needed at log time `now`, and by whom.
     fn oldest_need(&self, now: u64) -> Option<(u64, HolderKind, &[u8])> {
-        let of_groups = self.groups.oldest_unfinished().min()?;
+        let of_groups = self.groups.oldest_unfinished(self.next).min()?;
         self.readers(now).chain([of_groups]).min()
     }
 

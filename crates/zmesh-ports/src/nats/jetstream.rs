@@ -24,6 +24,7 @@ mod names;
 mod publication;
 mod pull;
 mod push;
+mod readiness;
 mod reads;
 mod relay;
 mod requester;

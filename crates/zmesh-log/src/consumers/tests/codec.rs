@@ -134,7 +134,7 @@ fn inconsistent_snapshot_is_rejected() {
     }
     let corrupted = |corrupt: fn(&mut GroupState)| {
         let mut groups = groups.clone();
-        corrupt(Arc::make_mut(groups.groups.get_mut("g").unwrap()));
+        corrupt(&mut groups.groups.get_mut("g").unwrap());
         Groups::decode(&groups.encode())
     };
     assert!(corrupted(|_| {}).is_ok());

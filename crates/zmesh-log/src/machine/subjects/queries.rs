@@ -7,14 +7,14 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use crate::codec::Wire;
+use crate::consumers::Groups;
 use crate::log::Refusal;
 use crate::log::batch::Batch;
 use crate::log::subjects::{
-    DueWork, FilteredGroup, FoundPage, RecordSearch, SubjectCounts, SubjectFilter, SubjectStatus,
+    DueWork, FilteredGroup, FoundPage, ReadyGroups, RecordSearch, SubjectCounts, SubjectFilter,
+    SubjectStatus,
 };
-use crate::log::table::{
-    CanExchange, CountSubjects, FindRecords, ListFiltered, ListPresent, ReadOffsets,
-};
+use crate::log::table::{CountSubjects, FindRecords, ListFiltered, ListPresent, ReadOffsets};
 use crate::machine::{LogMachine, scan};
 use crate::replica::AppliedLog;
 
@@ -118,12 +118,17 @@ impl LogMachine {
         Ok(one_page(groups.describe_from(&from).take(query.limit.into()), Wire::size))
     }
 
-    pub(in crate::machine) fn can_exchange(&self, query: &CanExchange) -> Option<bool> {
-        let (topic, group) = (self.topics.get(&*query.topic)?, str::from_utf8(&query.group).ok()?);
-        Some(
-            topic.groups.can_exchange(group, query.id, topic.bounds())?
-                && !self.is_held(&query.topic),
-        )
+    pub(in crate::machine) fn list_ready(&self, name: &Bytes) -> ReadyGroups {
+        let groups = self.delivering(name).map(Groups::ready).unwrap_or_default();
+        ReadyGroups { version: self.ready_version(name), groups }
+    }
+
+    pub(in crate::machine) fn ready_version(&self, name: &Bytes) -> u64 {
+        self.delivering(name).map_or(0, Groups::ready_version)
+    }
+
+    fn delivering(&self, name: &Bytes) -> Option<&Groups> {
+        self.topics.get(name).filter(|_| !self.is_held(name)).map(|topic| &topic.groups)
     }
 
     pub(in crate::machine) fn due_work(&self, name: &Bytes) -> Result<DueWork, Refusal> {

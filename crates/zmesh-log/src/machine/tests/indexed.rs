@@ -1,5 +1,6 @@
 //! A topic with a subject index equals a plain list, through restarts, compaction and a standby.
 
+mod crowd;
 mod limits;
 mod watchers;
 
@@ -10,7 +11,7 @@ use zmesh_replica::digest::PartDigests;
 
 use super::*;
 use crate::changes::{NamedChange, STAGED};
-use crate::consumers::{GroupOptions, GroupPolicy};
+use crate::consumers::{GroupOptions, GroupPolicy, Groups};
 use crate::log::groups::Backoff;
 use crate::log::subjects::*;
 use crate::log::table::*;
@@ -160,7 +161,7 @@ enum IndexStep {
     Fill(usize),
     Purge(usize, PurgeRange),
     Wait(u64),
-    Define { filter: usize, is_ordered: bool },
+    Define { filter: usize, is_ordered: bool, is_watcher: bool },
     Delete(usize),
     Exchange { filter: usize, acks: usize, records: u32 },
     Copy,
@@ -176,6 +177,7 @@ struct ListedRecord {
 #[derive(Default)]
 struct ListedGroup {
     is_ordered: bool,
+    is_watcher: bool,
     delivered: BTreeSet<u64>,
     acked: BTreeSet<u64>,
 }
@@ -251,14 +253,14 @@ impl RecordList {
     fn exchange(&mut self, world: &mut World, filter: usize, acks: usize, records: u32) {
         let all = self.matching(&filter_of(filter));
         let Some(group) = self.groups.get_mut(&filter) else { return };
-        let acked = Vec::from_iter(group.delivered.difference(&group.acked).step_by(acks).copied());
+        let mut acked =
+            Vec::from_iter(group.delivered.difference(&group.acked).step_by(acks).copied());
         group.acked.extend(&acked);
         let mut busy = BTreeSet::new();
         let open = all.into_iter().filter(|it| !group.acked.contains(it));
         let free = open.filter(|it| busy.insert(self.records[it].subject) || !group.is_ordered);
         let expected = free.filter(|it| !group.delivered.contains(it)).take(records as usize);
-        let expected = Vec::from_iter(expected);
-        group.delivered.extend(&expected);
+        let mut expected = Vec::from_iter(expected);
         let taken = world.run(ExchangeRecords {
             topic: valid("t"),
             group: valid(&filter.to_string()),
@@ -271,9 +273,39 @@ impl RecordList {
                 takes_one: true,
             }),
         });
-        assert_eq!(Vec::from_iter(taken.unwrap().records.iter().map(|it| it.offset)), expected);
+        let mut taken = Vec::from_iter(taken.unwrap().records.iter().map(|it| it.offset));
+        if group.is_watcher {
+            // Replaced records may come in between, but in order and only once.
+            assert!(group.delivered.last().into_iter().chain(&taken).is_sorted_by(|a, b| a < b));
+            let replaced =
+                Vec::from_iter(taken.extract_if(.., |it| !self.records.contains_key(it)));
+            expected.truncate(records as usize - replaced.len());
+            group.acked.extend(replaced.iter().chain(&taken));
+            group.delivered.extend(replaced);
+            acked.extend(&taken);
+        }
+        assert_eq!(taken, expected);
+        group.delivered.extend(taken);
         if self.options.retention == SubjectRetention::WorkQueue {
             self.records.retain(|offset, _| !acked.contains(offset));
+        }
+    }
+
+    fn define(&mut self, world: &mut World, filter: usize, is_ordered: bool, is_watcher: bool) {
+        let options =
+            GroupOptions { ack_timeout: Duration::from_secs(3_600), ..GroupOptions::default() };
+        let policy =
+            GroupPolicy::default().backoff(Backoff::new(Duration::ZERO)).ordered_by_key(is_ordered);
+        let mut terms = GroupTerms { filter: filter_of(filter), ..GroupTerms::default() };
+        if is_watcher {
+            (terms.acks, terms.pushes_to) = (AckMode::None, name("inbox"));
+        }
+        let definition = GroupDefinition { options, policy, terms }.into();
+        let (topic, group, start) = (valid("t"), valid(&filter.to_string()), GroupStart::Offset(0));
+        let verdict = world.run(DefineGroup { topic, group, start, definition, replaces: None });
+        if matches!(verdict, GroupVerdict::Defined(_)) {
+            let group = self.groups.entry(filter).or_default();
+            (group.is_ordered, group.is_watcher) = (is_ordered, is_watcher);
         }
     }
 
@@ -316,22 +348,8 @@ impl RecordList {
                 self.now += millis;
                 self.records.retain(|_, it| it.expiry > self.now);
             }
-            IndexStep::Define { filter, is_ordered } => {
-                let options = GroupOptions {
-                    ack_timeout: Duration::from_secs(3_600),
-                    ..GroupOptions::default()
-                };
-                let policy = GroupPolicy::default()
-                    .backoff(Backoff::new(Duration::ZERO))
-                    .ordered_by_key(is_ordered);
-                let terms = GroupTerms { filter: filter_of(filter), ..GroupTerms::default() };
-                let definition = GroupDefinition { options, policy, terms }.into();
-                let (group, start) = (valid(&filter.to_string()), GroupStart::Offset(0));
-                let verdict =
-                    world.run(DefineGroup { topic, group, start, definition, replaces: None });
-                if matches!(verdict, GroupVerdict::Defined(_)) {
-                    self.groups.entry(filter).or_default().is_ordered = is_ordered;
-                }
+            IndexStep::Define { filter, is_ordered, is_watcher } => {
+                self.define(world, filter, is_ordered && !is_watcher, is_watcher)
             }
             IndexStep::Delete(filter) => {
                 let command =
@@ -357,6 +375,9 @@ impl RecordList {
         let subjects = BTreeSet::from_iter(self.records.values().map(|it| it.subject)).len();
         let expected = (self.next, self.records.len() as u64, subjects as u64);
         assert_eq!((status.next, status.records, status.subjects), expected);
+        assert!(Groups::decode(&world.groups().encode()).unwrap() == *world.groups());
+        let ready =
+            BTreeMap::from_iter(world.get(ListReady { topic: valid("t"), known: 0 }).groups);
         for number in 0..FILTERS.len() {
             let all = self.matching(&filter_of(number));
             let find = |search| {
@@ -382,7 +403,17 @@ impl RecordList {
             let expected = self.groups.get(&number).map(|it| {
                 (all.len() as u64 - count(&it.delivered), count(&it.delivered) - count(&it.acked))
             });
-            let group = world.machine.topics[&name("t")].groups.describe(&number.to_string());
+            let group = world.groups().describe(&number.to_string());
+            if let Some((it, listed)) = group.as_ref().zip(self.groups.get(&number)) {
+                let is_blocked = listed.is_ordered && it.unfinished > 0;
+                if ready.contains_key(&it.id) {
+                    assert!(
+                        it.waiting + it.unfinished > 0 || listed.is_ordered || listed.is_watcher
+                    );
+                } else {
+                    assert!(it.waiting == 0 || is_blocked);
+                }
+            }
             assert_eq!(group.map(|it| (it.waiting, it.unfinished)), expected);
         }
     }
@@ -410,7 +441,7 @@ fn index_step() -> impl Strategy<Value = IndexStep> {
         1 => any().prop_map(IndexStep::Fill),
         2 => (any(), range).prop_map(|(filter, range)| IndexStep::Purge(filter, range)),
         2 => (0..4_000_u64).prop_map(IndexStep::Wait),
-        3 => (any(), rare()).prop_map(|(filter, is_ordered)| IndexStep::Define { filter, is_ordered }),
+        3 => (any(), rare(), prop::bool::weighted(0.3)).prop_map(|(filter, is_ordered, is_watcher)| IndexStep::Define { filter, is_ordered, is_watcher }),
         1 => any().prop_map(IndexStep::Delete),
         8 => (any(), 1..3_usize, 0..9_u32).prop_map(|(filter, acks, records)| IndexStep::Exchange { filter, acks, records }),
         2 => Just(IndexStep::Copy),
@@ -424,6 +455,7 @@ proptest! {
     #[test]
     fn indexed_topic_and_its_standby_equal_a_list(
         retention in 0..3_usize,
+        is_crowded in any::<bool>(),
         [age, records, subject_records] in prop::array::uniform3(prop::option::weighted(0.3, 1..9_u64)),
         steps in prop::collection::vec(index_step(), 1..80),
     ) {
@@ -435,6 +467,9 @@ proptest! {
         (options.records, options.subject_records) = (records, subject_records);
         let (mut world, mut standby, mut cut) = (World::indexed(options), World::new(), LogMachine::new());
         standby.machine.stand_by();
+        if is_crowded {
+            world.add_crowd();
+        }
         for step in steps.iter().chain([&IndexStep::Copy]) {
             model.step(&mut world, step);
             if matches!(step, IndexStep::Copy) {

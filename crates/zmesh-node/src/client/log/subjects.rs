@@ -23,5 +23,6 @@ pub use groups::{
 };
 pub use options::{SubjectOptions, SubjectRetention, SubjectStatus};
 pub use queries::{
-    CatalogEntry, CatalogPage, DueWork, FoundPage, PurgeRange, RecordSearch, SubjectCounts,
+    CatalogEntry, CatalogPage, DueWork, FoundPage, PurgeRange, ReadyGroups, RecordSearch,
+    SubjectCounts,
 };

@@ -24,9 +24,9 @@ use super::schedule::{Due, FirstScheduled, IDS_MAX, Listing, are_items};
 use super::subjects::details::{DetailKey, IndexDetail};
 use super::subjects::{
     AppendOutcome, AppendTerms, CatalogEntry, CatalogPage, DueWork, FilteredGroup, FoundPage,
-    GroupDefinition, GroupStart, GroupVerdict, OffsetVerdict, PurgeRange, RecordDemand,
-    RecordSearch, SubjectCounts, SubjectFilter, SubjectOptions, SubjectStatus, TakenRecords,
-    TopicOutline,
+    GroupDefinition, GroupStart, GroupVerdict, OffsetVerdict, PurgeRange, ReadyGroups,
+    RecordDemand, RecordSearch, SubjectCounts, SubjectFilter, SubjectOptions, SubjectStatus,
+    TakenRecords, TopicOutline,
 };
 use crate::codec::{Feature, List, Name, Padded, Plain, Reader, Repeated, Rest};
 use crate::codec::{Row, Tagged, Trailing, Value, Wire};
@@ -291,10 +291,8 @@ zmesh_protocol::table! {
     /// The consumer groups from the name `from` on, for at most a page of bytes.
     [33, 5] Subjects => ListFiltered { topic: ValidName, from: NamePrefix, limit: u16 }
         -> Vec<FilteredGroup> as AsSubjects;
-    /// Whether an exchange would find something, or `None` if this replica lacks the consumer group.
-    /// Waits while it would not.
-    [33, 6] Subjects => CanExchange { topic: ValidName, group: ValidName, id: u64 }
-        -> Option<bool> as AsSubjects;
+    /// The consumer groups for which an exchange would find something. Waits while the version is `known`.
+    [33, 6] Subjects => ListReady { topic: ValidName, known: u64 } -> ReadyGroups as AsSubjects;
     /// Lists the topics with a subject index. Waits while the version is `known`.
     [33, 7] Subjects => ListCatalog { after: NamePrefix, known: Option<u64> }
         -> CatalogPage as AsSubjects;

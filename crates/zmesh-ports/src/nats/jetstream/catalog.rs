@@ -78,6 +78,7 @@ pub(in crate::nats) struct KnownStream {
     pub(super) config: StreamConfig,
     pub(super) pushed: Vec<PushedGroup>,
     pub(super) has_work: bool,
+    revisions: Vec<(u64, u64)>,
     default_subject: Bytes,
     raft_group: usize,
 }
@@ -299,14 +300,30 @@ impl StreamCatalog {
 
 impl KnownStream {
     fn new(topic: ValidName, raft_group: usize, entry: CatalogEntry) -> Self {
-        let CatalogEntry { id, version, options, pushed, has_work } = entry;
+        let CatalogEntry { id, version, options, pushed, revisions, has_work } = entry;
         let config = StreamConfig::of(&topic, &options);
         let default_subject = if options.default_subject.is_empty() {
             (*topic).clone()
         } else {
             options.default_subject
         };
-        Self { topic, id, version, config, pushed, has_work, default_subject, raft_group }
+        Self {
+            topic,
+            id,
+            version,
+            config,
+            pushed,
+            has_work,
+            revisions,
+            default_subject,
+            raft_group,
+        }
+    }
+
+    /// How often the consumer group with this id was defined, if it exists.
+    pub(super) fn revision_of(&self, id: u64) -> Option<u64> {
+        let at = self.revisions.binary_search_by_key(&id, |(id, _)| *id).ok()?;
+        Some(self.revisions[at].1)
     }
 
     pub(super) fn reader<'a>(&'a self, router: &'a Router) -> RecordReader<'a> {

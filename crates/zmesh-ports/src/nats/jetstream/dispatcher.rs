@@ -3,27 +3,27 @@
 //! Each round is one command to the log: it settles the acknowledgements that have arrived, and
 //! takes as many records as the [`outlet`] has room for. Nothing is taken in advance, so any number
 //! of ports can serve a consumer, and one that dies costs only an `ack_wait`. While there is room
-//! but nothing to take, a long poll waits for that to change. If other ports push the same consumer,
+//! but nothing to take, it waits for [news](super::readiness). If other ports push the same consumer,
 //! the records pass through the [`relay`].
 
 mod outlet;
 
 use std::future::pending;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot};
 use tokio::task::yield_now;
-use tokio::time::{sleep, sleep_until, timeout};
+use tokio::time::{sleep, sleep_until};
 
 use super::acks::{self, AckedDelivery};
 use super::advisories::StreamAdvisory;
 use super::appender::StreamAppender;
-use super::backend::{self, PAGE_BYTES, POLL_TIMEOUT, StreamTopic};
+use super::backend::{PAGE_BYTES, StreamTopic};
 use super::error::{ApiError, ApiResult};
 use super::names;
 use super::pull::PullRequest;
+use super::readiness::{ConsumerReadiness, SeenConsumer};
 use super::reads::StreamReads;
 use super::relay::{self, PushRelay};
 use super::requester::StreamRequester;
@@ -33,7 +33,7 @@ use crate::access::Identity;
 use crate::error::ErrorCode;
 use crate::log::groups::BATCH_MAX;
 use crate::log::subjects::{OffsetVerdict, RecordDemand, TakenRecord, TakenRecords};
-use crate::log::table::{CanExchange, ExchangeRecords};
+use crate::log::table::ExchangeRecords;
 use crate::log::{ValidName, request};
 use crate::nats::router::PortMailbox;
 use crate::nats::subscriptions::ClientId;
@@ -42,15 +42,12 @@ use outlet::{ConsumerOutlet, RECONNECT_TIMEOUT, WaitingPull};
 
 /// How long a dispatcher without clients stays.
 const LINGER: Duration = RECONNECT_TIMEOUT;
-/// The pause after the log has failed, or after a replica has not known the consumer.
+/// The pause after the log has failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// The least time between two commands that only keep a consumer from expiring.
 const KEEPALIVE_MIN: Duration = Duration::from_millis(20);
 /// The same for a watcher, of which there can be thousands. The log waits a minute for a silent port.
 const WATCHER_KEEPALIVE_MIN: Duration = Duration::from_secs(20);
-/// After this many deliveries and confirmations, the next exchange waits this long for the answers.
-const GATHER_MESSAGES_MIN: usize = 32;
-const GATHER_TIMEOUT: Duration = Duration::from_millis(1);
 const NO_RECORDS: RecordDemand =
     RecordDemand { records: 0, bytes: 0, record_overhead: 0, takes_one: false };
 
@@ -78,12 +75,13 @@ pub(super) struct ReceivedAck {
 pub(super) struct ConsumerDispatcher {
     appender: Arc<StreamAppender>,
     reads: Arc<StreamReads>,
+    readiness: Arc<ConsumerReadiness>,
     topic: StreamTopic,
     group: ValidName,
     identity: Identity,
     clock: Clock,
     pub(super) inputs: mpsc::UnboundedReceiver<DispatcherInput>,
-    changes: watch::Receiver<()>,
+    seen: SeenConsumer,
     /// `None` until the consumer is found.
     outlet: Option<ConsumerOutlet>,
     relay: Option<PushRelay>,
@@ -94,11 +92,9 @@ pub(super) struct ConsumerDispatcher {
     counts: Vec<oneshot::Sender<usize>>,
     /// The offsets that were taken, but that nobody has received.
     unwanted: Vec<u64>,
-    /// The messages of this round to which clients are likely to react.
-    unanswered: usize,
     /// Whether an exchange may find something. Otherwise `poll` ends when it may.
     may_have_more: bool,
-    poll: Option<Pin<Box<dyn Future<Output = ()> + Send + 'static>>>,
+    poll: Option<oneshot::Receiver<()>>,
     last_exchange: Time,
     last_use: Time,
 }
@@ -107,22 +103,24 @@ impl ConsumerDispatcher {
     pub(super) fn new(
         appender: Arc<StreamAppender>,
         reads: Arc<StreamReads>,
+        readiness: Arc<ConsumerReadiness>,
         topic: StreamTopic,
         group: ValidName,
         identity: Identity,
         inputs: mpsc::UnboundedReceiver<DispatcherInput>,
     ) -> Self {
-        let (clock, changes) = (appender.router.node.clock(), appender.catalog.changes());
+        let clock = appender.router.node.clock();
         let (outlet, arrivals, acks, counts, unwanted, poll) = Default::default();
         Self {
             appender,
             reads,
+            readiness,
             topic,
             group,
             identity,
             clock,
             inputs,
-            changes,
+            seen: SeenConsumer::default(),
             outlet,
             relay: None,
             is_stale: true,
@@ -130,7 +128,6 @@ impl ConsumerDispatcher {
             acks,
             counts,
             unwanted,
-            unanswered: 0,
             may_have_more: true,
             poll,
             last_exchange: clock.now(),
@@ -146,7 +143,8 @@ impl ConsumerDispatcher {
             let waiting = self.outlet.as_ref().map_or(0, ConsumerOutlet::waiting);
             self.counts.drain(..).for_each(|count| _ = count.send(waiting));
             match result {
-                Ok(true) => self.gather().await,
+                // The sessions write what was delivered.
+                Ok(true) => yield_now().await,
                 Ok(false) if self.clock.now() >= self.last_use + LINGER => return,
                 Ok(false) => self.wait().await,
                 Err(error) if error.is_temporary() && self.outlet.is_some() => {
@@ -158,19 +156,6 @@ impl ConsumerDispatcher {
                 Err(error) => return self.fail(&error),
             }
         }
-    }
-
-    /// Lets the sessions write what was delivered. A busy client's reaction joins the next exchange:
-    /// otherwise its acknowledgements and pull requests would alternate, and each cost a disk sync.
-    async fn gather(&mut self) {
-        self.accept_queued();
-        if std::mem::take(&mut self.unanswered) >= GATHER_MESSAGES_MIN
-            && self.acks.len() < BATCH_MAX
-            && let Ok(Some(input)) = timeout(GATHER_TIMEOUT, self.inputs.recv()).await
-        {
-            self.accept(input);
-        }
-        yield_now().await;
     }
 
     fn accept_queued(&mut self) {
@@ -205,10 +190,12 @@ impl ConsumerDispatcher {
 
     /// Does what is due. Returns whether that has involved the log.
     async fn round(&mut self) -> ApiResult<bool> {
-        let version = self.appender.catalog.get(&self.topic.name).map(|it| it.version);
-        let has_changed = self.outlet.as_ref().is_none_or(|it| Some(it.stream.version) != version);
-        if self.is_stale || (has_changed && !self.is_watching()) {
-            self.load().await?;
+        let stream = self.appender.catalog.get(&self.topic.name);
+        let stream = stream.filter(|it| !self.is_stale && self.seen.is_current(Some(it)));
+        match self.outlet.as_mut().zip(stream) {
+            // Each version lists all consumers, so the old ones must not stay in memory.
+            Some((outlet, stream)) => outlet.stream = stream,
+            None => self.load().await?,
         }
         self.admit();
         let (now, keepalive) = (self.clock.now(), self.next_keepalive());
@@ -243,6 +230,8 @@ impl ConsumerDispatcher {
             .group(&names::from_native(&self.group))
             .await?
             .ok_or(ApiError::NO_CONSUMER)?;
+        self.seen =
+            SeenConsumer { id: group.id, revision: stream.revision_of(group.id), exchanges: 0 };
         match &mut self.outlet {
             Some(outlet) if outlet.id == group.id && outlet.stream.id == stream.id => {
                 outlet.update(stream, &group)
@@ -297,6 +286,7 @@ impl ConsumerDispatcher {
             self.is_stale = true;
             return Ok(());
         };
+        (self.seen.exchanges, self.poll) = (taken.exchanges, None);
         self.may_have_more = taken.has_more || taken.is_cut || demand.is_none();
         self.report(&taken).await;
         if let Some((relay, outlet)) = self.relay.as_mut().zip(self.outlet.as_ref()) {
@@ -340,7 +330,6 @@ impl ConsumerDispatcher {
                 self.unwanted.push(found.offset);
             }
         }
-        self.unanswered += if outlet.takes_acks { handled } else { 0 };
         Ok(handled)
     }
 
@@ -351,7 +340,6 @@ impl ConsumerDispatcher {
             let reason = acks::reason(&ack.message.payload);
             advisories.extend(reason.map(|it| StreamAdvisory::terminated(&ack.delivery, it)));
             if let Some(requester) = &ack.requester {
-                self.unanswered += usize::from(!requester.reply.is_empty());
                 requester.respond(b"", b"").await;
             }
         }
@@ -369,23 +357,8 @@ impl ConsumerDispatcher {
         let deadline = earliest(earliest(outlet.deadline(now), gap_ends), keepalive)
             .unwrap_or(self.last_use + LINGER);
         if outlet.is_used() && !self.may_have_more && self.poll.is_none() {
-            let client = self.topic.client.clone().with_timeout(POLL_TIMEOUT);
-            let query = CanExchange {
-                topic: self.topic.name.clone(),
-                group: self.group.clone(),
-                id: outlet.id,
-            };
-            self.poll = Some(Box::pin(async move {
-                loop {
-                    match backend::wait(&client, query.clone()).await {
-                        Ok(Some(false)) => {}
-                        Ok(Some(true)) => return,
-                        Ok(None) | Err(_) => return sleep(RETRY_PAUSE).await,
-                    }
-                }
-            }));
+            self.poll = Some(self.readiness.news(&self.topic.name, self.seen));
         }
-        let follows_changes = !outlet.config.is_watcher();
         let relayed = async {
             let relay = self.relay.as_mut()?;
             let mail = relay.mailbox.received.recv().await?;
@@ -394,7 +367,7 @@ impl ConsumerDispatcher {
         };
         let polled = async {
             match &mut self.poll {
-                Some(poll) => poll.await,
+                Some(poll) => _ = poll.await,
                 None => pending().await,
             }
         };
@@ -402,7 +375,6 @@ impl ConsumerDispatcher {
             Some(input) = self.inputs.recv() => self.accept(input),
             () = polled => (self.poll, self.may_have_more) = (None, true),
             Some(()) = relayed => {}
-            Ok(()) = self.changes.changed(), if follows_changes => {}
             () = sleep_until(self.clock.instant(deadline)) => {}
         }
     }
@@ -412,13 +384,6 @@ impl ConsumerDispatcher {
         let outlet = self.outlet.as_ref().filter(|it| it.is_used())?;
         let least = if outlet.config.is_watcher() { WATCHER_KEEPALIVE_MIN } else { KEEPALIVE_MIN };
         Some(self.last_exchange + least.max(outlet.idle_timeout? / 3))
-    }
-
-    /// Whether it serves a watcher that has no new messages. Each new consumer changes the version of
-    /// the stream, which must not make all those read their definitions.
-    fn is_watching(&self) -> bool {
-        !self.may_have_more
-            && self.outlet.as_ref().is_some_and(|it| it.is_used() && it.config.is_watcher())
     }
 
     /// Ends the requests that the consumer has served. The others may be meant for its successor.

@@ -13,6 +13,7 @@ use tokio::time::{sleep, timeout};
 use super::appender::StreamAppender;
 use super::backend::PAGE_BYTES;
 use super::dispatcher::{ConsumerDispatcher, DispatcherInput};
+use super::readiness::ConsumerReadiness;
 use super::reads::StreamReads;
 use crate::access::Identity;
 use crate::log::ValidName;
@@ -22,8 +23,10 @@ use crate::nats::subscriptions::{Audience, ClientId};
 /// The most and the least time between two searches for the subscribers of push consumers.
 const SEARCH_INTERVAL_MAX: Duration = Duration::from_secs(1);
 const SEARCH_INTERVAL_MIN: Duration = Duration::from_millis(2);
-/// What each push consumer adds to the least time, so that searching takes a small share of it.
-const SEARCH_INTERVAL_STEP: Duration = Duration::from_micros(10);
+/// The pause after a search is so many times as long, so that searching takes a small share of the time.
+const SEARCH_PAUSE_FACTOR: u32 = 8;
+/// What each bound consumer adds to the time between two restarts, which wake all dispatchers.
+const RESTART_INTERVAL_STEP: Duration = Duration::from_millis(2);
 /// How long a dispatcher may take to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -35,12 +38,14 @@ pub(super) struct ConsumerDispatchers {
     /// By topic and consumer group.
     running: Mutex<BTreeMap<(Bytes, Bytes), DispatcherQueues>>,
     reads: Arc<StreamReads>,
+    readiness: Arc<ConsumerReadiness>,
 }
 
 impl ConsumerDispatchers {
     pub(super) fn new(appender: Arc<StreamAppender>) -> Self {
         let reads = Arc::new(StreamReads::new(appender.router.node.budget(), PAGE_BYTES as usize));
-        Self { appender, running: Mutex::default(), reads }
+        let readiness = Arc::new(ConsumerReadiness::new(Arc::clone(&appender.catalog)));
+        Self { appender, running: Mutex::default(), reads, readiness }
     }
 
     pub(super) fn send(
@@ -61,6 +66,7 @@ impl ConsumerDispatchers {
                 let dispatcher = ConsumerDispatcher::new(
                     appender,
                     Arc::clone(&self.reads),
+                    Arc::clone(&self.readiness),
                     topic,
                     group.clone(),
                     identity.clone(),
@@ -105,12 +111,13 @@ impl ConsumerDispatchers {
         let (clock, mut known) = (router.node.clock(), BTreeMap::<_, Vec<Identity>>::new());
         let mut next_restart = clock.now();
         loop {
-            let (streams, restarts) =
-                (catalog.select(|it| !it.pushed.is_empty()), next_restart <= clock.now());
+            let (streams, began) = (catalog.select(|it| !it.pushed.is_empty()), clock.now());
+            let (mut earlier, restarts) = (std::mem::take(&mut known), next_restart <= began);
             if restarts {
-                next_restart = clock.now() + SEARCH_INTERVAL_MAX;
+                let steps =
+                    RESTART_INTERVAL_STEP * u32::try_from(earlier.len()).unwrap_or(u32::MAX);
+                next_restart = began + SEARCH_INTERVAL_MAX.max(steps);
             }
-            let (mut earlier, mut pause) = (std::mem::take(&mut known), SEARCH_INTERVAL_MIN);
             for stream in &streams {
                 for pushed in &stream.pushed {
                     let to = StreamRecipients {
@@ -129,10 +136,10 @@ impl ConsumerDispatchers {
                         self.send(&stream.topic, &group, identity, DispatcherInput::Subscribers);
                     }
                     known.extend((!bound.is_empty()).then_some((key, bound)));
-                    pause += SEARCH_INTERVAL_STEP;
                 }
             }
-            sleep(pause).await;
+            let pause = clock.instant(began).elapsed() * SEARCH_PAUSE_FACTOR;
+            sleep(pause.clamp(SEARCH_INTERVAL_MIN, SEARCH_INTERVAL_MAX)).await;
             tokio::select! {
                 _ = changes.changed() => {}
                 _ = timeout(SEARCH_INTERVAL_MAX, router.resubscribed.notified()), if !streams.is_empty() => {}

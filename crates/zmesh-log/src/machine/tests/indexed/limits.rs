@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::log::subjects::filter::{any_overlap, overlap};
+use crate::schedule::Due;
 use crate::subjects::IndexPager;
 use crate::wal::{Disk, MemoryDisk};
 
@@ -27,7 +28,7 @@ impl World {
     }
 }
 
-fn taking(group: &str, records: u32) -> ExchangeRecords {
+pub(super) fn taking(group: &str, records: u32) -> ExchangeRecords {
     let demand =
         Some(RecordDemand { records, bytes: u64::MAX, record_overhead: 0, takes_one: true });
     ExchangeRecords { topic: valid("t"), group: valid(group), id: 0, verdicts: vec![], demand }
@@ -142,7 +143,7 @@ fn memory_limits_the_pending_records_and_a_position_still_fits() {
         assert_eq!(world.run(take.clone()).unwrap().records.len(), 1_024);
     }
     world.reopen();
-    let position = world.machine.topics[&name("t")].groups.position_after("").unwrap();
+    let position = world.machine.topics[&name("t")].groups.position_after("", 0).unwrap();
     assert_eq!((position.open.len(), position.next), (131_072, 131_072));
     world.run(PurgeRecords {
         topic: valid("t"),
@@ -218,5 +219,28 @@ fn purge_moves_the_ack_floor_of_the_groups_that_it_concerns() {
         let groups = world.machine.topics[&name("t")].groups.describe_from("");
         let found = Vec::from_iter(groups.map(|it| [it.finished_end, it.delivered_end]));
         assert_eq!(found, floors.map(|floor| [floor; 2]));
+    }
+}
+
+#[test]
+fn scheduled_records_wait_until_their_bytes_fit() {
+    let mut options = SubjectOptions::default();
+    (options.bytes, options.rejects_when_full, options.record_overhead) = (Some(1_000), true, 400);
+    let mut world = World::indexed(&options);
+    world.pass(1);
+    let (Append { count, records, .. }, due) = (append("t", 0, &["a", "b", "c"]), Due::After(1));
+    world.run(ScheduleRecords { topic: valid("t"), must_exist: true, due, count, records });
+    world.pass(10);
+    let query = NextRelease { turn: 0 }.request().unwrap();
+    for expected in [[0, 1], [1, 2]] {
+        let answer = Answer::decode(&world.machine.query(&query, &world.log));
+        let Ok(Answer::Spare(release)) = answer else { panic!("{answer:?}") };
+        world.apply_bytes(release, &mut effects());
+        assert_eq!((world.offsets(), world.machine.must_wait(&query)), (expected.into(), true));
+        world.run(PurgeRecords {
+            topic: valid("t"),
+            filter: filter_of(0),
+            range: PurgeRange::Keep(1),
+        });
     }
 }

@@ -163,6 +163,8 @@ pub struct TakenRecords {
     pub has_more: bool,
     /// The records that have used up their attempts since the last exchange.
     pub exhausted: Vec<DeadLetter>,
+    /// The number of the consumer group's exchanges, including this one.
+    pub exchanges: u64,
     /// As in [`FilteredGroup`], after this exchange.
     pub deliveries: u64,
     pub delivered_end: u64,

@@ -80,8 +80,21 @@ pub struct CatalogEntry {
     pub version: u64,
     pub options: SubjectOptions,
     pub pushed: Vec<PushedGroup>,
+    /// The id of each consumer group, in rising order, and how often it was defined.
+    #[wire(with = List<(Plain, Plain)>)]
+    pub revisions: Vec<(u64, u64)>,
     /// Whether there is [`DueWork`].
     pub has_work: bool,
+}
+
+/// The consumer groups of a topic for which an exchange would find something.
+#[derive(Clone, Debug, Default, Eq, PartialEq, Wire)]
+pub struct ReadyGroups {
+    /// A hash of the list. That of an empty one is 0.
+    pub version: u64,
+    /// Each id, in rising order, with its number of [exchanges](super::TakenRecords::exchanges).
+    #[wire(with = List<(Plain, Plain)>)]
+    pub groups: Vec<(u64, u64)>,
 }
 
 /// Some of what waits for an append with a [cause](super::RecordCause).

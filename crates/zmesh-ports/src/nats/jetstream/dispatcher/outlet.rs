@@ -320,7 +320,9 @@ impl ConsumerOutlet {
         let pushed = self.pace.as_ref().and_then(|it| it.deadline(&self.config, now));
         let pulled = self.pulls.iter().filter_map(|it| it.request.deadline());
         let absent = (self.waiting() < self.pulls.len()).then_some(now + RECONNECT_INTERVAL);
-        pulled.chain(pushed).chain(absent).chain(self.is_used().then_some(check)).min()
+        // The port's search for subscribers wakes a push consumer.
+        let checks = self.is_used() && (self.is_congested || self.pace.is_none());
+        pulled.chain(pushed).chain(absent).chain(checks.then_some(check)).min()
     }
 
     fn expire(&mut self, now: Time) {
