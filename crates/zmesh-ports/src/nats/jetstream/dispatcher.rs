@@ -271,6 +271,7 @@ impl ConsumerDispatcher {
         let in_use =
             self.outlet.as_ref().is_some_and(ConsumerOutlet::is_used).then_some(NO_RECORDS);
         let command = ExchangeRecords { topic, group, id, verdicts, demand: demand.or(in_use) };
+        let turn = self.readiness.turn(&self.topic).await;
         self.last_exchange = self.clock.now();
         let mut result = request::command(&self.topic.client, command.clone()).await;
         if demand.is_some()
@@ -282,6 +283,7 @@ impl ConsumerDispatcher {
             let command = ExchangeRecords { demand: in_use, ..command };
             result = request::command(&self.topic.client, command).await;
         }
+        drop(turn);
         let Some(mut taken) = result? else {
             self.is_stale = true;
             return Ok(());

@@ -10,22 +10,27 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 use tokio::time::sleep;
 
 use super::backend::{self, POLL_TIMEOUT, StreamTopic};
 use super::catalog::{KnownStream, StreamCatalog};
-use crate::log::ValidName;
 use crate::log::subjects::ReadyGroups;
 use crate::log::table::ListReady;
+use crate::log::{GROUPS_MAX, ValidName};
 
 /// The pause after a long poll has failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// The most exchanges in flight to one Raft group. One record can wake thousands of dispatchers, and
+/// an exchange that times out in a queue may still take records.
+const EXCHANGES_MAX: usize = 256;
 
 pub(super) struct ConsumerReadiness {
     catalog: Arc<StreamCatalog>,
     /// By topic. Each has a task, which removes it.
     streams: Mutex<BTreeMap<Bytes, AwaitedStream>>,
+    /// By Raft group.
+    turns: Vec<Semaphore>,
 }
 
 /// What a dispatcher knows of its consumer group.
@@ -45,7 +50,13 @@ struct AwaitedStream {
 
 impl ConsumerReadiness {
     pub(super) fn new(catalog: Arc<StreamCatalog>) -> Self {
-        Self { catalog, streams: Mutex::default() }
+        let turns = (0..GROUPS_MAX).map(|_| Semaphore::new(EXCHANGES_MAX)).collect();
+        Self { catalog, streams: Mutex::default(), turns }
+    }
+
+    /// Waits until an exchange may be sent.
+    pub(super) async fn turn(&self, topic: &StreamTopic) -> Option<SemaphorePermit<'_>> {
+        self.turns.get(topic.raft_group)?.acquire().await.ok()
     }
 
     /// The channel closes when an exchange may find something, the consumer has been changed or
