@@ -79,7 +79,7 @@ pub use sending::Publish;
 pub(crate) use start::start_service;
 pub use subscription::{GROUP_BYTES_MAX, Subscribe, Subscription};
 
-use service::{ReceiptsOf, Service};
+use service::Service;
 
 use crate::id::NodeId;
 use crate::node::Node;
@@ -108,9 +108,9 @@ impl Node {
         Publish::new(self.clone(), subject, self.raw(payload))
     }
 
-    /// Waits until the subscribers' nodes have received what this node has published so far, or have
-    /// reported it as [missed](Loss::Missed). Returns the nodes that have not confirmed that within
-    /// `limit`.
+    /// Waits until the known subscribers' nodes have received what this node has published so far.
+    /// Returns the nodes that have not confirmed that within `limit`, and those that have
+    /// [missed](Loss::Missed) a message since the previous call.
     ///
     /// No broker keeps messages for a subscriber that pauses or is cut off, so call this before the
     /// program exits. A subscriber that has crashed looks the same, and takes the whole `limit`.
@@ -121,7 +121,7 @@ impl Node {
     /// Safe to drop and to call again.
     #[must_use = "these nodes may lack messages"]
     pub async fn flush(&self, limit: Duration) -> Vec<NodeId> {
-        Service::of(self).collect_receipts(self, ReceiptsOf::All, limit).await
+        Service::of(self).flush(self, limit).await
     }
 
     /// Subscribes to all subjects that match a pattern, with `*` for one word and `>` for the rest,

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
 use zmesh::Node;
+use zmesh::link::greeting::Heartbeat;
 use zmesh::publish::{Loss, Subscription};
 
 use super::machine::address;
@@ -149,6 +150,64 @@ fn long_pause_loses_nothing_of_a_running_publisher() {
                 assert!(numbers.into_iter().eq(0..rounds * burst), "{case}");
             });
         }
+    }
+}
+
+/// Only the other end times out, so the handshake is repeated on a link that the subscriber still has.
+#[test]
+fn idle_publisher_replays_after_a_timeout_that_the_subscriber_has_not_noticed() {
+    let impatient = Heartbeat {
+        ping_interval: SECOND / 5,
+        health_check_interval: SECOND / 5,
+        ghost_timeout: SECOND,
+        ..Heartbeat::default()
+    };
+    let patient = Heartbeat { ghost_timeout: SECOND * 10, ..impatient };
+    let seen = ["n1", "publisher", "subscriber"].map(|listener| {
+        simulate(async {
+            let world = World::empty(0, RouteKind::Direct);
+            for (name, heartbeat) in
+                [("n1", impatient), ("publisher", impatient), ("subscriber", patient)]
+            {
+                world.start(name, &[], |it| {
+                    let it = it.heartbeat(heartbeat);
+                    if name == listener { it.bind(address(1)) } else { it.connect(address(1)) }
+                });
+            }
+            let events = world.node("subscriber").subscribe("event").await.unwrap();
+            sleep(SECOND * 3).await;
+            for other in ["n1", "publisher"] {
+                world.machine("subscriber").partition(&world.machine(other), &world.network);
+            }
+            publish(&world.node("publisher"), 3).await;
+            sleep(SECOND * 2).await;
+            world.network.heal();
+            read(events).await.0
+        })
+    });
+    assert_eq!(seen, [[0, 1, 2]; 3]);
+}
+
+/// The subscriber's queue overflows, or it crashes and restarts.
+#[tokio::test(start_paused = true)]
+async fn flush_names_a_subscriber_that_has_missed_messages_once() {
+    for crashes in [false, true] {
+        let (world, _events) = paused_subscriber(Setup::Dials, Duration::ZERO).await;
+        let node = start(&world, "publisher", 11, Setup::Dials).await;
+        let _small = world.node("subscriber").subscribe("event").queue(2, 1 << 20).await.unwrap();
+        sleep(SECOND).await;
+        if crashes {
+            world.machine("subscriber").hang(SECOND * 60);
+        }
+        publish(&node, 5).await;
+        if crashes {
+            world.machine("subscriber").kill();
+            start(&world, "subscriber", 10, Setup::Dials).await;
+            sleep(SECOND * 3).await;
+            assert!(node.subscribers().is_empty());
+        }
+        assert_eq!(node.flush(SECOND).await, [world.node("subscriber").id().clone()], "{crashes}");
+        assert!(node.flush(SECOND).await.is_empty());
     }
 }
 

@@ -317,6 +317,11 @@ impl Inbox {
         self.sources.get(&feed).map_or_else(SentCounts::default, |source| source.counts)
     }
 
+    /// Whether the message with this number is wanted, and neither has arrived nor is expected.
+    pub(super) fn is_unannounced(&self, feed: PublisherFeed, number: u64) -> bool {
+        self.ended.is_none() && self.sources.get(&feed).is_none_or(|it| it.announced.sent < number)
+    }
+
     pub(super) fn has_changed(&self) -> bool {
         !self.changed.is_empty()
     }

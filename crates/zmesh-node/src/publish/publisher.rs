@@ -36,6 +36,7 @@ mod rights;
 
 pub(super) use bursts::BurstAudience;
 use expected::ExpectedInterest;
+use receipts::IncompleteNodes;
 pub(super) use receipts::{AwaitedReceipt, ReceiptState};
 use replay::ReplayBuffer;
 pub(super) use replay::{HoldFor, RecentTick, TickContent, replay_bytes};
@@ -67,6 +68,7 @@ pub(super) struct Publisher {
     /// The number of [`SubscribedNode`] records ever created.
     epochs: u64,
     last_published: Option<Time>,
+    incomplete: IncompleteNodes,
     /// The memory of all [`ReplayBuffer`]s.
     pub(super) replay_bytes_max: usize,
     /// Only the publisher's fields are set.
@@ -116,6 +118,8 @@ struct RemoteSubscription {
     held: u64,
     /// How many of them its node has [confirmed](receipts).
     confirmed: u64,
+    /// The most messages that it has reported as lost, in its progress or in a receipt.
+    missed: u64,
 }
 
 /// The flow-control credit of a blocking subscription.
@@ -363,6 +367,9 @@ impl Publisher {
     }
 
     fn forget(&mut self, node: &NodeId) {
+        if self.peers.get(node).is_some_and(|peer| peer.unconfirmed().next().is_some()) {
+            self.incomplete.add(node);
+        }
         self.unsubscribe_all(node);
         self.peers.remove(node);
     }
@@ -380,6 +387,9 @@ impl Publisher {
         let known = peer.and_then(|peer| peer.subscriptions.get_mut(&progress.id));
         if let Some(known) = known {
             known.take(progress);
+            if known.confirm(known.progress.taken, known.progress.lost) {
+                self.incomplete.add(node);
+            }
         }
     }
 
@@ -632,6 +642,7 @@ impl RemoteSubscription {
             unclaimed: 0,
             held: 0,
             confirmed: counts.sent,
+            missed: 0,
         }
     }
 
@@ -659,7 +670,7 @@ impl RemoteSubscription {
                 credit.stalled = false;
             }
         }
-        self.confirmed = self.confirmed.max(progress.taken);
+
         self.progress = progress;
     }
 }

@@ -42,7 +42,6 @@ mod receipts;
 mod replay;
 mod subscribing;
 
-pub(super) use receipts::ReceiptsOf;
 pub(super) use subscribing::CONFIRM_TIMEOUT;
 use subscribing::Subscribing;
 

@@ -62,7 +62,7 @@ fn handle(node: &Node, service: &Arc<Service>) -> Result<(), RegisterError> {
     let receiver = Arc::clone(service);
     node.on_system(RECEIPT, Role::Client).concurrent(usize::MAX).request_raw(move |call| {
         let asked = PublishEnvelope::decode_burst(call.payload).map_err(malformed);
-        std::future::ready(asked.map(|it| Bytes::from(vec![receiver.has_received(&it).into()])))
+        std::future::ready(asked.map(|it| receiver.receipt(call.peer.id(), &it)))
     })?;
     let relay = node.on_system(RELAY, Role::Client).concurrent(RELAYED_MAX);
     relay.request_raw(|call| async move {

@@ -381,19 +381,31 @@ impl Subscriber {
         }
     }
 
-    /// Whether each pattern that still exists has reached its count of a publisher's messages.
-    pub(super) fn has_received(
-        &self,
+    /// For each pattern, up to which number a publisher's messages are accounted for, and how many are
+    /// lost. One that has ended needs none of the `sent` ones.
+    pub(super) fn receipt(
+        &mut self,
+        node: &NodeId,
         publisher: Incarnation,
-        counts: &[(u64, SentCounts)],
-    ) -> bool {
-        counts.iter().all(|&(id, counts)| {
+        sent: &[(u64, SentCounts)],
+    ) -> Vec<(u64, SentCounts)> {
+        let mut has_new_gap = false;
+        let counts = Vec::from_iter(sent.iter().map(|&(id, SentCounts { sent, .. })| {
             let owner =
                 self.patterns.get(&id).and_then(|it| self.subscriptions.get(&it.subscription));
-            owner.is_none_or(|it| {
-                it.inbox.counts(PublisherFeed { publisher, id }).sent >= counts.sent
-            })
-        })
+            let Some(LocalSubscription { inbox, .. }) = owner else {
+                return (id, SentCounts { sent, dropped: 0 });
+            };
+            let feed = PublisherFeed { publisher, id };
+            has_new_gap |= inbox.is_unannounced(feed, sent);
+            let dropped = inbox.progress(feed).map_or(0, |it| it.lost);
+            (id, SentCounts { dropped, ..inbox.counts(feed) })
+        }));
+        if has_new_gap {
+            // The full list makes the publisher replay.
+            self.joined(Some(node));
+        }
+        counts
     }
 
     /// Schedules the progress reports that a change of a subscription requires.

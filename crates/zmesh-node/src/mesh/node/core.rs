@@ -108,6 +108,8 @@ pub(crate) enum Output<T> {
     Event(Event),
     /// Close a link.
     HangUp(LinkId),
+    /// Notify the participants that messages from these nodes may have been lost.
+    Interrupted(Vec<crate::id::NodeId>),
     /// Authenticate new connections with these keys.
     ReplaceKeys(Box<crate::keys::KeyPair>),
     /// Complete a request.

@@ -192,6 +192,13 @@ impl Driver {
                 }
                 Output::Event(event) => self.publish(event),
                 Output::HangUp(link) => self.transport.hang_up(link),
+                Output::Interrupted(nodes) => {
+                    self.shared
+                        .lifecycle
+                        .participants()
+                        .iter()
+                        .for_each(|it| it.interrupted(&nodes));
+                }
                 Output::ReplaceKeys(keys) => self.transport.replace_keys(*keys),
                 Output::Resolve(ticket, result) => {
                     self.resolved += 1;
@@ -420,6 +427,7 @@ impl Drop for Driver {
                 Output::Resolve(ticket, result) => ticket.resolve(result),
                 Output::Allow(_)
                 | Output::Denied(_)
+                | Output::Interrupted(_)
                 | Output::RightsChanged(_)
                 | Output::Answer(..)
                 | Output::AnswerLookups(..)

@@ -36,6 +36,7 @@ impl Publisher {
             }
             subscription.counts.dropped += 1;
             self.totals.dropped += 1;
+            self.incomplete.add(node);
             // Only one candidate would have received the message.
             return;
         }

@@ -6,9 +6,26 @@
 //!
 //! Pure.
 
-use super::Publisher;
+use std::collections::BTreeSet;
+
+use super::{Publisher, RemoteSubscription, SubscribedNode};
 use crate::id::{Incarnation, NodeId};
 use crate::publish::wire::SentCounts;
+
+/// A publisher that never flushes must not collect names for ever, and one name shows a loss.
+const INCOMPLETE_MAX: usize = 1_024;
+
+/// The nodes that have missed messages, or have vanished with unconfirmed ones.
+#[derive(Debug, Default)]
+pub(super) struct IncompleteNodes(BTreeSet<NodeId>);
+
+impl IncompleteNodes {
+    pub(super) fn add(&mut self, node: &NodeId) {
+        if self.0.len() < INCOMPLETE_MAX {
+            self.0.insert(node.clone());
+        }
+    }
+}
 
 /// The counts that the subscriptions of one node have yet to confirm.
 #[derive(Debug)]
@@ -25,6 +42,8 @@ pub(in crate::publish) enum ReceiptState {
     Settled,
     /// The node can be asked.
     Open,
+    /// The node has yet to be sent what was held for it.
+    Replaying,
     /// The node has no link, and may return.
     Absent,
     /// The node has restarted, or has been away for too long.
@@ -36,8 +55,7 @@ impl Publisher {
     pub(in crate::publish) fn awaited_receipts(&self, own: &NodeId) -> Vec<AwaitedReceipt> {
         let others = self.peers.iter().filter(|(node, _)| *node != own);
         let receipts = others.map(|(node, peer)| {
-            let open = peer.subscriptions.iter().filter(|(_, it)| it.confirmed < it.counts.sent);
-            let counts = open.map(|(id, it)| (*id, it.counts)).collect();
+            let counts = peer.unconfirmed().collect();
             AwaitedReceipt { node: node.clone(), counts, incarnation: peer.incarnation }
         });
         receipts.filter(|it| !it.counts.is_empty()).collect()
@@ -52,23 +70,47 @@ impl Publisher {
         match peer.disconnected {
             _ if is_settled => ReceiptState::Settled,
             Some(_) => ReceiptState::Absent,
+            None if peer.is_holding() => ReceiptState::Replaying,
             None => ReceiptState::Open,
         }
     }
 
-    /// Whether messages for a node have yet to be sent.
-    pub(in crate::publish) fn holds_for(&self, node: &NodeId) -> bool {
-        self.peers.get(node).is_some_and(super::SubscribedNode::is_holding)
-    }
-
-    pub(in crate::publish) fn confirm(&mut self, receipt: &AwaitedReceipt) {
+    /// Records up to which number each subscription's messages are accounted for, and how many of
+    /// them it has lost.
+    pub(in crate::publish) fn confirm(
+        &mut self,
+        receipt: &AwaitedReceipt,
+        reply: &[(u64, SentCounts)],
+    ) {
         if self.receipt_state(receipt) == ReceiptState::Void {
             return;
         }
-        for (id, counts) in &receipt.counts {
-            if let Some(subscription) = self.subscription_mut(&receipt.node, *id) {
-                subscription.confirmed = subscription.confirmed.max(counts.sent);
+        for &(id, SentCounts { sent, dropped }) in reply {
+            if self.subscription_mut(&receipt.node, id).is_some_and(|it| it.confirm(sent, dropped))
+            {
+                self.incomplete.add(&receipt.node);
             }
         }
+    }
+
+    /// The nodes that have missed messages since the last call.
+    pub(in crate::publish) fn take_incomplete(&mut self) -> BTreeSet<NodeId> {
+        std::mem::take(&mut self.incomplete.0)
+    }
+}
+
+impl SubscribedNode {
+    pub(super) fn unconfirmed(&self) -> impl Iterator<Item = (u64, SentCounts)> {
+        let open = self.subscriptions.iter().filter(|(_, it)| it.confirmed < it.counts.sent);
+        open.map(|(id, it)| (*id, it.counts))
+    }
+}
+
+impl RemoteSubscription {
+    /// Returns whether more messages are `lost` than was known.
+    pub(super) fn confirm(&mut self, count: u64, lost: u64) -> bool {
+        let is_new_loss = lost > self.missed;
+        (self.confirmed, self.missed) = (self.confirmed.max(count), self.missed.max(lost));
+        is_new_loss
     }
 }

@@ -1,11 +1,13 @@
-//! Shell: The part of pub/sub in a node's drain and stop.
+//! Shell: The part of pub/sub in a node's lifecycle.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::{CONFIRM_TIMEOUT, ReceiptsOf, Service};
+use super::receipts::ReceiptsOf;
+use super::{CONFIRM_TIMEOUT, Service};
+use crate::id::NodeId;
 use crate::node::Node;
 use crate::node::lifecycle::{Draining, LastTick, Participant, Stage};
 use crate::publish::error::names;
@@ -34,6 +36,12 @@ impl Participant for Service {
             Stage::Output => self.pending.load(Ordering::SeqCst),
             Stage::Claims => 0,
         }
+    }
+
+    fn interrupted(&self, nodes: &[NodeId]) {
+        let table = &mut self.subscribing.lock().table;
+        nodes.iter().for_each(|node| table.joined(Some(node)));
+        self.work.notify_one();
     }
 
     fn settle(self: Arc<Self>, node: Node, limit: Duration) -> Option<Draining> {

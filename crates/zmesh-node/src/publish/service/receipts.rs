@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::task::JoinSet;
 
 use super::Service;
@@ -10,7 +11,7 @@ use crate::error::ErrorCode;
 use crate::id::NodeId;
 use crate::node::{Node, RequestError};
 use crate::publish::publisher::{AwaitedReceipt, ReceiptState};
-use crate::publish::wire::{PublishEnvelope, RECEIPT};
+use crate::publish::wire::{PublishEnvelope, RECEIPT, SentCounts};
 
 /// The pause before a node is asked again doubles from the first value to the second.
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(1);
@@ -18,7 +19,7 @@ const RETRY_DELAY_MAX: Duration = Duration::from_millis(100);
 
 /// The nodes whose receipts are worth waiting for.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
-pub(in crate::publish) enum ReceiptsOf {
+pub(super) enum ReceiptsOf {
     All,
     Linked,
 }
@@ -28,8 +29,16 @@ impl Service {
         self.publishing.lock().counted().awaited_receipts(&self.own)
     }
 
+    /// See [`Node::flush`].
+    pub(in crate::publish) async fn flush(&self, node: &Node, limit: Duration) -> Vec<NodeId> {
+        let unconfirmed = self.collect_receipts(node, ReceiptsOf::All, limit).await;
+        let mut nodes = self.publishing.lock().table.take_incomplete();
+        nodes.extend(unconfirmed);
+        Vec::from_iter(nodes)
+    }
+
     /// Returns the nodes that have not confirmed the messages so far within `limit`.
-    pub(in crate::publish) async fn collect_receipts(
+    pub(super) async fn collect_receipts(
         &self,
         node: &Node,
         of: ReceiptsOf,
@@ -52,21 +61,33 @@ impl Service {
         Vec::from_iter(missing)
     }
 
-    /// Whether this node has, or has reported as lost, all messages up to the counts of `asked`.
-    pub(in crate::publish) fn has_received(&self, asked: &PublishEnvelope) -> bool {
-        self.subscribing.lock().table.has_received(asked.origin, &asked.targets)
+    /// The reply to a publisher that has `asked` for a receipt.
+    pub(in crate::publish) fn receipt(&self, from: &NodeId, asked: &PublishEnvelope) -> Bytes {
+        let counts = self.subscribing.lock().table.receipt(from, asked.origin, &asked.targets);
+        self.work.notify_one();
+        PublishEnvelope::head(self.incarnation, &counts, None)
     }
 
+    /// Asks once, and returns whether that has settled the receipt.
     async fn ask_for(&self, node: &Node, receipt: &AwaitedReceipt) -> bool {
-        let is_all_sent = !self.inspect(node, |table| table.holds_for(&receipt.node));
-        let counts = PublishEnvelope::head(self.incarnation, &receipt.counts, None);
+        let asked = PublishEnvelope::head(self.incarnation, &receipt.counts, None);
         let announced = self.announced(node, receipt.node.as_str());
-        match node.system_request(&receipt.node, RECEIPT, counts).provided(announced).await {
-            Ok(reply) => reply.first() == Some(&1),
-            // A node of an earlier release has at least read what was sent before the request.
-            Err(RequestError::Handler { code: ErrorCode::NoHandler, .. }) => is_all_sent,
-            Err(_) => false,
-        }
+        let reply =
+            match node.system_request(&receipt.node, RECEIPT, asked).provided(announced).await {
+                Ok(reply) => {
+                    PublishEnvelope::decode_burst(reply).map(|it| it.targets).unwrap_or_default()
+                }
+                // A node of an earlier release has at least read what was sent before the request.
+                Err(RequestError::Handler { code: ErrorCode::NoHandler, .. }) => receipt
+                    .counts
+                    .iter()
+                    .map(|&(id, it)| (id, SentCounts { dropped: 0, ..it }))
+                    .collect(),
+                Err(_) => return false,
+            };
+        let table = &mut self.publishing.lock().table;
+        table.confirm(receipt, &reply);
+        table.receipt_state(receipt) == ReceiptState::Settled
     }
 }
 
@@ -77,10 +98,9 @@ async fn collect(node: Node, receipt: AwaitedReceipt, of: ReceiptsOf) -> Option<
         match service.inspect(&node, |table| table.receipt_state(&receipt)) {
             ReceiptState::Settled => return Some(receipt.node),
             ReceiptState::Open if service.ask_for(&node, &receipt).await => {
-                service.publishing.lock().table.confirm(&receipt);
-                continue;
+                return Some(receipt.node);
             }
-            ReceiptState::Open => {}
+            ReceiptState::Open | ReceiptState::Replaying => {}
             ReceiptState::Absent if of == ReceiptsOf::All => {}
             ReceiptState::Absent | ReceiptState::Void => return None,
         }

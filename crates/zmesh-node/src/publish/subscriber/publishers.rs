@@ -110,11 +110,13 @@ impl Subscriber {
     /// Handles a join of `node`, or of any node if `None`. Updates in transit may have been lost,
     /// so the node gets the full list again.
     pub(in crate::publish) fn joined(&mut self, node: Option<&NodeId>) {
-        for (known, publisher) in &mut self.publishers {
-            if node.is_none_or(|node| node == known) {
-                (publisher.known, publisher.has_rejoined) = (0, publisher.is_updating);
-                (publisher.unanswered, publisher.retry_at) = (None, None);
-            }
+        let publishers = match node {
+            Some(node) => self.publishers.range_mut::<NodeId, _>(node..=node),
+            None => self.publishers.range_mut::<NodeId, _>(..),
+        };
+        for (_, publisher) in publishers {
+            (publisher.known, publisher.has_rejoined) = (0, publisher.is_updating);
+            (publisher.unanswered, publisher.retry_at) = (None, None);
         }
     }
 

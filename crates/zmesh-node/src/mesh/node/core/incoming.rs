@@ -198,6 +198,9 @@ impl<T> Core<T> {
         let Some(message) = self.check_name_conflict(now, route, message, handshake) else {
             return;
         };
+        if matches!(message, System::Hello(_) | System::Welcome(_)) {
+            self.note_repeated_handshake(route);
+        }
         match route {
             Route::Upstream(link) => {
                 self.dialers.handle(now, link, dialer::Input::System(message));
@@ -211,6 +214,16 @@ impl<T> Core<T> {
                 }
             }
         }
+    }
+
+    /// A peer that repeats its handshake may have given this node up, with all that it had queued
+    /// for it, also as a relay. After a pause of this node, nothing else shows that.
+    fn note_repeated_handshake(&mut self, route: Route) {
+        let Some(peer) = self.links.peer(route) else { return };
+        let remote = self.peers.remote().map(|it| it.node);
+        let relayed =
+            remote.filter(|it| self.peers.paths(it).iter().any(|path| path.contains(peer)));
+        self.outputs.push(Output::Interrupted(relayed.chain([peer.clone()]).collect()));
     }
 
     /// The incarnation that has joined on this route.

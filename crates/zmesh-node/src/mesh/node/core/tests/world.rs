@@ -266,7 +266,10 @@ impl World {
                     let (code, message) = (error.code, error.message);
                     sim.core.reply_error(self.now, to.route, to.request, code, &message);
                 }
-                Output::Denied(_) | Output::RightsChanged(_) | Output::TunnelClosed => {}
+                Output::Denied(_)
+                | Output::Interrupted(_)
+                | Output::RightsChanged(_)
+                | Output::TunnelClosed => {}
                 Output::Dial { link, address, routing_id, .. } => {
                     sim.dials.push(Dial { link, address, routing_id, connections: 0 });
                 }
