@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use zmesh::Node;
 use zmesh::link::greeting::Heartbeat;
-use zmesh::publish::{Loss, Subscription};
+use zmesh::publish::{Loss, OnSlow, Subscription};
 
 use super::machine::address;
 use super::world::{RouteKind, World};
@@ -186,6 +186,20 @@ fn idle_publisher_replays_after_a_timeout_that_the_subscriber_has_not_noticed() 
         })
     });
     assert_eq!(seen, [[0, 1, 2]; 3]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn flush_names_a_subscriber_whose_loss_has_ended_the_subscription() {
+    for is_kept in [false, true] {
+        let (world, _events) = paused_subscriber(Setup::Dials, Duration::ZERO).await;
+        let (node, subscriber) =
+            (start(&world, "publisher", 11, Setup::Dials).await, world.node("subscriber"));
+        let small = subscriber.subscribe("event").queue(2, 1 << 20).on_slow(OnSlow::Fail).await;
+        publish(&node, 5).await;
+        let _small = is_kept.then_some(small.unwrap());
+        let missing = timeout(SECOND, node.flush(SECOND * 60)).await;
+        assert_eq!(missing.unwrap(), [subscriber.id().clone()], "{is_kept}");
+    }
 }
 
 /// The subscriber's queue overflows, or it crashes and restarts.

@@ -89,6 +89,8 @@ pub(super) struct Inbox {
     sources: BTreeMap<PublisherFeed, FeedState>,
     /// Feeds that may need a progress report, and their publishers.
     changed: BTreeMap<PublisherFeed, NodeId>,
+    /// The publishers whose messages were lost since they were last [taken](Self::take_lossy).
+    lossy: BTreeMap<Incarnation, NodeId>,
     ended: Option<usize>,
     /// Whether the terminal error was returned.
     end_reported: bool,
@@ -148,6 +150,7 @@ impl Inbox {
             gaps: BTreeSet::new(),
             sources: BTreeMap::new(),
             changed: BTreeMap::new(),
+            lossy: BTreeMap::new(),
             ended: None,
             end_reported: false,
         }
@@ -207,6 +210,7 @@ impl Inbox {
         if counts.sent.checked_sub(1) == Some(source.counts.sent) {
             (source.counts.sent, source.incomplete) = (counts.sent, None);
             source.lost += 1;
+            self.lossy.insert(feed.publisher, node.clone());
             self.changed.insert(feed, node.clone());
             self.push_missing(node.clone(), u64::from(rejection == Undeliverable::Lost));
         }
@@ -317,9 +321,17 @@ impl Inbox {
         self.sources.get(&feed).map_or_else(SentCounts::default, |source| source.counts)
     }
 
-    /// Whether the message with this number is wanted, and neither has arrived nor is expected.
+    /// Whether the message with this number neither has arrived nor is expected.
     pub(super) fn is_unannounced(&self, feed: PublisherFeed, number: u64) -> bool {
-        self.ended.is_none() && self.sources.get(&feed).is_none_or(|it| it.announced.sent < number)
+        self.sources.get(&feed).is_none_or(|it| it.announced.sent < number)
+    }
+
+    pub(super) fn has_failed(&self) -> bool {
+        self.ended.is_some()
+    }
+
+    pub(super) fn take_lossy(&mut self) -> Option<(Incarnation, NodeId)> {
+        self.lossy.pop_first()
     }
 
     pub(super) fn has_changed(&self) -> bool {
@@ -427,6 +439,7 @@ impl Inbox {
         source.incomplete = None;
         let node = source.node.clone();
         self.changed.insert(feed, node.clone());
+        self.lossy.extend((lost > 0).then(|| (feed.publisher, node.clone())));
         self.push_missing(node, lost);
     }
 
@@ -485,7 +498,8 @@ impl Inbox {
                 self.received.missed = self.received.missed.saturating_add(self.unread() as u64);
                 self.waiting.clear();
                 self.allowance = Allowance::default();
-                self.sources.clear();
+                let sources = std::mem::take(&mut self.sources).into_iter();
+                self.lossy.extend(sources.map(|(feed, it)| (feed.publisher, it.node)));
                 return;
             }
             let (node, count) = match self.pop(true) {
@@ -549,7 +563,10 @@ impl Inbox {
         let Some(source) = self.sources.get_mut(&feed) else { return };
         // The feed may have been forgotten and recreated since the message was queued.
         source.waiting = source.waiting.saturating_sub(1);
-        source.lost += u64::from(is_lost);
+        if is_lost {
+            source.lost += 1;
+            self.lossy.insert(feed.publisher, source.node.clone());
+        }
         // A non-blocking subscription reports only losses. A blocking subscription also reports
         // progress: the first consumed message schedules a report, and consuming half of the queue
         // makes the report urgent.

@@ -98,6 +98,8 @@ struct SubscribedNode {
     disconnected: Option<Time>,
     subscriptions: BTreeMap<u64, RemoteSubscription>,
     replay: ReplayBuffer,
+    /// The last [`Interest::losses`].
+    losses: u64,
 }
 
 #[derive(Debug)]
@@ -118,8 +120,6 @@ struct RemoteSubscription {
     held: u64,
     /// How many of them its node has [confirmed](receipts).
     confirmed: u64,
-    /// The most messages that it has reported as lost, in its progress or in a receipt.
-    missed: u64,
 }
 
 /// The flow-control credit of a blocking subscription.
@@ -288,6 +288,7 @@ impl Publisher {
             disconnected: None,
             subscriptions: BTreeMap::new(),
             replay: ReplayBuffer::default(),
+            losses: 0,
         });
         peer.revision = interest.revision;
         self.totals.sent += peer.reconnect(now);
@@ -303,6 +304,7 @@ impl Publisher {
         let idle = self.last_published.map(|at| now.saturating_since(at));
         let continuity = Continuity { epoch: peer.epoch, idle };
         self.check_subscriptions(node);
+        self.note_losses(node, interest.losses);
         // The final counts show a draining subscriber which messages are still in transit.
         let removed = removed.into_iter().filter_map(|id| Some((id, self.unsubscribe(node, id)?)));
         let mut counts: Vec<_> = removed.collect();
@@ -387,9 +389,6 @@ impl Publisher {
         let known = peer.and_then(|peer| peer.subscriptions.get_mut(&progress.id));
         if let Some(known) = known {
             known.take(progress);
-            if known.confirm(known.progress.taken, known.progress.lost) {
-                self.incomplete.add(node);
-            }
         }
     }
 
@@ -642,7 +641,6 @@ impl RemoteSubscription {
             unclaimed: 0,
             held: 0,
             confirmed: counts.sent,
-            missed: 0,
         }
     }
 
@@ -671,6 +669,7 @@ impl RemoteSubscription {
             }
         }
 
+        self.confirmed = self.confirmed.max(progress.taken);
         self.progress = progress;
     }
 }

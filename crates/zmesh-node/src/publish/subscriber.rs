@@ -381,33 +381,6 @@ impl Subscriber {
         }
     }
 
-    /// For each pattern, up to which number a publisher's messages are accounted for, and how many are
-    /// lost. One that has ended needs none of the `sent` ones.
-    pub(super) fn receipt(
-        &mut self,
-        node: &NodeId,
-        publisher: Incarnation,
-        sent: &[(u64, SentCounts)],
-    ) -> Vec<(u64, SentCounts)> {
-        let mut has_new_gap = false;
-        let counts = Vec::from_iter(sent.iter().map(|&(id, SentCounts { sent, .. })| {
-            let owner =
-                self.patterns.get(&id).and_then(|it| self.subscriptions.get(&it.subscription));
-            let Some(LocalSubscription { inbox, .. }) = owner else {
-                return (id, SentCounts { sent, dropped: 0 });
-            };
-            let feed = PublisherFeed { publisher, id };
-            has_new_gap |= inbox.is_unannounced(feed, sent);
-            let dropped = inbox.progress(feed).map_or(0, |it| it.lost);
-            (id, SentCounts { dropped, ..inbox.counts(feed) })
-        }));
-        if has_new_gap {
-            // The full list makes the publisher replay.
-            self.joined(Some(node));
-        }
-        counts
-    }
-
     /// Schedules the progress reports that a change of a subscription requires.
     fn note_progress(&mut self, now: Time, subscription: u64) {
         let Some(LocalSubscription { inbox, .. }) = self.subscriptions.get_mut(&subscription)
@@ -423,6 +396,9 @@ impl Subscriber {
             publisher.reports.insert(feed.id);
             publisher.report_at = earliest(publisher.report_at, Some(now + delay));
             self.soonest = earliest(self.soonest, publisher.due(self.journal.revision()));
+        }
+        for (incarnation, node) in Vec::from_iter(std::iter::from_fn(|| inbox.take_lossy())) {
+            self.count_loss(&node, incarnation);
         }
     }
 

@@ -44,6 +44,35 @@ pub(super) struct Interest {
     pub(super) progress: Vec<ReadProgress>,
     /// Whether the node understands [`BURST`].
     pub(super) supports_bursts: bool,
+    /// See [`ArrivalReceipt::losses`].
+    pub(super) losses: u64,
+}
+
+/// The reply to [`RECEIPT`].
+#[derive(Debug, Default)]
+pub(super) struct ArrivalReceipt {
+    /// Increases whenever the node loses messages of this publisher. Unlike the count of a
+    /// subscription, it outlasts one that the loss ends.
+    pub(super) losses: u64,
+    /// For each subscription, the number up to which its messages have arrived or are lost.
+    pub(super) counts: Vec<(u64, u64)>,
+}
+
+impl ArrivalReceipt {
+    pub(super) fn encode(&self) -> Bytes {
+        let mut out = BytesMut::new();
+        out.put_u64_le(self.losses);
+        out.put_list(&self.counts, |out, count| {
+            out.put_u64_le(count.0);
+            out.put_u64_le(count.1);
+        });
+        out.freeze()
+    }
+
+    pub(super) fn decode(mut input: Bytes) -> Result<Self, Malformed> {
+        let losses = input.u64()?;
+        Ok(Self { losses, counts: input.list(|input| Ok((input.u64()?, input.u64()?)))? })
+    }
 }
 
 /// One subscription.
@@ -162,11 +191,14 @@ impl Interest {
         if self.supports_bursts {
             out.put_u8(1);
             let narrowed = Vec::from_iter(self.added.iter().filter(|it| !it.prefix.is_empty()));
-            if !narrowed.is_empty() {
+            if !narrowed.is_empty() || self.losses > 0 {
                 out.put_list(&narrowed, |out, wanted| {
                     out.put_u64_le(wanted.id);
                     out.put_name(wanted.prefix.as_bytes());
                 });
+            }
+            if self.losses > 0 {
+                out.put_u64_le(self.losses);
             }
         }
         out.freeze()
@@ -195,8 +227,12 @@ impl Interest {
                 Ok(ReadProgress { id: input.u64()?, taken: input.u64()?, lost: input.u64()? })
             })?,
             supports_bursts: input.u8().is_ok_and(|byte| byte == 1),
+            losses: 0,
         };
         let prefixes = input.list(|input| Ok((input.u64()?, input.text()?)));
+        if interest.supports_bursts && prefixes.is_ok() {
+            interest.losses = input.u64().unwrap_or(0);
+        }
         for (id, prefix) in prefixes.unwrap_or_default() {
             if let Ok(at) = interest.added.binary_search_by_key(&id, |wanted| wanted.id) {
                 interest.added[at].prefix = prefix.into();
@@ -447,6 +483,7 @@ mod tests {
             removed: vec![1],
             progress: vec![ReadProgress { id: 2, taken: 5, lost: 1 }],
             supports_bursts: false,
+            losses: 0,
         }
     }
 

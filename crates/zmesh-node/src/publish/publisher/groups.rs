@@ -36,7 +36,10 @@ impl Publisher {
             }
             subscription.counts.dropped += 1;
             self.totals.dropped += 1;
-            self.incomplete.add(node);
+            // The sender knows that an absent queue group has not got the job, and may repeat it.
+            if peer.disconnected.is_none() || subscription.group.is_empty() {
+                self.incomplete.add(node);
+            }
             // Only one candidate would have received the message.
             return;
         }

@@ -8,9 +8,9 @@
 
 use std::collections::BTreeSet;
 
-use super::{Publisher, RemoteSubscription, SubscribedNode};
+use super::{Publisher, SubscribedNode};
 use crate::id::{Incarnation, NodeId};
-use crate::publish::wire::SentCounts;
+use crate::publish::wire::{ArrivalReceipt, SentCounts};
 
 /// A publisher that never flushes must not collect names for ever, and one name shows a loss.
 const INCOMPLETE_MAX: usize = 1_024;
@@ -75,21 +75,22 @@ impl Publisher {
         }
     }
 
-    /// Records up to which number each subscription's messages are accounted for, and how many of
-    /// them it has lost.
-    pub(in crate::publish) fn confirm(
-        &mut self,
-        receipt: &AwaitedReceipt,
-        reply: &[(u64, SentCounts)],
-    ) {
+    pub(in crate::publish) fn confirm(&mut self, receipt: &AwaitedReceipt, reply: &ArrivalReceipt) {
         if self.receipt_state(receipt) == ReceiptState::Void {
             return;
         }
-        for &(id, SentCounts { sent, dropped }) in reply {
-            if self.subscription_mut(&receipt.node, id).is_some_and(|it| it.confirm(sent, dropped))
-            {
-                self.incomplete.add(&receipt.node);
+        self.note_losses(&receipt.node, reply.losses);
+        for &(id, count) in &reply.counts {
+            if let Some(subscription) = self.subscription_mut(&receipt.node, id) {
+                subscription.confirmed = subscription.confirmed.max(count);
             }
+        }
+    }
+
+    pub(super) fn note_losses(&mut self, node: &NodeId, losses: u64) {
+        if let Some(peer) = self.peers.get_mut(node).filter(|it| it.losses < losses) {
+            peer.losses = losses;
+            self.incomplete.add(node);
         }
     }
 
@@ -103,14 +104,5 @@ impl SubscribedNode {
     pub(super) fn unconfirmed(&self) -> impl Iterator<Item = (u64, SentCounts)> {
         let open = self.subscriptions.iter().filter(|(_, it)| it.confirmed < it.counts.sent);
         open.map(|(id, it)| (*id, it.counts))
-    }
-}
-
-impl RemoteSubscription {
-    /// Returns whether more messages are `lost` than was known.
-    pub(super) fn confirm(&mut self, count: u64, lost: u64) -> bool {
-        let is_new_loss = lost > self.missed;
-        (self.confirmed, self.missed) = (self.confirmed.max(count), self.missed.max(lost));
-        is_new_loss
     }
 }

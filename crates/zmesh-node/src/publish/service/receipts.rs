@@ -11,7 +11,7 @@ use crate::error::ErrorCode;
 use crate::id::NodeId;
 use crate::node::{Node, RequestError};
 use crate::publish::publisher::{AwaitedReceipt, ReceiptState};
-use crate::publish::wire::{PublishEnvelope, RECEIPT, SentCounts};
+use crate::publish::wire::{ArrivalReceipt, PublishEnvelope, RECEIPT};
 
 /// The pause before a node is asked again doubles from the first value to the second.
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(1);
@@ -63,28 +63,25 @@ impl Service {
 
     /// The reply to a publisher that has `asked` for a receipt.
     pub(in crate::publish) fn receipt(&self, from: &NodeId, asked: &PublishEnvelope) -> Bytes {
-        let counts = self.subscribing.lock().table.receipt(from, asked.origin, &asked.targets);
+        let receipt = self.subscribing.lock().table.receipt(from, asked.origin, &asked.targets);
         self.work.notify_one();
-        PublishEnvelope::head(self.incarnation, &counts, None)
+        receipt.encode()
     }
 
     /// Asks once, and returns whether that has settled the receipt.
     async fn ask_for(&self, node: &Node, receipt: &AwaitedReceipt) -> bool {
         let asked = PublishEnvelope::head(self.incarnation, &receipt.counts, None);
         let announced = self.announced(node, receipt.node.as_str());
-        let reply =
-            match node.system_request(&receipt.node, RECEIPT, asked).provided(announced).await {
-                Ok(reply) => {
-                    PublishEnvelope::decode_burst(reply).map(|it| it.targets).unwrap_or_default()
-                }
-                // A node of an earlier release has at least read what was sent before the request.
-                Err(RequestError::Handler { code: ErrorCode::NoHandler, .. }) => receipt
-                    .counts
-                    .iter()
-                    .map(|&(id, it)| (id, SentCounts { dropped: 0, ..it }))
-                    .collect(),
-                Err(_) => return false,
-            };
+        let request = node.system_request(&receipt.node, RECEIPT, asked).provided(announced);
+        let reply = match request.await {
+            Ok(reply) => ArrivalReceipt::decode(reply).unwrap_or_default(),
+            // A node of an earlier release has at least read what was sent before the request.
+            Err(RequestError::Handler { code: ErrorCode::NoHandler, .. }) => {
+                let counts = receipt.counts.iter().map(|(id, it)| (*id, it.sent)).collect();
+                ArrivalReceipt { losses: 0, counts }
+            }
+            Err(_) => return false,
+        };
         let table = &mut self.publishing.lock().table;
         table.confirm(receipt, &reply);
         table.receipt_state(receipt) == ReceiptState::Settled

@@ -16,7 +16,9 @@ use super::{InterestUpdate, Subscriber};
 use crate::id::{Incarnation, NodeId};
 use crate::publish::inbox::PublisherFeed;
 use crate::publish::publisher::LinkedNode;
-use crate::publish::wire::{Answer, Continuity, Interest, ReadProgress, SentCounts};
+use crate::publish::wire::{
+    Answer, ArrivalReceipt, Continuity, Interest, ReadProgress, SentCounts,
+};
 use crate::time::Time;
 
 /// The delay before retrying a publisher that refused or did not respond. It grows to a tenth of
@@ -56,6 +58,8 @@ pub(super) struct RemotePublisher {
     has_rejoined: bool,
     /// Whether every message is accounted for, because the publisher has stopped in order.
     has_finished: bool,
+    /// See [`ArrivalReceipt::losses`].
+    losses: u64,
     retry_at: Option<Time>,
     /// Why the last update to this publisher failed.
     refusal: Option<String>,
@@ -97,10 +101,12 @@ impl Subscriber {
                 // A relay may still offer a publisher that has sent its final counts.
                 let has_finished =
                     before.as_ref().is_some_and(|(.., it)| it.has_finished && it.epoch.is_some());
+                let losses = before.as_ref().map_or(0, |(.., it)| it.losses);
                 let (confirmed, epoch) =
                     before.map_or((self.established, None), |(.., it)| (it.confirmed, it.epoch));
                 RemotePublisher {
                     has_finished,
+                    losses,
                     ..RemotePublisher::new(incarnation, confirmed, epoch)
                 }
             });
@@ -150,6 +156,36 @@ impl Subscriber {
         if publisher.epoch.is_some() {
             self.record_counts(now, node, incarnation, counts);
         }
+    }
+
+    pub(super) fn count_loss(&mut self, node: &NodeId, incarnation: Incarnation) {
+        if let Some(publisher) = self.publisher_mut(node, incarnation) {
+            publisher.losses += 1;
+        }
+    }
+
+    /// Answers a publisher that has `sent` these counts. A pattern that has ended needs no more.
+    pub(in crate::publish) fn receipt(
+        &mut self,
+        node: &NodeId,
+        publisher: Incarnation,
+        sent: &[(u64, SentCounts)],
+    ) -> ArrivalReceipt {
+        let mut has_new_gap = false;
+        let counts = Vec::from_iter(sent.iter().map(|&(id, SentCounts { sent, .. })| {
+            let owner =
+                self.patterns.get(&id).and_then(|it| self.subscriptions.get(&it.subscription));
+            let Some(owner) = owner.filter(|it| !it.inbox.has_failed()) else { return (id, sent) };
+            let feed = PublisherFeed { publisher, id };
+            has_new_gap |= owner.inbox.is_unannounced(feed, sent);
+            (id, owner.inbox.counts(feed).sent)
+        }));
+        if has_new_gap {
+            // The full list makes the publisher replay.
+            self.joined(Some(node));
+        }
+        let losses = self.publisher_mut(node, publisher).map_or(0, |it| it.losses);
+        ArrivalReceipt { losses, counts }
     }
 
     fn publisher_mut(
@@ -207,7 +243,10 @@ impl Subscriber {
         (publisher.retry_at, publisher.report_at) = (None, None);
         let mut reports = std::mem::take(&mut publisher.reports);
         let (node, incarnation, known) = (node.clone(), publisher.incarnation, publisher.known);
-        let interest = self.interest(incarnation, known, &mut reports);
+        let interest = Interest {
+            losses: publisher.losses,
+            ..self.interest(incarnation, known, &mut reports)
+        };
         if let Some(publisher) = self.publishers.get_mut(&node).filter(|_| !reports.is_empty()) {
             (publisher.reports, publisher.report_at) = (reports, Some(now));
         }
@@ -243,6 +282,7 @@ impl Subscriber {
             removed,
             progress,
             supports_bursts: true,
+            losses: 0,
         }
     }
 
@@ -348,6 +388,7 @@ impl RemotePublisher {
             is_updating: false,
             has_rejoined: false,
             has_finished: false,
+            losses: 0,
             retry_at: None,
             refusal: None,
             reports: BTreeSet::new(),
