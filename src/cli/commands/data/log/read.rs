@@ -14,6 +14,9 @@ use crate::cli::{Connect, Context, interrupted};
 
 /// Records per page.
 const PAGE: u32 = 1_000;
+/// How often a read starts again because the first record has just been removed, as happens with every
+/// append to a topic at its limit.
+const RESTARTS_MAX: u32 = 100;
 /// Minimum interval between cursor updates while tailing; each update is a write.
 const STORE_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay before a failed request is retried while following a topic.
@@ -245,17 +248,21 @@ impl TopicPrinter {
             }
         };
         let mut left = count.unwrap_or(u64::MAX);
+        let mut restarts = if start == Start::First { RESTARTS_MAX } else { 0 };
         while next < end && left > 0 {
             let records = u32::try_from((end - next).min(left)).unwrap_or(PAGE).min(PAGE);
             let limits = ReadLimits { records, ..ReadLimits::default() };
-            let (page, headers) = tokio::select! {
+            let read = tokio::select! {
                 biased;
                 () = interrupted() => return Err(interrupted_early()),
-                page = self.topic.read_with_headers(next, limits) => {
-                    page.map_err(|error| self.failed(error))?
-                }
+                read = self.topic.read_with_headers(next, limits) => read,
             };
-            end = end.min(page.end);
+            if let (Err(Error::Refused(Refusal::OffsetTooOld { first })), 1..) = (&read, restarts) {
+                (next, end, restarts) = (*first, u64::MAX, restarts - 1);
+                continue;
+            }
+            let (page, headers) = read.map_err(|error| self.failed(error))?;
+            (end, restarts) = (end.min(page.end), 0);
             let records = page.records.into_iter().zip(headers);
             let records = records.take_while(|(stored, _)| stored.offset < end);
             let records: Vec<_> =
