@@ -152,6 +152,17 @@ def test_waiting_pull_follows_changes_at_another_port(
     assert "409" in str(puller.receive().status)
 
 
+def test_lowered_ack_wait_frees_a_delivered_message(
+    client: Connection, subscribers: list[Connection]
+) -> None:
+    puller = subscribers[1]
+    client.request("s.a", "data")
+    for ack_wait in (HOUR, HOUR // 3600):
+        assert "error" not in client.request(*define_consumer("P", {"ack_wait": ack_wait})).json()
+        puller.publish("$JS.API.CONSUMER.MSG.NEXT.S.P", puller.subscribe(), {"batch": 1})
+        assert sequences(puller, 1) == [1]
+
+
 def test_many_watchers_get_an_update(client: Connection, subscribers: list[Connection]) -> None:
     count, watcher = int(os.environ.get("WATCHERS", "1100")), subscribers[1]
     watcher.socket.settimeout(60)

@@ -66,7 +66,13 @@ impl Groups {
             return Err(Refusal::Options);
         }
         let (name, rows) = (String::from_utf8_lossy(&command.group).into_owned(), &index.rows);
+        let mut has_other_timeout = false;
         if let Some(mut group) = self.groups.get_mut(&name) {
+            has_other_timeout = group.options.ack_timeout != options.ack_timeout
+                || group
+                    .selection
+                    .as_ref()
+                    .is_some_and(|it| it.terms.ack_timeouts != terms.ack_timeouts);
             group.configure(options, policy).map_err(|_| Refusal::Options)?;
             group.next = group.unread(end);
         }
@@ -99,6 +105,10 @@ impl Groups {
         let resumed = (has_other_filter && it.backlog.is_empty()).then_some(it.delivered_end);
         if group.order.as_ref().is_none_or(|order| order.undelivered() == 0) {
             group.next = resumed.unwrap_or(group.next);
+        }
+        // An operator lowers it to free the records of a stuck consumer.
+        if has_other_timeout {
+            group.restart_timeouts(now.time);
         }
         self.groups.insert(name, group);
         Ok(has_other_filter)
