@@ -96,7 +96,7 @@ impl Fuzzed for KvMachine {
 
 impl Fuzzed for LogMachine {
     const FOCUS: Option<[&'static str; 2]> = Some([
-        "#0 #33 #1 len8('t') u64(0) u64(0) subject_options #0",
+        "#0 #33 #1 len8('t') u64(0) u64(0) subject_options #0 #0",
         "entry | 3* #0 indexed_command",
     ]);
 
@@ -163,13 +163,15 @@ impl<M: Fuzzed> Twins<M> {
     /// Runs the steps of an input. If its first byte is a multiple of 64, they meet a large state.
     /// A third of the inputs have the [focus](Fuzzed::FOCUS).
     pub fn run(&mut self, data: &[u8]) {
-        self.submit("#0 first_command");
-        self.submit("#0 second_command");
         let focus = M::FOCUS.zip(data.first().filter(|first| **first % 3 == 1));
-        let entries = focus.map_or("entry", |([opening, entries], seed)| {
+        let entries = if let Some(([opening, entries], seed)) = focus {
             self.propose(opening, &mut fastrand::Rng::with_seed((*seed).into()));
             entries
-        });
+        } else {
+            self.submit("#0 first_command");
+            "entry"
+        };
+        self.submit("#0 second_command");
         if data.first().is_some_and(|first| first.is_multiple_of(64)) {
             (0..BULK_COMMANDS).for_each(|_| drop(self.submit("#0 bulk_command")));
         }
