@@ -10,7 +10,7 @@ use zmesh::dump::{Export, Import, ImportError, Reader};
 use zmesh::log::groups::{Group, GroupOptions, GroupPolicy};
 use zmesh::log::subjects::{AppendOutcome, AppendTerms, ID_HEADER, PurgeRange, TTL_HEADER};
 use zmesh::log::subjects::{SubjectFilter, SubjectOptions, SubjectRetention};
-use zmesh::log::{ReadLimits, Record, Refusal, Start, Stored, Topic};
+use zmesh::log::{QueueOptions, ReadLimits, Record, Refusal, Start, Stored, Topic};
 use zmesh::mirror::{self, ClusterMirror, Mirror, MirrorError, What};
 use zmesh::testing::TestCluster;
 use zmesh_node::log::request;
@@ -262,6 +262,16 @@ async fn definition_adopts_early_records_unless_the_topic_has_a_reader() {
     append(&read, "a").await;
     read.cursor("reader").store(0).await.unwrap();
     let refused = read.configure_subjects(SubjectOptions::default()).await;
+    assert_eq!(refused, Err(Refusal::NoSubjects.into()));
+}
+
+#[tokio::test]
+async fn empty_queue_gets_no_index() {
+    let cluster = start().await;
+    let jobs = cluster.log().topic("jobs");
+    jobs.create(zmesh::log::TopicOptions::default()).await.unwrap();
+    jobs.configure_queue(QueueOptions::JOBS).await.unwrap();
+    let refused = jobs.configure_subjects(SubjectOptions::default()).await;
     assert_eq!(refused, Err(Refusal::NoSubjects.into()));
 }
 

@@ -142,8 +142,8 @@ impl LogMachine {
         agreed: u32,
     ) -> Result<FirstScheduled, Refusal> {
         let ScheduleRecords { topic: ref name, must_exist, due, count, ref records } = *command;
+        self.check_writable(name, Feature::Mirrors.level())?;
         let (options, next_id) = match self.topics.get(&**name) {
-            Some(topic) if topic.is_mirror() => return Err(Refusal::Mirror),
             Some(topic) => (topic.admission(), topic.schedule.next_id),
             None if must_exist => return Err(Refusal::TopicUnknown),
             None => (TopicOptions::default(), 0),

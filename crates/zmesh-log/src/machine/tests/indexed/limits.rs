@@ -223,6 +223,17 @@ fn purge_moves_the_ack_floor_of_the_groups_that_it_concerns() {
 }
 
 #[test]
+fn sealed_topic_refuses_scheduled_records() {
+    let mut options = SubjectOptions::default();
+    options.is_sealed = true;
+    let mut world = World::indexed(&options);
+    world.pass(1);
+    let (Append { count, records, .. }, due) = (append("t", 0, &["a"]), Due::After(1));
+    let command = ScheduleRecords { topic: valid("t"), must_exist: true, due, count, records };
+    assert_eq!(world.refusal(&command), Some(Refusal::Sealed));
+}
+
+#[test]
 fn scheduled_records_wait_until_their_bytes_fit() {
     let mut options = SubjectOptions::default();
     (options.bytes, options.rejects_when_full, options.record_overhead) = (Some(1_000), true, 400);

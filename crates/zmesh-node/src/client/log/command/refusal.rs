@@ -127,7 +127,9 @@ pub enum Refusal {
     #[error("a member runs a release without this operation: upgrade it")]
     Outdated,
     /// The operation needs a topic with a subject index.
-    #[error("the topic has no subject index: give it one while it is empty")]
+    #[error(
+        "the topic has no subject index: give it one while it is empty, and neither a queue nor compacted"
+    )]
     NoSubjects,
     /// Another topic captures some of the subjects.
     #[error("the subjects overlap with those of another topic")]
