@@ -12,6 +12,8 @@ from workload import define_consumer
 
 PORT = 4222
 INBOX = "_INBOX.resumed"
+# An earlier test's abandoned pull can still get a status at `INBOX`.
+PUSHED = "_INBOX.pushed"
 PULL = "$JS.API.CONSUMER.MSG.NEXT.S.A"
 
 
@@ -56,11 +58,11 @@ def test_abandoned_pull_takes_nothing(client: Connection) -> None:
 
 
 def test_drain_without_acknowledgements_loses_nothing(client: Connection) -> None:
-    client.request(*define_consumer("A", {"ack_policy": "none", "deliver_subject": INBOX}))
+    client.request(*define_consumer("A", {"ack_policy": "none", "deliver_subject": PUSHED}))
     received: list[int] = []
     for start in range(0, 100, 5):
         with Connection(PORT) as subscriber:
-            subscriber.subscribe(INBOX)
+            subscriber.subscribe(PUSHED)
             while len(received) < start:
                 received.append(int(subscriber.receive().data))
             assert received == list(range(start))
