@@ -165,7 +165,9 @@ impl<M: Fuzzed> Twins<M> {
     pub fn run(&mut self, data: &[u8]) {
         let focus = M::FOCUS.zip(data.first().filter(|first| **first % 3 == 1));
         let entries = if let Some(([opening, entries], seed)) = focus {
-            self.propose(opening, &mut fastrand::Rng::with_seed((*seed).into()));
+            let rng = &mut fastrand::Rng::with_seed((*seed).into());
+            let (rows, entry) = self.generate(opening, rng);
+            self.apply(rows, entry);
             entries
         } else {
             self.submit("#0 first_command");
