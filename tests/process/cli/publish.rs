@@ -3,6 +3,7 @@
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdout, Stdio};
 
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
 use super::nodes::{Served, done, failed};
@@ -79,6 +80,18 @@ fn published_messages_are_printed_by_subscribers() {
     assert_eq!([plain.line(), plain.line()].concat(), b"\x00\xff\r\n\x80\n");
     let message = json.json();
     assert_eq!((&message["value"], &message["encoding"]), (&json!("AP8NCoA="), &json!("base64")));
+}
+
+#[test]
+fn flush_fails_while_a_subscriber_is_paused() {
+    let served = Served::start(&[]);
+    let subscriber = Subscriber::start(&served, &["a"]);
+    publish_to(&served, 1, &["a", "x"]);
+    let flush = |limit| served.run(&["publish", "a", "x", "--flush", limit]);
+    assert_eq!(flush("1min"), done("sent to 1 subscriber\n"));
+    kill_process(Pid::from_child(&subscriber.0), Signal::STOP).unwrap();
+    let run = flush("100ms");
+    assert!(run.exit != 0 && run.stderr.contains("published, but may not have reached"), "{run:?}");
 }
 
 #[test]
