@@ -187,7 +187,7 @@ impl LogMachine {
         self.check_writable(&append.topic, level)?;
         let Append { topic: name, expected, must_exist, timestamp, count, records } = append;
         let (options, next) = match self.topics.get(&name) {
-            Some(it) => it.check_room(&records, count).map(|()| (it.admission(), it.end()))?,
+            Some(it) => it.check_room(&records, count).map(|()| (it.options, it.end()))?,
             None if must_exist => return Err(Refusal::TopicUnknown),
             None => (TopicOptions::default(), 0),
         };

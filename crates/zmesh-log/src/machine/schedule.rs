@@ -143,8 +143,9 @@ impl LogMachine {
     ) -> Result<FirstScheduled, Refusal> {
         let ScheduleRecords { topic: ref name, must_exist, due, count, ref records } = *command;
         self.check_writable(name, Feature::Mirrors.level())?;
-        let (options, next_id) = match self.topics.get(&**name) {
-            Some(topic) => (topic.admission(), topic.schedule.next_id),
+        let topic = self.topics.get(&**name);
+        let (options, next_id) = match topic {
+            Some(topic) => (topic.options, topic.schedule.next_id),
             None if must_exist => return Err(Refusal::TopicUnknown),
             None => (TopicOptions::default(), 0),
         };
@@ -157,6 +158,9 @@ impl LogMachine {
         self.schedules.check_capacity(decoded.len(), agreed)?;
         let mut added = Vec::with_capacity(decoded.len());
         for (id, record) in (first..).zip(decoded) {
+            if let Some(topic) = topic.filter(|it| it.subjects.is_some()) {
+                topic.check_size(&payloads::with_id(record.clone(), id)?, record.bytes())?;
+            }
             let bytes = record.encoded_bytes();
             added.push((id, pending(record, id, due, index, from_end)?));
             from_end -= bytes;

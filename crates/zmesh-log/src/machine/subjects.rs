@@ -104,7 +104,8 @@ impl LogMachine {
         if has_zero || options.size() > DEFINITION_BYTES_MAX || first > u64::MAX / 8 {
             return Err(Refusal::Options);
         }
-        let current = self.indexed(name, 0).ok().map(|(_, index)| &index.head.options);
+        let index = self.indexed(name, 0).ok().map(|(_, index)| index);
+        let current = index.map(|it| &it.head.options);
         if current == Some(&options) {
             return self.subject_status(name);
         }
@@ -113,6 +114,11 @@ impl LogMachine {
         }
         if current != replaces.as_deref() || (1..wall).contains(&deadline) {
             return Err(Refusal::OptionsChanged);
+        }
+        // Readers and a restore derive the subject and the size of each record anew.
+        let basis = |it: &SubjectOptions| (it.default_subject.clone(), it.record_overhead);
+        if index.is_some_and(|it| it.rows.count > 0 && basis(&it.head.options) != basis(&options)) {
+            return Err(Refusal::OptionInUse);
         }
         if current.is_none() {
             self.add_index(entry, command, &options, effects)?;

@@ -85,9 +85,13 @@ pub(crate) fn item(id: u64, pending: &ScheduleEntry, ahead: u64) -> Batch {
 
 /// Encodes a record as it is delivered: with its id in a header. From that header, a mirror or a
 /// dump knows exactly which pending record has become which record of the topic.
-pub fn delivered(mut record: WithHeaders, id: u64) -> Result<Bytes, Refusal> {
+pub fn delivered(record: WithHeaders, id: u64) -> Result<Bytes, Refusal> {
+    Ok(record::encode(&[with_id(record, id)?])?)
+}
+
+pub(crate) fn with_id(mut record: WithHeaders, id: u64) -> Result<WithHeaders, Refusal> {
     record.headers.insert(SCHEDULED_HEADER, &id.to_string()).map_err(|_| Refusal::HeadersFull)?;
-    Ok(record::encode(&[record])?)
+    Ok(record)
 }
 
 /// The id that a record had while it was scheduled.

@@ -61,12 +61,6 @@ impl<'a> IndexEdit<'a> {
         let (WithHeaders { record, headers }, head) = (found, &self.index.head);
         let number = |name| headers.get(name).and_then(|it| it.parse::<u64>().ok());
         let subject = record.key.as_ref().unwrap_or(&head.options.default_subject).clone();
-        // A false size must not displace the other records.
-        let stored = headers.as_bytes().len() as u64;
-        let bytes = number(HEADER_BYTES_HEADER)
-            .map_or(stored, |claimed| claimed.min(2 * stored))
-            .saturating_add((subject.len() + record.value.len()) as u64)
-            .saturating_add(head.options.record_overhead.into());
         let lifetime = match number(TTL_HEADER) {
             Some(ttl) => RowLifetime::new(ttl, headers.get(MARKER_HEADER).is_some()),
             None if headers.get(TTL_HEADER) == Some("never") => RowLifetime::FOREVER,
@@ -75,7 +69,7 @@ impl<'a> IndexEdit<'a> {
         let row = IndexRow {
             offset,
             subject: 0,
-            bytes: bytes.min(u32::MAX.into()),
+            bytes: self.index.counted_bytes(found),
             time: time.min(self.now).max(head.last_time),
             lifetime,
             due: number(DUE_HEADER).map_or(0, |due| due.max(1)),
@@ -129,7 +123,10 @@ impl<'a> IndexEdit<'a> {
             index.expired.remove(&StoredSubject(subject[..].into()));
         }
         let is_needed = self.groups.row_added(row.offset, subject) || row.due > 0;
-        if !is_needed && index.head.options.retention == SubjectRetention::Interest {
+        // The limit can have been lowered since the record was scheduled.
+        let is_too_large = index.head.options.bytes.is_some_and(|limit| row.bytes > limit);
+        if is_too_large || !is_needed && index.head.options.retention == SubjectRetention::Interest
+        {
             self.remove(row.offset);
         } else if !index.head.options.rejects_when_subject_full && self.has_excess(subject_id) {
             self.index
@@ -331,6 +328,18 @@ impl<'a> IndexEdit<'a> {
 }
 
 impl SubjectIndex {
+    /// What a record counts against the limit on bytes.
+    pub(crate) fn counted_bytes(&self, found: &WithHeaders) -> u64 {
+        let (WithHeaders { record, headers }, options) = (found, &self.head.options);
+        let subject = record.key.as_ref().unwrap_or(&options.default_subject);
+        let claimed = headers.get(HEADER_BYTES_HEADER).and_then(|it| it.parse::<u64>().ok());
+        // A false size must not displace the other records.
+        let stored = headers.as_bytes().len() as u64;
+        let headers = claimed.map_or(stored, |claimed| claimed.min(2 * stored));
+        let content = (subject.len() + record.value.len()) as u64;
+        (headers + content + u64::from(options.record_overhead)).min(u32::MAX.into())
+    }
+
     /// The wall time at which an edit has work to do.
     pub(crate) fn next_edit(&self) -> Option<u64> {
         if self.is_purging() {

@@ -13,7 +13,7 @@ use super::index_edit::IndexEdit;
 use crate::consumers::Groups;
 use crate::log::batch::Batch;
 use crate::log::subjects::{SubjectFilter, SubjectOptions, SubjectRetention, SubjectStatus};
-use crate::log::{AGE_MAX, AGE_MIN, Refusal, TopicOptions, record};
+use crate::log::{AGE_MAX, AGE_MIN, Refusal, TopicOptions, WithHeaders, record};
 use crate::replica::Logged;
 use crate::subjects::{DelayedTrim, PurgeRule, SubjectIndex};
 
@@ -57,7 +57,9 @@ impl TopicState {
         head.has_lower_limits |=
             is_lower(new.records, old.records) || is_lower(new.bytes, old.bytes);
         let has_other_retention = new.retention != old.retention;
-        if is_lower(new.subject_records, old.subject_records) {
+        // Scheduled records can have exceeded a limit that only refuses.
+        let starts_to_replace = old.rejects_when_subject_full && !new.rejects_when_subject_full;
+        if is_lower(new.subject_records, old.subject_records.filter(|_| !starts_to_replace)) {
             edit.purge(PurgeRule::Excess, SubjectFilter::default(), 0..u64::MAX);
         }
         if has_other_retention {
@@ -129,14 +131,18 @@ impl TopicState {
         TopicOptions { age, bytes, records, ..self.options }
     }
 
-    /// The options that a new record must pass. One that exceeds the index's bytes would displace all.
-    pub(crate) fn admission(&self) -> TopicOptions {
-        let Some(options) = self.subjects.as_ref().map(|it| &it.head.options) else {
-            return self.options;
-        };
-        let room = options.bytes.map(|it| it.saturating_sub(options.record_overhead.into()));
-        let room = room.and_then(|it| u32::try_from(it).ok()).unwrap_or(u32::MAX);
-        TopicOptions { record_bytes_max: self.options.record_bytes_max.min(room), ..self.options }
+    /// Refuses a record that alone exceeds the bytes of the index. Its sender gave it `sent_bytes`.
+    pub(crate) fn check_size(
+        &self,
+        record: &WithHeaders,
+        sent_bytes: usize,
+    ) -> Result<(), Refusal> {
+        let Some(index) = &self.subjects else { return Ok(()) };
+        let limit = index.head.options.bytes.unwrap_or(u64::MAX);
+        match index.counted_bytes(record).saturating_sub(limit) {
+            0 => Ok(()),
+            excess => Err(Refusal::TooLarge { limit: (sent_bytes as u64).saturating_sub(excess) }),
+        }
     }
 
     /// Refuses an append unless the limits admit all of its records. Near a limit, it tries them on a
@@ -149,11 +155,20 @@ impl TopicState {
         let overhead = u64::from(options.record_overhead) + options.default_subject.len() as u64;
         // Headers may count twice.
         let most = overhead.saturating_mul(count.into()).saturating_add(2 * records.len() as u64);
+        if options.bytes.is_some_and(|limit| most > limit) {
+            let mut fits = Ok(());
+            record::walk(records, count, LEVEL_MAX, |it| {
+                if let Err(refusal) = self.check_size(&it, it.bytes()) {
+                    fits = Err(refusal);
+                }
+            })?;
+            fits?;
+        }
         if !options.rejects_when_subject_full && free_records >= count.into() && free_bytes >= most
         {
             return Ok(());
         }
-        self.admission().admit(records, count, LEVEL_MAX)?;
+        self.options.admit(records, count, LEVEL_MAX)?;
         let needs_groups = options.retention == SubjectRetention::Interest;
         let mut groups = if needs_groups { self.groups.clone() } else { Groups::new() };
         let (mut copy, mut next, time) = (index.clone(), self.end(), index.head.last_time);

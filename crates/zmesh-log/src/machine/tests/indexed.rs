@@ -590,17 +590,6 @@ fn work_queue_strands_no_job_at_a_wider_filter_or_a_late_ack() {
 }
 
 #[test]
-fn plain_append_beyond_the_bytes_displaces_nothing() {
-    let mut options = SubjectOptions::default();
-    options.bytes = Some(100);
-    let mut world = World::indexed(&options);
-    world.offer(vec![plain("a".into(), 1)]);
-    let refused = world.apply(&Command::Append(append("t", 0, &[&"x".repeat(101)])));
-    assert_eq!(refused, Answer::Refused(Refusal::TooLarge { limit: 100 }));
-    assert_eq!(world.contents().len(), 1);
-}
-
-#[test]
 fn topic_that_was_moved_aside_overlaps_nothing() {
     let mut options = SubjectOptions::default();
     options.captures = vec![name("a.*")];

@@ -23,6 +23,35 @@ impl World {
         assert!(matches!(verdict, GroupVerdict::Defined(_)), "{verdict:?}");
     }
 
+    fn redefine(&mut self, change: impl FnOnce(&mut SubjectOptions)) -> Option<Refusal> {
+        let index = self.machine.topics[&name("t")].subjects.as_ref().unwrap();
+        let mut options = Box::new(index.head.options.clone());
+        let (topic, replaces) = (valid("t"), Some(options.clone()));
+        change(&mut options);
+        self.refusal(&DefineSubjects {
+            topic,
+            first: 0,
+            deadline: 0,
+            options,
+            replaces,
+            adopts: None,
+        })
+    }
+
+    fn schedule_soon(&mut self, values: &[&str]) -> Option<Refusal> {
+        self.pass(1);
+        let (Append { count, records, .. }, due) = (append("t", 0, values), Due::After(1));
+        self.refusal(&ScheduleRecords { topic: valid("t"), must_exist: true, due, count, records })
+    }
+
+    fn release_due(&mut self) {
+        self.pass(10);
+        let query = NextRelease { turn: 0 }.request().unwrap();
+        let answer = Answer::decode(&self.machine.query(&query, &self.log));
+        let Ok(Answer::Spare(release)) = answer else { panic!("{answer:?}") };
+        self.apply_bytes(release, &mut effects());
+    }
+
     fn offsets(&self) -> Vec<u64> {
         self.contents().iter().map(|it| it.0).collect()
     }
@@ -226,11 +255,65 @@ fn purge_moves_the_ack_floor_of_the_groups_that_it_concerns() {
 fn sealed_topic_refuses_scheduled_records() {
     let mut options = SubjectOptions::default();
     options.is_sealed = true;
+    assert_eq!(World::indexed(&options).schedule_soon(&["a"]), Some(Refusal::Sealed));
+}
+
+#[test]
+fn record_is_refused_exactly_if_it_alone_exceeds_the_bytes() {
+    for (is_scheduled, rejects) in [(false, false), (false, true), (true, false), (true, true)] {
+        let mut options = SubjectOptions::default();
+        (options.bytes, options.record_overhead, options.rejects_when_full) =
+            (Some(200), 30, rejects);
+        let mut world = World::indexed(&options);
+        let mut write = |bytes: u64| {
+            let value = "x".repeat(bytes.try_into().unwrap());
+            if is_scheduled {
+                world.schedule_soon(&[&value])
+            } else {
+                world.refusal(&append("t", 0, &[&value]))
+            }
+        };
+        let Some(Refusal::TooLarge { limit }) = write(201) else { panic!("not refused") };
+        assert_eq!([write(limit + 1), write(limit)], [Some(Refusal::TooLarge { limit }), None]);
+        if is_scheduled {
+            world.release_due();
+        }
+        assert_eq!(world.machine.subject_status(&name("t")).unwrap().bytes, 200);
+    }
+}
+
+#[test]
+fn scheduled_record_beyond_a_lowered_limit_displaces_nothing() {
+    let mut world = World::indexed(&SubjectOptions::default());
+    world.offer(vec![plain("a".into(), 1)]);
+    assert_eq!(world.schedule_soon(&[&"x".repeat(101)]), None);
+    assert_eq!(world.redefine(|it| it.bytes = Some(100)), None);
+    world.release_due();
+    assert_eq!(world.offsets(), [0]);
+}
+
+#[test]
+fn subject_loses_its_excess_when_its_limit_starts_to_replace() {
+    let mut options = SubjectOptions::default();
+    (options.subject_records, options.rejects_when_subject_full) = (Some(1), true);
     let mut world = World::indexed(&options);
-    world.pass(1);
-    let (Append { count, records, .. }, due) = (append("t", 0, &["a"]), Due::After(1));
-    let command = ScheduleRecords { topic: valid("t"), must_exist: true, due, count, records };
-    assert_eq!(world.refusal(&command), Some(Refusal::Sealed));
+    assert_eq!(world.schedule_soon(&["a", "b"]), None);
+    world.release_due();
+    assert_eq!(world.offsets(), [0, 1]);
+    assert_eq!(world.redefine(|it| it.rejects_when_subject_full = false), None);
+    assert_eq!(world.offsets(), [1]);
+}
+
+#[test]
+fn stored_records_keep_their_subjects_and_sizes() {
+    let mut world = World::indexed(&SubjectOptions::default());
+    assert_eq!(
+        world.redefine(|it| (it.default_subject, it.record_overhead) = (name("a"), 1)),
+        None
+    );
+    world.run(append("t", 0, &["x"]));
+    assert_eq!(world.redefine(|it| it.default_subject = name("b")), Some(Refusal::OptionInUse));
+    assert_eq!(world.redefine(|it| it.record_overhead = 2), Some(Refusal::OptionInUse));
 }
 
 #[test]
@@ -238,15 +321,10 @@ fn scheduled_records_wait_until_their_bytes_fit() {
     let mut options = SubjectOptions::default();
     (options.bytes, options.rejects_when_full, options.record_overhead) = (Some(1_000), true, 400);
     let mut world = World::indexed(&options);
-    world.pass(1);
-    let (Append { count, records, .. }, due) = (append("t", 0, &["a", "b", "c"]), Due::After(1));
-    world.run(ScheduleRecords { topic: valid("t"), must_exist: true, due, count, records });
-    world.pass(10);
+    assert_eq!(world.schedule_soon(&["a", "b", "c"]), None);
     let query = NextRelease { turn: 0 }.request().unwrap();
     for expected in [[0, 1], [1, 2]] {
-        let answer = Answer::decode(&world.machine.query(&query, &world.log));
-        let Ok(Answer::Spare(release)) = answer else { panic!("{answer:?}") };
-        world.apply_bytes(release, &mut effects());
+        world.release_due();
         assert_eq!((world.offsets(), world.machine.must_wait(&query)), (expected.into(), true));
         world.run(PurgeRecords {
             topic: valid("t"),

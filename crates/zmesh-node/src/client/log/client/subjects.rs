@@ -38,8 +38,8 @@ impl Topic {
     ///
     /// # Errors
     ///
-    /// [`Refusal::NoSubjects`] if the topic has records that cannot be adopted, or
-    /// [`Refusal::SubjectsOverlap`].
+    /// [`Refusal::NoSubjects`] if the topic has records that cannot be adopted,
+    /// [`Refusal::OptionInUse`] or [`Refusal::SubjectsOverlap`].
     pub async fn configure_subjects(
         &self,
         options: SubjectOptions,

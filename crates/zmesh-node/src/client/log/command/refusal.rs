@@ -145,6 +145,9 @@ pub enum Refusal {
         "the topic is too full for all of these records: wait for its consumers, or raise its limit"
     )]
     NoRoomForAll,
+    /// The subjects or sizes of the stored records follow from an option that would change.
+    #[error("a topic with records must keep its default subject and its record overhead")]
+    OptionInUse,
 }
 
 impl Refusal {
@@ -169,6 +172,7 @@ impl Refusal {
             Self::OffsetTooOld { .. } => ErrorCode::OffsetTooOld,
             Self::NoRoomForAll | Self::ScheduleFull { .. } | Self::TopicFull => ErrorCode::LogLimit,
             Self::NoSubjects
+            | Self::OptionInUse
             | Self::OptionsChanged
             | Self::Outdated
             | Self::Sealed
@@ -215,6 +219,7 @@ impl Refusal {
             Self::SubjectsOverlap => (25, 0),
             Self::OptionsChanged => (26, 0),
             Self::Sealed => (27, 0),
+            Self::OptionInUse => (28, 0),
         }
     }
 
@@ -250,6 +255,7 @@ impl Refusal {
             25 => Self::SubjectsOverlap,
             26 => Self::OptionsChanged,
             27 => Self::Sealed,
+            28 => Self::OptionInUse,
             _ => return None,
         };
         Some(refusal)

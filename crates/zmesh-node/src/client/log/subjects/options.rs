@@ -36,7 +36,8 @@ pub struct SubjectOptions {
     pub marks_expiry: bool,
     /// How long the id of a record prevents another with that id.
     pub id_window: Duration,
-    /// What each record counts besides its subject, value and headers.
+    /// What each record counts besides its subject, value and headers. Like the default subject, it can
+    /// change only while the topic has no records.
     pub record_overhead: u32,
     /// The subject of the records without a key. If it is empty, that is the topic's name.
     #[wire(with = Value)]
