@@ -438,7 +438,7 @@ fn check_rows(heading: &str, expected: impl Iterator<Item = Bytes>) {
 fn table_of_refusals_of_the_log_is_complete() {
     use zmesh::log::Answer;
     let rows = table("Answers of the log");
-    let refusals = &rows[rows.len() - 27..];
+    let refusals = &rows[rows.len() - 28..];
     for (number, row) in (1_u8..).zip(refusals) {
         assert_eq!(row[1], number.to_string());
         let mut bytes = vec![0xff, number];
@@ -448,7 +448,7 @@ fn table_of_refusals_of_the_log_is_complete() {
         };
         assert_eq!(row[2], refusal.code().name(), "{}", row[0]);
     }
-    let mut beyond = vec![0xff, 28];
+    let mut beyond = vec![0xff, 29];
     beyond.extend([0; 8]);
     assert!(Answer::decode(&Bytes::from(beyond)).is_err(), "a refusal has no row");
 }
