@@ -64,7 +64,7 @@ impl ApiCall<'_> {
                 is_taken,
                 10058,
                 "stream name already in use by a topic without a subject index: \
-                 empty it with `zmesh log trim`, or delete it",
+                 choose another name, or delete that topic",
             )?;
             let status = defined?;
             self.learn_change(&topic).await;
