@@ -43,6 +43,10 @@ impl PackedColumn {
         self.base.wrapping_add((low >> shift | high) & self.mask())
     }
 
+    pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = u64> {
+        (0..self.len).map(|at| self.get(at))
+    }
+
     /// The least and the greatest number that the column can have.
     pub(super) fn bounds(&self) -> (u64, u64) {
         (self.base, self.base.saturating_add(self.mask()))
@@ -52,7 +56,7 @@ impl PackedColumn {
         if self.len > 0 && number.checked_sub(self.base).is_some_and(|it| it <= self.mask()) {
             return self.append(number - self.base);
         }
-        *self = Self::of(&Vec::from_iter((0..self.len).map(|at| self.get(at)).chain([number])));
+        *self = Self::of(&Vec::from_iter(self.iter().chain([number])));
     }
 
     fn append(&mut self, distance: u64) {

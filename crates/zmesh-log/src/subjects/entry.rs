@@ -7,13 +7,13 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::block::{BLOCK_OFFSETS, offsets_of};
+use super::column::PackedColumn;
 use crate::cow;
 
-/// The memory of a subject besides its name, and of a listed row.
-const SUBJECT_BYTES: u64 = 200;
-const LISTED_BYTES: u64 = 6;
+/// The memory of a subject besides its name and its list.
+pub(super) const SUBJECT_BYTES: u64 = 200;
 /// A key of a JetStream bucket has up to 64 rows, and one more while the oldest is being replaced.
-const LISTED_MAX: usize = 65;
+const LISTED_MAX: u64 = 65;
 
 #[derive(Clone, Debug, Eq, Ord, PartialEq, PartialOrd)]
 pub(crate) struct StoredSubject(pub(crate) Arc<[u8]>);
@@ -25,25 +25,28 @@ pub(super) struct SubjectEntry {
     /// Contains its rows.
     pub(super) span: Range<u64>,
     /// The block of each row, in order. Empty once there have been too many.
-    listed: Vec<u32>,
+    listed: PackedColumn,
 }
 
 impl SubjectEntry {
     pub(super) fn new(name: StoredSubject) -> Self {
-        Self { name, count: 0, span: 0..0, listed: Vec::new() }
+        Self { name, count: 0, span: 0..0, listed: PackedColumn::default() }
     }
 
     pub(super) fn memory(&self) -> u64 {
-        SUBJECT_BYTES + self.name.0.len() as u64 + self.listed.len() as u64 * LISTED_BYTES
+        SUBJECT_BYTES + (self.name.0.len() + self.listed.memory()) as u64
     }
 
     pub(super) fn add_row(&mut self, offset: u64) {
-        let may_list = self.listed.len() as u64 == self.count && self.listed.len() < LISTED_MAX;
-        match u32::try_from(offset / BLOCK_OFFSETS).ok().filter(|_| may_list) {
-            Some(block) => {
-                self.listed.insert(self.listed.partition_point(|it| *it <= block), block)
-            }
-            None => self.listed = Vec::new(),
+        let block = offset / BLOCK_OFFSETS;
+        if u64::from(self.listed.len()) != self.count || self.count >= LISTED_MAX {
+            self.listed = PackedColumn::default();
+        } else if self.listed.iter().next_back().is_none_or(|last| last <= block) {
+            self.listed.push(block);
+        } else {
+            let mut blocks = Vec::from_iter(self.listed.iter());
+            blocks.insert(blocks.partition_point(|it| *it <= block), block);
+            self.listed = PackedColumn::of(&blocks);
         }
         let start = if self.count == 0 { offset } else { self.span.start.min(offset) };
         (self.count, self.span) = (self.count + 1, start..self.span.end.max(offset + 1));
@@ -51,17 +54,20 @@ impl SubjectEntry {
 
     pub(super) fn remove_row(&mut self, offset: u64) {
         self.count -= 1;
-        let block = offset / BLOCK_OFFSETS;
-        if let Ok(at) = self.listed.binary_search_by_key(&block, |it| u64::from(*it)) {
-            self.listed.remove(at);
+        let mut blocks = Vec::from_iter(self.listed.iter());
+        if let Ok(at) = blocks.binary_search(&(offset / BLOCK_OFFSETS)) {
+            blocks.remove(at);
+            self.listed = PackedColumn::of(&blocks);
         }
     }
 
     /// The parts of a range that can have its rows, in order.
     pub(super) fn places(&self, within: Range<u64>) -> impl DoubleEndedIterator<Item = Range<u64>> {
         let (start, end) = (self.span.start.max(within.start), self.span.end.min(within.end));
-        let listed = self.listed.chunk_by(u32::eq).map(|same| offsets_of(same[0].into()));
-        (listed.chain(self.listed.is_empty().then_some(start..end)))
+        let is_first = |at: &u32| *at == 0 || self.listed.get(at - 1) != self.listed.get(*at);
+        let listed =
+            (0..self.listed.len()).filter(is_first).map(|at| offsets_of(self.listed.get(at)));
+        (listed.chain((self.listed.len() == 0).then_some(start..end)))
             .map(move |it| it.start.max(start)..it.end.min(end))
             .filter(|it| !it.is_empty())
     }

@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use super::block::{BLOCK_OFFSETS, IndexRow, RowBlock, offsets_of};
 use super::blocks::{BlockSlot, RowBlocks};
-use super::entry::{StoredSubject, SubjectEntry};
+use super::entry::{SUBJECT_BYTES, StoredSubject, SubjectEntry};
 use super::pages::IndexPager;
 use crate::cow;
 
@@ -101,10 +101,10 @@ impl IndexRows {
         self.subject_memory + self.blocks.memory() + timers * TIMER_BYTES
     }
 
-    /// Leaves as much memory to the rows as the subjects take. So a bucket, whose writes remove rows
-    /// anywhere, is hardly paged.
+    /// Leaves some memory to the rows for each subject. So a bucket with a short history, whose writes
+    /// remove rows anywhere, is hardly paged.
     pub(crate) fn page_out(&mut self, pager: &IndexPager) {
-        self.blocks.page_out(pager, self.subject_memory);
+        self.blocks.page_out(pager, self.subject_count() * SUBJECT_BYTES);
     }
 
     /// Adds a row after all others, and returns the id of its subject.

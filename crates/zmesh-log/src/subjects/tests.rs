@@ -99,6 +99,20 @@ fn old_rows_leave_memory_and_a_rare_subject_reads_only_its_pages() {
     assert!(paged == whole);
 }
 
+/// A member of 512 MiB has 670 bytes for each of 100,000 subjects. The peak comes just before the
+/// subjects stop listing their rows.
+#[test]
+fn subject_with_a_hundred_rows_never_takes_560_bytes() {
+    let (subjects, pager) = (zmesh_base::tier::scale(1_000, 100_000), pager().1);
+    let (mut index, mut peak) = (SubjectIndex::default(), 0);
+    for offset in 0..100 * subjects {
+        push(&mut index, &format!("s.{}", offset % subjects), offset);
+        index.rows.page_out(&pager);
+        peak = peak.max(index.rows.memory() / subjects);
+    }
+    assert!(peak < 560, "{peak}");
+}
+
 #[test]
 fn count_reads_few_pages_if_all_rows_match_or_few_are_left_out() {
     let (disk, pager) = pager();
