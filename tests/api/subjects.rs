@@ -330,11 +330,27 @@ async fn conflicting_restore_writes_nothing() {
     let text = dump(&source).await;
     append(&target.log().topic("work"), "plain").await;
     let error = merge(&target, &text, text.len()).await.unwrap_err();
-    assert!(matches!(error, ImportError::TopicDiffers { .. }), "{error}");
+    assert!(matches!(error, ImportError::IndexDiffers { .. }), "{error}");
     indexed(&target, "rival", |it| it.captures = vec!["unused.a".into()]).await;
     let error = merge(&target, &text, text.len()).await.unwrap_err();
     assert_eq!(error.to_string(), Refusal::SubjectsOverlap.to_string());
     assert_eq!(target.log().topics("", "", 9).await.unwrap().len(), 2);
+}
+
+#[tokio::test]
+async fn merge_whose_index_does_not_suit_the_present_records_writes_nothing() {
+    let (source, stored, scheduled) = tokio::join!(start(), start(), start());
+    append(&source.log().topic("earlier"), "plain").await;
+    append(&indexed(&source, "later", |it| it.records = Some(2)).await, "a b").await;
+    append(&indexed(&stored, "later", |it| it.default_subject = "other".into()).await, "a").await;
+    let topic = scheduled.log().topic("later");
+    topic.append(Record::new("job")).deliver_after(Duration::from_secs(3_600)).await.unwrap();
+    let text = dump(&source).await;
+    for target in [stored, scheduled] {
+        let error = merge(&target, &text, text.len()).await.unwrap_err();
+        assert!(matches!(error, ImportError::IndexDiffers { .. }), "{error}");
+        assert_eq!(target.log().topics("", "", 9).await.unwrap().len(), 1);
+    }
 }
 
 #[tokio::test]

@@ -19,8 +19,7 @@ use crate::log::subjects::{
 };
 use crate::log::table::{AppendEach, DefineGroup, DefineSubjects, ExchangeRecords, RemoveGroup};
 use crate::log::{
-    AGE_MAX, Append, KEY_BYTES_MAX, QueueOptions, RECORD_BYTES_MAX, Refusal, TopicOptions,
-    TopicView, record,
+    AGE_MAX, Append, KEY_BYTES_MAX, RECORD_BYTES_MAX, Refusal, TopicOptions, TopicView, record,
 };
 use crate::replica::Effects;
 use crate::subjects::{IndexRows, PurgeRule, SubjectIndex, detached};
@@ -294,13 +293,7 @@ impl LogMachine {
         let mut index = Box::<SubjectIndex>::default();
         match self.topics.get(&**name) {
             Some(topic) if topic.is_mirror() => return Err(Refusal::Mirror),
-            // Even if it is empty now, its producers rely on what it keeps.
-            Some(topic)
-                if topic.queue.options != QueueOptions::default()
-                    || topic.options.compaction.is_some() =>
-            {
-                return Err(Refusal::NoSubjects);
-            }
+            Some(topic) if topic.would_lose_to(limits) => return Err(Refusal::NoSubjects),
             Some(topic) => {
                 if topic.points.len() > 0 {
                     let outline = adopts.as_ref().filter(|_| first <= topic.first);

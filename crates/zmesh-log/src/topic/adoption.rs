@@ -10,13 +10,28 @@ use super::index_edit::IndexEdit;
 use crate::codec::Wire;
 use crate::consumers::Groups;
 use crate::log::subjects::{OUTLINES_BYTES_MAX, SubjectOptions, SubjectRetention, TopicOutline};
-use crate::log::{Refusal, TopicOptions, record};
+use crate::log::{QueueOptions, Refusal, TopicOptions, record};
 use crate::subjects::SubjectIndex;
 
 /// As a place in [`SubjectIndex::refused`], it stands for every *append each* before that entry.
 const ALL_EARLIER: u32 = u32::MAX;
 
 impl TopicState {
+    /// Whether an index could discard records that the topic's users rely on, even if it has none yet.
+    pub(crate) fn would_lose_to(&self, index: &SubjectOptions) -> bool {
+        let is_lossy = index.is_sealed
+            || index.age.is_some()
+            || (index.bytes.or(index.records).is_some() && !index.rejects_when_full)
+            || (index.subject_records.is_some() && !index.rejects_when_subject_full);
+        // A scheduled record was accepted already, so no producer would learn of its refusal.
+        let drops_scheduled =
+            index.bytes.is_some() || index.retention == SubjectRetention::Interest;
+        self.queue.options != QueueOptions::default()
+            || self.options.compaction.is_some()
+            || (is_lossy && !self.groups.is_empty())
+            || ((is_lossy || drops_scheduled) && self.schedule.count() > 0)
+    }
+
     /// The index of the topic's records, for the definition at log index `entry`.
     pub(crate) fn adopted(
         &self,

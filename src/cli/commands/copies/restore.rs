@@ -249,7 +249,7 @@ fn failed(error: &ImportError) -> Failure {
         let next = "restore into an empty cluster, or resume an interrupted restore with --merge";
         return failure.next(next);
     }
-    if let ImportError::TopicDiffers { .. } = error {
+    if let ImportError::IndexDiffers { .. } | ImportError::TopicDiffers { .. } = error {
         return failure.next("restore into an empty cluster: this topic has different records");
     }
     failure.next(AGAIN)

@@ -13,6 +13,14 @@ pub enum ImportError {
     /// The dump cannot be read.
     #[error(transparent)]
     Dump(#[from] DumpError),
+    /// The subject index in the dump could change or discard records that a topic already has.
+    #[error(
+        "topic {topic} has stored or scheduled records, and lacks the subject index of the dump"
+    )]
+    IndexDiffers {
+        /// Its name.
+        topic: String,
+    },
     /// Writing keys to the store failed.
     #[error(transparent)]
     Kv(#[from] kv::Error),
@@ -66,6 +74,7 @@ impl ImportError {
             Self::Log(error) => error.effect(),
             Self::Policy(error) => error.effect(),
             Self::Dump(_)
+            | Self::IndexDiffers { .. }
             | Self::Mirrored { .. }
             | Self::NoSpace { .. }
             | Self::StoreInUse { .. }

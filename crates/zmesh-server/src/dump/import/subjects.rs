@@ -121,13 +121,19 @@ impl RestoredIndex {
 /// Checks that a topic can get the index from a dump. Writes nothing.
 pub(super) async fn check(log: &Log, name: &str, dumped: &DumpedIndex) -> Result<(), ImportError> {
     let topic = &log.topic(name);
-    if let Some(view) = target::view(topic).await?.filter(|view| view.next > 0)
-        && index_of(topic).await?.is_none()
-    {
-        return Err(ImportError::TopicDiffers {
-            topic: topic.name().to_owned(),
-            offset: view.first,
-        });
+    if let Some(view) = target::view(topic).await? {
+        let differs = match index_of(topic).await? {
+            None => view.next > 0 || topic.scheduled_count().await? > 0,
+            // The missing records need the dump's options, and these two are fixed while there are others.
+            Some(index) if index.records > 0 && view.next < dumped.next => {
+                index.options.default_subject != dumped.options.default_subject
+                    || index.options.record_overhead != dumped.options.record_overhead
+            }
+            Some(_) => false,
+        };
+        if differs {
+            return Err(ImportError::IndexDiffers { topic: name.to_owned() });
+        }
     }
     let name = topic.name_bytes().try_into().map_err(Error::InvalidCommand)?;
     let query = FindOverlap { topic: name, patterns: dumped.options.captures.clone() };

@@ -207,17 +207,27 @@ async fn open(connect: &Connect, topic: &str) -> Result<(LogSession, Topic), Fai
 
 async fn configure(args: &IndexArgs, context: &Context) -> Result<(), Failure> {
     let (session, topic) = open(&args.connect, &args.topic).await?;
-    let present = async {
-        match topic.subject_status().await {
-            Err(Error::Refused(Refusal::NoSubjects | Refusal::TopicUnknown)) => Ok(None),
-            status => status.map(Some),
-        }
-    };
-    let (session, present) = session.check(present).await?;
+    let (session, present) = session.check(if_indexed(topic.subject_status())).await?;
     let options = args.apply(present.as_ref().map(|it| &it.options));
     let at_risk = present.filter(|it| may_remove(it, &options)).map_or(0, |it| it.records);
     let session = confirm(session, args.yes, at_risk).await?;
-    show(&args.topic, &session.change(topic.configure_subjects(options)).await?, context)
+    let Some(status) = session.change(if_indexed(topic.configure_subjects(options))).await? else {
+        let message = "this index could discard the topic's settings, or records that are stored, \
+                       scheduled or awaited by its consumer groups; nothing was changed";
+        let next = "choose another name, or try without limits and set them afterwards";
+        return Err(Failure::new(Exit::Refused, message).next(next));
+    };
+    show(&args.topic, &status, context)
+}
+
+/// The status, unless the topic has no index after the request.
+async fn if_indexed(
+    request: impl Future<Output = Result<SubjectStatus, Error>>,
+) -> Result<Option<SubjectStatus>, Error> {
+    match request.await {
+        Err(Error::Refused(Refusal::NoSubjects | Refusal::TopicUnknown)) => Ok(None),
+        status => status.map(Some),
+    }
 }
 
 /// Whether new options may remove records that the present ones keep.

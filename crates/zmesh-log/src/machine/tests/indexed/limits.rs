@@ -1,6 +1,8 @@
 //! An indexed topic at its limits, and where native clients meet it.
 
 use super::*;
+use crate::consumers::Start;
+use crate::consumers::table::CreateWithPolicy;
 use crate::log::subjects::filter::{any_overlap, overlap};
 use crate::schedule::Due;
 use crate::subjects::IndexPager;
@@ -24,9 +26,9 @@ impl World {
     }
 
     fn redefine(&mut self, change: impl FnOnce(&mut SubjectOptions)) -> Option<Refusal> {
-        let index = self.machine.topics[&name("t")].subjects.as_ref().unwrap();
-        let mut options = Box::new(index.head.options.clone());
-        let (topic, replaces) = (valid("t"), Some(options.clone()));
+        let index = self.machine.topics[&name("t")].subjects.as_ref();
+        let replaces = index.map(|it| Box::new(it.head.options.clone()));
+        let (topic, mut options) = (valid("t"), replaces.clone().unwrap_or_default());
         change(&mut options);
         self.refusal(&DefineSubjects {
             topic,
@@ -41,7 +43,7 @@ impl World {
     fn schedule_soon(&mut self, values: &[&str]) -> Option<Refusal> {
         self.pass(1);
         let (Append { count, records, .. }, due) = (append("t", 0, values), Due::After(1));
-        self.refusal(&ScheduleRecords { topic: valid("t"), must_exist: true, due, count, records })
+        self.refusal(&ScheduleRecords { topic: valid("t"), must_exist: false, due, count, records })
     }
 
     fn release_due(&mut self) {
@@ -139,6 +141,31 @@ fn definition_adopts_all_early_records_or_none() {
     );
     standby.follow(&world, &cut);
     assert_eq!(standby.digests(), world.digests());
+}
+
+#[test]
+fn empty_topic_in_use_gets_no_index_that_would_discard_its_work() {
+    // Whether the options are refused with a consumer group, and with a scheduled record.
+    let check = |change: fn(&mut SubjectOptions), expected: [bool; 2]| {
+        let (mut consumed, mut scheduled) = (World::new(), World::new());
+        let (group, start, (options, policy)) = ("g".to_owned(), Start::First, Default::default());
+        let command = CreateWithPolicy { group, start, options, policy }.request().unwrap();
+        consumed.apply_with(&Command::Group { topic: name("t"), command }, &mut effects());
+        assert_eq!(scheduled.schedule_soon(&["a", "b"]), None);
+        let refusals = [consumed.redefine(change), scheduled.redefine(change)];
+        assert_eq!(refusals, expected.map(|it| it.then_some(Refusal::NoSubjects)));
+    };
+    check(|_| (), [false; 2]);
+    check(|it| it.retention = SubjectRetention::WorkQueue, [false; 2]);
+    check(|it| (it.records, it.rejects_when_full) = (Some(1), true), [false; 2]);
+    check(|it| (it.subject_records, it.rejects_when_subject_full) = (Some(1), true), [false; 2]);
+    check(|it| it.retention = SubjectRetention::Interest, [false, true]);
+    check(|it| (it.bytes, it.rejects_when_full) = (Some(1), true), [false, true]);
+    check(|it| it.age = Some(Duration::from_secs(1)), [true; 2]);
+    check(|it| it.bytes = Some(1), [true; 2]);
+    check(|it| it.records = Some(1), [true; 2]);
+    check(|it| it.subject_records = Some(1), [true; 2]);
+    check(|it| it.is_sealed = true, [true; 2]);
 }
 
 #[test]

@@ -128,7 +128,7 @@ pub enum Refusal {
     Outdated,
     /// The operation needs a topic with a subject index.
     #[error(
-        "the topic has no subject index: give it one while it is empty, and neither a queue nor compacted"
+        "the topic has no subject index: give it one before any other use, and make it neither a queue nor compacted"
     )]
     NoSubjects,
     /// Another topic captures some of the subjects.

@@ -63,8 +63,8 @@ impl ApiCall<'_> {
             reject(
                 is_taken,
                 10058,
-                "stream name already in use by a topic without a subject index: \
-                 choose another name, or delete that topic",
+                "stream name already in use by a topic whose records or settings this stream \
+                 could discard: choose another name, or try without limits",
             )?;
             let status = defined?;
             self.learn_change(&topic).await;
