@@ -407,8 +407,9 @@ async fn start_indexed(topic: &Topic, subjects: &[&'static str]) -> Result<(), B
 
 /// Leaves gaps at the start, in the middle and at the end.
 async fn write_indexed(topic: &Topic) -> Result<(), Box<dyn Error>> {
-    start_indexed(topic, &["b", "a", "b", "b", "c"]).await?;
+    start_indexed(topic, &["b", "a", "b", "b", "c", "d"]).await?;
     topic.purge(SubjectFilter::default(), PurgeRange::At(4)).await?;
+    topic.purge(SubjectFilter::default(), PurgeRange::Erase(5)).await?;
     let (filter, (options, policy)) = (SubjectFilter::new(["b"]), Default::default());
     Ok(topic.group(READER).create_filtered(filter, Start::First, options, policy).await?)
 }
