@@ -15,10 +15,12 @@ use zmesh::consensus::Role;
 use zmesh::replica::session::{IdempotencyKey, Inquiry, Submission};
 use zmesh::replica::{
     AppliedLog, Client, ClientError, CommandId, Effects, FEATURE_LEVEL, Image, InvalidSnapshot,
-    Machine, Progress,
+    Machine, Progress, Replica, ReplicaSettings,
 };
 use zmesh::testing::TestCluster;
-use zmesh::{Effect, ErrorCode};
+use zmesh::transport::memory::Network;
+use zmesh::wal::{self, MemoryDisk};
+use zmesh::{Address, Effect, ErrorCode, Node, NodeId};
 use zmesh_testkit::raw::Raw;
 use zmesh_testkit::scale;
 use zmesh_testkit::waiting::until;
@@ -61,6 +63,50 @@ impl Machine for Counter {
 
 async fn cluster() -> TestCluster {
     TestCluster::builder(3).service(NAME, Counter::default).start().await.unwrap()
+}
+
+/// A cluster in virtual time, for tests that count log entries. In real time, a stall adds those of
+/// elections and resubmissions.
+struct QuietCluster {
+    network: Network,
+    members: [(Node, Replica); 3],
+    node: Node,
+}
+
+impl QuietCluster {
+    async fn start() -> Self {
+        let (network, ports) = (Network::new(0), [1, 2, 3]);
+        let address = |port| Address::tcp("memory", port);
+        let id = |port| NodeId::new(&format!("n{port}")).unwrap();
+        let node = |port| {
+            let transport = network.transport(Default::default());
+            let node = Node::builder(id(port).as_str()).transport(transport);
+            node.bind(address(port)).connect(address(1)).start().unwrap()
+        };
+        let settings = ReplicaSettings {
+            wal: wal::Options { segment_bytes: 1 << 20, reserve_bytes: 0, ..Default::default() },
+            ..ReplicaSettings::new("/data", ports.map(id).to_vec())
+        };
+        let members = ports.map(node).map(|node| {
+            let disk = Arc::new(MemoryDisk::new());
+            let replica = Replica::start_on(disk, &node, NAME, settings.clone(), Counter(0));
+            (node, replica)
+        });
+        let cluster = Self { node: node(4), network, members };
+        // The first leader proposes the feature level and the retention of responses.
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        assert_eq!(cluster.client().agreed_level(), FEATURE_LEVEL);
+        cluster
+    }
+
+    fn client(&self) -> Client {
+        Client::new(&self.node, NAME)
+    }
+
+    async fn raw_peer(&self) -> Raw {
+        let transport = Box::new(self.network.transport(Default::default()));
+        Raw::join_with(transport, "raw", self.members[0].0.address().unwrap()).await
+    }
 }
 
 fn number(bytes: &Bytes) -> u64 {
@@ -217,14 +263,12 @@ async fn wait_for_feature_level(client: &Client) {
 
 /// A short-lived client adds one log entry per write. A long-lived one adds one more, for its
 /// session.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn write_is_one_entry_of_the_log() {
-    let cluster = cluster().await;
-    let client = || Client::new(cluster.client(), NAME).with_timeout(DEADLINE);
-    wait_for_feature_level(&client()).await;
+    let cluster = QuietCluster::start().await;
+    let client = || cluster.client();
     let end = async || client().query(Bytes::new()).await.unwrap().1.index;
-    // This follows the entries of the new level.
-    let before = client().command(increment()).await.unwrap().1.index;
+    let before = end().await;
     for number in 1..=3 {
         let client = client();
         let (_, applied) = client.command(increment()).await.unwrap();
@@ -290,20 +334,17 @@ async fn write_with_an_idempotency_key_is_applied_once_by_several_clients() {
 
 /// If a session has ended, a command that was not applied in it is transparently retried in a new
 /// one.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn command_of_an_ended_session_is_applied_in_a_new_one() {
-    let cluster = cluster().await;
-    let client = Client::new(cluster.client(), NAME).with_timeout(DEADLINE);
-    wait_for_feature_level(&client).await;
+    let cluster = QuietCluster::start().await;
+    let client = cluster.client();
     for _ in 0..8 {
         client.command(increment()).await.unwrap();
     }
     let (_, ninth) = client.command(increment()).await.unwrap();
     // The previous entry opened the session. End it from another client.
     let end = Submission::End { session: ninth.index - 1 }.encode();
-    let address = cluster.node(leader(&cluster).await).address().unwrap().clone();
-    let mut raw = Raw::join("stranger", &address).await;
-    raw.request("_counter.command", &end).await.unwrap();
+    cluster.raw_peer().await.request("_counter.command", &end).await.unwrap();
     let (_, tenth) = client.command(increment()).await.unwrap();
     assert_eq!((number(&tenth.response), tenth.index), (10, ninth.index + 4));
     client.end().await.unwrap();

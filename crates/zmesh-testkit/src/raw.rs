@@ -18,7 +18,7 @@ const LINK: LinkId = LinkId(1);
 
 /// A raw protocol peer with one link.
 pub struct Raw {
-    transport: ZmqTransport,
+    transport: Box<dyn Transport>,
     local: Incarnation,
     remote: Incarnation,
     sequence: u32,
@@ -32,9 +32,17 @@ pub struct Raw {
 impl Raw {
     /// Joins the node at `address` under `name`.
     pub async fn join(name: &str, address: &Address) -> Self {
-        let local = Incarnation(u64::from(std::process::id()) << 20 | u64::from(peer_number()));
         let options = Options { queue_messages_max: 10_000, ..Options::default() };
-        let mut transport = ZmqTransport::new(options);
+        Self::join_with(Box::new(ZmqTransport::new(options)), name, address).await
+    }
+
+    /// Like [`join`](Self::join), with another transport than libzmq.
+    pub async fn join_with(
+        mut transport: Box<dyn Transport>,
+        name: &str,
+        address: &Address,
+    ) -> Self {
+        let local = Incarnation(u64::from(std::process::id()) << 20 | u64::from(peer_number()));
         transport.dial(LINK, address, RoutingId::new(local, 1)).unwrap();
         let remote = Incarnation::UNKNOWN;
         let (received, ticks) = (VecDeque::new(), Vec::new());
