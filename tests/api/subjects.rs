@@ -10,7 +10,7 @@ use zmesh::dump::{Export, Import, ImportError, Reader};
 use zmesh::log::groups::{Group, GroupOptions, GroupPolicy};
 use zmesh::log::subjects::{AppendOutcome, AppendTerms, ID_HEADER, PurgeRange, TTL_HEADER};
 use zmesh::log::subjects::{SubjectFilter, SubjectOptions, SubjectRetention};
-use zmesh::log::{QueueOptions, ReadLimits, Record, Refusal, Start, Stored, Topic};
+use zmesh::log::{QueueOptions, ReadLimits, Record, Refusal, Start, Stored, Topic, TopicOptions};
 use zmesh::mirror::{self, ClusterMirror, Mirror, MirrorError, What};
 use zmesh::testing::TestCluster;
 use zmesh_node::log::request;
@@ -269,7 +269,7 @@ async fn definition_adopts_early_records_unless_the_topic_has_a_reader() {
 async fn empty_queue_gets_no_index() {
     let cluster = start().await;
     let jobs = cluster.log().topic("jobs");
-    jobs.create(zmesh::log::TopicOptions::default()).await.unwrap();
+    jobs.create(TopicOptions::default()).await.unwrap();
     jobs.configure_queue(QueueOptions::JOBS).await.unwrap();
     let refused = jobs.configure_subjects(SubjectOptions::default()).await;
     assert_eq!(refused, Err(Refusal::NoSubjects.into()));
@@ -338,15 +338,19 @@ async fn conflicting_restore_writes_nothing() {
 }
 
 #[tokio::test]
-async fn merge_whose_index_does_not_suit_the_present_records_writes_nothing() {
+async fn merge_whose_index_does_not_suit_the_present_topic_writes_nothing() {
     let (source, stored, scheduled) = tokio::join!(start(), start(), start());
+    let (queue, compacted) = tokio::join!(start(), start());
+    queue.log().topic("later").configure_queue(QueueOptions::JOBS).await.unwrap();
+    let options = TopicOptions { compaction: Some(Default::default()), ..Default::default() };
+    compacted.log().topic("later").create(options).await.unwrap();
     append(&source.log().topic("earlier"), "plain").await;
     append(&indexed(&source, "later", |it| it.records = Some(2)).await, "a b").await;
     append(&indexed(&stored, "later", |it| it.default_subject = "other".into()).await, "a").await;
     let topic = scheduled.log().topic("later");
     topic.append(Record::new("job")).deliver_after(Duration::from_secs(3_600)).await.unwrap();
     let text = dump(&source).await;
-    for target in [stored, scheduled] {
+    for target in [stored, scheduled, queue, compacted] {
         let error = merge(&target, &text, text.len()).await.unwrap_err();
         assert!(matches!(error, ImportError::IndexDiffers { .. }), "{error}");
         assert_eq!(target.log().topics("", "", 9).await.unwrap().len(), 1);

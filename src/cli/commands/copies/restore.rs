@@ -250,7 +250,7 @@ fn failed(error: &ImportError) -> Failure {
         return failure.next(next);
     }
     if let ImportError::IndexDiffers { .. } | ImportError::TopicDiffers { .. } = error {
-        return failure.next("restore into an empty cluster: this topic has different records");
+        return failure.next("restore into an empty cluster: this topic differs from the dump");
     }
     failure.next(AGAIN)
 }

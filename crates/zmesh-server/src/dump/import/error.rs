@@ -13,9 +13,10 @@ pub enum ImportError {
     /// The dump cannot be read.
     #[error(transparent)]
     Dump(#[from] DumpError),
-    /// The subject index in the dump could change or discard records that a topic already has.
+    /// The subject index in the dump could change or discard the records or settings of a topic.
     #[error(
-        "topic {topic} has stored or scheduled records, and lacks the subject index of the dump"
+        "topic {topic} cannot get the subject index of the dump: it has stored or scheduled records, \
+         or is a queue or compacted"
     )]
     IndexDiffers {
         /// Its name.

@@ -10,7 +10,8 @@ use crate::log::control::MirrorAction;
 use crate::log::subjects::details::IndexDetail;
 use crate::log::table::FindOverlap;
 use crate::log::{
-    Error, Log, Refusal, Stored, Topic, TopicOptions, define_subjects, log_clients, request,
+    Error, Log, QueueOptions, Refusal, Stored, Topic, TopicOptions, define_subjects, log_clients,
+    request,
 };
 use crate::mirror::target;
 use crate::protocol::headers::Headers;
@@ -123,7 +124,12 @@ pub(super) async fn check(log: &Log, name: &str, dumped: &DumpedIndex) -> Result
     let topic = &log.topic(name);
     if let Some(view) = target::view(topic).await? {
         let differs = match index_of(topic).await? {
-            None => view.next > 0 || topic.scheduled_count().await? > 0,
+            None => {
+                view.next > 0
+                    || view.options.compaction.is_some()
+                    || topic.scheduled_count().await? > 0
+                    || topic.queue_status().await?.options != QueueOptions::default()
+            }
             // The missing records need the dump's options, and these two are fixed while there are others.
             Some(index) if index.records > 0 && view.next < dumped.next => {
                 index.options.default_subject != dumped.options.default_subject

@@ -214,7 +214,7 @@ async fn configure(args: &IndexArgs, context: &Context) -> Result<(), Failure> {
     let Some(status) = session.change(if_indexed(topic.configure_subjects(options))).await? else {
         let message = "this index could discard the topic's settings, or records that are stored, \
                        scheduled or awaited by its consumer groups; nothing was changed";
-        let next = "choose another name, or try without limits and set them afterwards";
+        let next = "choose another name or, for an empty plain topic, set the limits afterwards";
         return Err(Failure::new(Exit::Refused, message).next(next));
     };
     show(&args.topic, &status, context)

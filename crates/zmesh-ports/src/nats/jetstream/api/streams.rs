@@ -64,7 +64,8 @@ impl ApiCall<'_> {
                 is_taken,
                 10058,
                 "stream name already in use by a topic whose records or settings this stream \
-                 could discard: choose another name, or try without limits",
+                 could discard: choose another name or, for an empty plain topic, set the limits \
+                 afterwards",
             )?;
             let status = defined?;
             self.learn_change(&topic).await;
