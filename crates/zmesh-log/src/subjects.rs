@@ -114,6 +114,25 @@ pub(crate) struct DelayedTrim {
     pub(crate) due: u64,
 }
 
+impl IndexHead {
+    pub(crate) fn has_last_id(&self, id: &Bytes) -> bool {
+        self.last_id == id || self.last_id == erased_id(id)
+    }
+
+    /// Notes that a record was erased. A hash of the last one's id stays, for the condition of the next.
+    pub(crate) fn erase(&mut self, is_last: bool) {
+        self.erased = self.erased.wrapping_add(1);
+        if is_last && !self.last_id.is_empty() {
+            self.last_id = erased_id(&self.last_id).into();
+        }
+    }
+}
+
+fn erased_id(id: &[u8]) -> String {
+    let IdHash([high, low]) = IdHash::of(&String::from_utf8_lossy(id));
+    format!("erased-{high:016x}{low:016x}")
+}
+
 impl SubjectIndex {
     /// An estimate, which replicas need not agree on.
     pub(crate) fn memory(&self) -> u64 {

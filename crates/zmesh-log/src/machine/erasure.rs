@@ -36,12 +36,12 @@ impl LogMachine {
     pub(super) fn purge_or_erase(&mut self, command: PurgeRecords) -> Result<(u64, bool), Refusal> {
         let PurgeRecords { topic: name, filter, range } = command;
         let (removed, is_purging) = self.purge(&name, filter, range)?;
-        if removed > 0 && matches!(range, PurgeRange::Erase(_)) {
+        if removed > 0
+            && let PurgeRange::Erase(offset) = range
+        {
             self.with(&name, |topic| {
-                topic
-                    .subjects
-                    .iter_mut()
-                    .for_each(|it| it.head.erased = it.head.erased.wrapping_add(1));
+                let is_last = offset + 1 == topic.end();
+                topic.subjects.iter_mut().for_each(|it| it.head.erase(is_last));
             })?;
             self.request_erasure(&name);
         }

@@ -279,7 +279,7 @@ impl<'a> IndexEdit<'a> {
         if terms.offset.is_some_and(|expected| expected != new.row.offset) {
             return Some(AppendOutcome::WrongOffset(new.row.offset));
         }
-        if terms.last_id.as_ref().is_some_and(|expected| *expected != head.last_id) {
+        if terms.last_id.as_ref().is_some_and(|expected| !head.has_last_id(expected)) {
             let shown = head.last_id.slice(..head.last_id.len().min(SHOWN_ID_BYTES));
             return Some(AppendOutcome::WrongLastId(shown));
         }
