@@ -333,7 +333,7 @@ async fn conflicting_restore_writes_nothing() {
     assert!(matches!(error, ImportError::IndexDiffers { .. }), "{error}");
     indexed(&target, "rival", |it| it.captures = vec!["unused.a".into()]).await;
     let error = merge(&target, &text, text.len()).await.unwrap_err();
-    assert_eq!(error.to_string(), Refusal::SubjectsOverlap.to_string());
+    assert!(matches!(&error, ImportError::IndexDiffers { topic, .. } if topic == "unused"));
     assert_eq!(target.log().topics("", "", 9).await.unwrap().len(), 2);
 }
 
@@ -355,6 +355,85 @@ async fn merge_whose_index_does_not_suit_the_present_topic_writes_nothing() {
         assert!(matches!(error, ImportError::IndexDiffers { .. }), "{error}");
         assert_eq!(target.log().topics("", "", 9).await.unwrap().len(), 1);
     }
+}
+
+/// Checks that a merge is refused for this reason, and leaves the dump of the cluster as it is.
+async fn assert_refused(cluster: &TestCluster, text: &[u8], reason: &str) {
+    let lines = async || {
+        let text = String::from_utf8(dump(cluster).await).unwrap();
+        let lines = Vec::from_iter(text.lines().map(str::to_owned));
+        // The first and the last line depend on the time.
+        lines[1..lines.len() - 1].to_vec()
+    };
+    let before = lines().await;
+    let error = merge(cluster, text, text.len()).await.unwrap_err();
+    assert!(error.to_string().contains(reason), "{error}");
+    assert_eq!(lines().await, before);
+}
+
+async fn work_queue(cluster: &TestCluster) -> Topic {
+    let options = (SubjectRetention::WorkQueue, Some(2));
+    indexed(cluster, "t", |it| (it.retention, it.groups) = options).await
+}
+
+/// The dump of a work queue whose consumer group has finished three of four jobs.
+async fn dump_of_work_queue() -> Vec<u8> {
+    let source = start().await;
+    let topic = work_queue(&source).await;
+    append(&topic, "a a a a").await;
+    consume(&filtered(&topic, "dumped", "a", false).await, 3).await;
+    dump(&source).await
+}
+
+#[tokio::test]
+async fn merge_waits_until_a_recreated_queue_has_finished_its_own_jobs() {
+    let (text, target) = (dump_of_work_queue().await, start().await);
+    let topic = work_queue(&target).await;
+    append(&topic, "a a").await;
+    assert_refused(&target, &text, "created separately").await;
+    let group = filtered(&topic, "dumped", "a", false).await;
+    assert_eq!(consume(&group, 2).await, [0, 1]);
+    merge(&target, &text, text.len()).await.unwrap();
+    assert_eq!(consume(&group, 1).await, [3]);
+}
+
+#[tokio::test]
+async fn merge_keeps_a_seal() {
+    let (text, target) = (dump_of_work_queue().await, start().await);
+    indexed(&target, "t", |it| it.is_sealed = true).await;
+    assert_refused(&target, &text, "sealed").await;
+}
+
+#[tokio::test]
+async fn merge_adds_only_consumer_groups_that_suit_the_present_ones() {
+    let (text, target) = (dump_of_work_queue().await, start().await);
+    let topic = work_queue(&target).await;
+    for (patterns, reason) in [(&["*"][..], "the same jobs"), (&["b", "c"], "the limit")] {
+        let mut groups = Vec::new();
+        for pattern in patterns {
+            groups.push(filtered(&topic, &format!("g{}", groups.len()), pattern, false).await);
+        }
+        assert_refused(&target, &text, reason).await;
+        groups[0].delete().await.unwrap();
+    }
+    merge(&target, &text, text.len()).await.unwrap();
+    assert_eq!(consume(&topic.group("dumped"), 1).await, [3]);
+}
+
+#[tokio::test]
+async fn erased_last_id_leaves_the_state_and_still_serves_as_a_condition() {
+    let cluster = start().await;
+    let topic = indexed(&cluster, "t", |_| {}).await;
+    append_if(&topic, (ID_HEADER, "private"), None).await;
+    topic.purge(SubjectFilter::default(), PurgeRange::Erase(0)).await.unwrap();
+    assert!(!String::from_utf8(dump(&cluster).await).unwrap().contains("private"));
+    let after = |id: &'static str| {
+        let mut terms = AppendTerms::default();
+        terms.last_id = Some(id.into());
+        (Record::new("next").with_headers(Headers::default()), terms)
+    };
+    let outcomes = topic.append_each(vec![after("other"), after("private")]).await.unwrap();
+    assert!(matches!(outcomes[..], [AppendOutcome::WrongLastId(_), AppendOutcome::Stored(1)]));
 }
 
 #[tokio::test]

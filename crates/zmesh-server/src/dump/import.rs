@@ -26,6 +26,7 @@ use crate::replica::session::NUMBER_MAX;
 
 mod documents;
 mod error;
+mod index_conflicts;
 mod preflight;
 mod subjects;
 mod topic;
@@ -33,6 +34,7 @@ mod unchanged;
 
 use documents::OpenDocuments;
 pub use error::ImportError;
+use index_conflicts::IndexConflicts;
 use preflight::DumpPreview;
 use subjects::RestoredIndex;
 use topic::Restored;
@@ -372,7 +374,7 @@ impl Import {
         let is_consumed = self.ahead.consumed.contains(&name);
         let mut topic = Restored::begin(&self.log, name.clone(), options, self.is_merge).await?;
         if let Some(index) = index {
-            subjects::check(&self.log, &name, &index).await?;
+            IndexConflicts::begin(&self.log, &name, &index).await?;
             topic.set_index(*index);
         }
         if is_consumed {

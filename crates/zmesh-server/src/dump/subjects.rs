@@ -54,6 +54,11 @@ impl DumpedIndex {
         Ok(Self { options, first: line.first, next: line.next })
     }
 
+    /// Whether a topic that ends at this offset needs the dump's records, and so gets its options.
+    pub(super) const fn extends(&self, end: u64) -> bool {
+        end < self.next || end == 0
+    }
+
     pub(super) fn line(&self) -> SubjectsLine {
         let options = &self.options;
         let retention = match options.retention {

@@ -249,8 +249,12 @@ fn failed(error: &ImportError) -> Failure {
         let next = "restore into an empty cluster, or resume an interrupted restore with --merge";
         return failure.next(next);
     }
-    if let ImportError::IndexDiffers { .. } | ImportError::TopicDiffers { .. } = error {
-        return failure.next("restore into an empty cluster: this topic differs from the dump");
+    if let ImportError::IndexDiffers { .. } = error {
+        return failure
+            .next("restore into an empty cluster, and start the applications afterwards");
+    }
+    if let ImportError::TopicDiffers { .. } = error {
+        return failure.next("restore into an empty cluster: this topic has different records");
     }
     failure.next(AGAIN)
 }

@@ -14,13 +14,12 @@ pub enum ImportError {
     #[error(transparent)]
     Dump(#[from] DumpError),
     /// The subject index in the dump could change or discard the records or settings of a topic.
-    #[error(
-        "topic {topic} cannot get the subject index of the dump: it has stored or scheduled records, \
-         or is a queue or compacted"
-    )]
+    #[error("topic {topic} cannot get the subject index of the dump: {reason}")]
     IndexDiffers {
         /// Its name.
         topic: String,
+        /// The conflict, for people to read.
+        reason: String,
     },
     /// Writing keys to the store failed.
     #[error(transparent)]

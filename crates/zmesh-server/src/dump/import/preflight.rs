@@ -7,7 +7,7 @@ use bytes::Bytes;
 use zmesh_base::feature::Feature;
 
 use super::error::ImportError;
-use super::subjects;
+use super::index_conflicts::IndexConflicts;
 use super::topic::Restored;
 use crate::dump::outbox::OutboxPart;
 use crate::dump::piece::Piece;
@@ -19,6 +19,7 @@ use crate::kv::whole::{
     ElementsCost, KeyContent, KeyRows, PinnedView, STAGE_BYTES_MAX, collection_cost, string_cost,
 };
 use crate::kv::{self, KeyRange, Kv};
+use crate::log::subjects::details::IndexDetail;
 use crate::log::{self, Log, Topic};
 use crate::mirror::target;
 use crate::subjects::index_of;
@@ -50,6 +51,14 @@ pub(super) struct DumpPreview {
     pub(super) consumed: BTreeSet<String>,
 }
 
+/// The topics of the cluster that have a subject index in the dump.
+#[derive(Default)]
+struct PresentIndexes {
+    topics: BTreeMap<String, IndexConflicts>,
+    /// The topic that is being read.
+    current: String,
+}
+
 /// The keys of the store that a merge replaces.
 #[derive(Debug, Default)]
 struct Replaced {
@@ -71,9 +80,11 @@ pub(super) async fn check<R: BufRead>(
     }
     let (state, mirrored) = (usage.state, mirrored_prefixes(kv).await?);
     let (mut pieces, mut needs, mut topic) = (WholeKeys::new(open()?), Needs::default(), None);
+    let mut indexes = PresentIndexes::default();
     needs.is_compact = Feature::LargeRedis.is_enabled_at(kv.client().agreed_level());
     while let Some(piece) = pieces.next()? {
         needs.add(&piece, usage.time);
+        indexes.add(&piece);
         if needs.keys > 0 && state.keys > 0 && !is_merge {
             return Err(ImportError::StoreInUse { keys: state.keys });
         }
@@ -88,7 +99,8 @@ pub(super) async fn check<R: BufRead>(
             }
             if let Some(index) = index {
                 zmesh_node::__private::require(kv, Feature::Subjects).await?;
-                subjects::check(log, &name, &index).await?;
+                let conflicts = IndexConflicts::begin(log, &name, &index).await?;
+                indexes.topics.extend(conflicts.map(|it| (name, it)));
             }
         } else if let (Piece::Indexed(stored), Some(topic)) = (&piece, &mut topic) {
             topic.has_indexed(stored, &pieces.reader().headers().clone()).await?;
@@ -97,6 +109,9 @@ pub(super) async fn check<R: BufRead>(
         }
     }
     drop(pieces);
+    for conflicts in indexes.topics.into_values() {
+        conflicts.finish().await?;
+    }
     if needs.level {
         kv.require_level().await?;
     }
@@ -122,6 +137,23 @@ pub(super) async fn check<R: BufRead>(
         bytes = bytes.saturating_sub(replaced.bytes - twice);
     }
     if bytes > free { Err(ImportError::NoSpace { bytes, free }) } else { Ok(needs.ahead) }
+}
+
+impl PresentIndexes {
+    fn add(&mut self, piece: &Piece) {
+        if let Piece::Topic { name, .. } = piece {
+            self.current.clone_from(name);
+        } else if let Piece::Detail(IndexDetail::Head { created, .. }) = piece
+            && let Some(index) = self.topics.get_mut(&self.current)
+        {
+            index.created = Some(*created);
+        } else if let Piece::Outbox(OutboxPart::Group(group)) = piece
+            && let Some((index, terms)) =
+                self.topics.get_mut(&group.topic).zip(group.terms.as_ref())
+        {
+            index.groups.insert(group.position.name.clone(), terms.filter.clone());
+        }
+    }
 }
 
 impl Needs {

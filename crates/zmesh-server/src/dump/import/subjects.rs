@@ -4,15 +4,12 @@
 //! producers from taking their offsets. The index has [staging](DumpedIndex::staging) options until the
 //! consumer groups are restored. A rerun recognizes both, and continues.
 
-use super::error::ImportError;
+use bytes::Bytes;
+
 use crate::dump::subjects::DumpedIndex;
 use crate::log::control::MirrorAction;
 use crate::log::subjects::details::IndexDetail;
-use crate::log::table::FindOverlap;
-use crate::log::{
-    Error, Log, QueueOptions, Refusal, Stored, Topic, TopicOptions, define_subjects, log_clients,
-    request,
-};
+use crate::log::{Error, Stored, Topic, TopicOptions, define_subjects};
 use crate::mirror::target;
 use crate::protocol::headers::Headers;
 use crate::subjects::{index_of, restore_detail};
@@ -65,8 +62,7 @@ impl RestoredIndex {
     /// did in the dump, and accepts appends.
     pub(super) async fn end_records(&mut self) -> Result<u64, Error> {
         let (written, next) = (self.flush().await?, self.dumped.next);
-        let end = self.topic.view().await?.next;
-        if end < next || end == 0 {
+        if self.dumped.extends(self.topic.view().await?.next) {
             self.stage().await?;
         }
         let details = std::mem::take(&mut self.details);
@@ -110,6 +106,13 @@ impl RestoredIndex {
         let present = index_of(&self.topic).await?.map(|status| status.options);
         define_subjects(&self.topic, self.dumped.staging(), present, self.dumped.first).await?;
         target::mark(&self.topic).store(0).await?;
+        for detail in &self.details {
+            // By this time of creation, a rerun recognizes the records as those of the dump.
+            if let IndexDetail::Head { created, .. } = *detail {
+                let head = IndexDetail::Head { created, last_time: 0, last_id: Bytes::new() };
+                restore_detail(&self.topic, self.id, head).await?;
+            }
+        }
         for ids in
             Vec::from_iter(self.details.extract_if(.., |it| matches!(it, IndexDetail::Ids(_))))
         {
@@ -117,36 +120,4 @@ impl RestoredIndex {
         }
         Ok(*self.copied.insert(self.topic.view().await?.next))
     }
-}
-
-/// Checks that a topic can get the index from a dump. Writes nothing.
-pub(super) async fn check(log: &Log, name: &str, dumped: &DumpedIndex) -> Result<(), ImportError> {
-    let topic = &log.topic(name);
-    if let Some(view) = target::view(topic).await? {
-        let differs = match index_of(topic).await? {
-            None => {
-                view.next > 0
-                    || view.options.compaction.is_some()
-                    || topic.scheduled_count().await? > 0
-                    || topic.queue_status().await?.options != QueueOptions::default()
-            }
-            // The missing records need the dump's options, and these two are fixed while there are others.
-            Some(index) if index.records > 0 && view.next < dumped.next => {
-                index.options.default_subject != dumped.options.default_subject
-                    || index.options.record_overhead != dumped.options.record_overhead
-            }
-            Some(_) => false,
-        };
-        if differs {
-            return Err(ImportError::IndexDiffers { topic: name.to_owned() });
-        }
-    }
-    let name = topic.name_bytes().try_into().map_err(Error::InvalidCommand)?;
-    let query = FindOverlap { topic: name, patterns: dumped.options.captures.clone() };
-    for client in log_clients(log).await? {
-        if !query.patterns.is_empty() && request::query(&client, query.clone()).await? {
-            return Err(Error::from(Refusal::SubjectsOverlap).into());
-        }
-    }
-    Ok(())
 }
