@@ -61,6 +61,24 @@ def sequences(subscriber: Connection, count: int) -> list[int]:
     return found
 
 
+@pytest.mark.parametrize("policy", ["all", "explicit", "none"])
+def test_worker_continues_in_order_after_a_drain_at_another_port(
+    client: Connection, subscribers: list[Connection], policy: str
+) -> None:
+    assert "error" not in client.request(*define_consumer("P", {"ack_policy": policy})).json()
+    for _ in range(900):
+        client.publish("s.a", "", "data")
+    client.request("s.a", "data")
+    received = []
+    for turn in range(100):
+        leaving, following = subscribers[turn % 3], subscribers[(turn + 1) % 3]
+        leaving.publish("$JS.API.CONSUMER.MSG.NEXT.S.P", leaving.subscribe(), {"batch": 8})
+        # The drain meets each phase of the delivery.
+        time.sleep(turn / 20_000)
+        received += [*leaving.drain(), following.request("$JS.API.CONSUMER.MSG.NEXT.S.P")]
+    assert [delivery(it)["stream_seq"] for it in received] == list(range(1, len(received) + 1))
+
+
 @pytest.mark.parametrize("subject", ["out", "_INBOX.out"])
 def test_each_subscriber_gets_all_in_order(
     client: Connection, subscribers: list[Connection], subject: str

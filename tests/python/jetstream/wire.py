@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import socket
 import uuid
+from collections.abc import Iterator
 from typing import Any, NamedTuple, Self
 
 Json = dict[str, Any]
@@ -73,12 +74,22 @@ class Connection:
 
     def receive(self) -> Message:
         """Returns the subscription's next message, or raises `TimeoutError`."""
+        return next(self._until_pong())
+
+    def drain(self) -> list[Message]:
+        """Ends the subscription as clients do, and returns its remaining messages."""
+        self._send(f"UNSUB {self.subscription}\r\nPING")
+        return list(self._until_pong())
+
+    def _until_pong(self) -> Iterator[Message]:
         while True:
             while b"\r\n" not in self.buffer:
                 self._fill()
             verb, *words = self._take(self.buffer.index(b"\r\n")).split()
             if verb == "PING":
                 self._send("PONG")
+            elif verb == "PONG":
+                return
             elif verb == "-ERR":
                 raise ProtocolError(" ".join(words))
             elif verb in ("MSG", "HMSG"):
@@ -87,7 +98,7 @@ class Connection:
                 first, *lines = data[:split].split("\r\n")
                 headers = {it.partition(":")[0]: it.partition(":")[2].strip() for it in lines if it}
                 if int(words[1]) >= self.oldest:
-                    return Message(words[0], "".join(words[2:]), first[9:], headers, data[split:])
+                    yield Message(words[0], "".join(words[2:]), first[9:], headers, data[split:])
 
     def _send(self, text: str) -> None:
         self.socket.sendall(f"{text}\r\n".encode("latin-1"))

@@ -108,7 +108,7 @@ impl Groups {
         }
         // An operator lowers it to free the records of a stuck consumer.
         if has_other_timeout {
-            group.restart_timeouts(now.time);
+            group.restart_on_clock(now.time, None);
         }
         self.groups.insert(name, group);
         Ok(has_other_filter)

@@ -146,15 +146,17 @@ impl GroupState {
                 // The last attempt may succeed after the record was given up.
                 finished.extend(was_finished.then_some(offset));
                 if terms.acks == AckMode::Cumulative {
+                    // A released record has reached nobody.
+                    let received = self.available.range(..offset).filter(|it| it.1.tries > 0);
                     let earlier = (self.in_flight.range(..offset).map(|it| *it.0))
-                        .chain(self.available.range(..offset).map(|it| *it.0))
+                        .chain(received.map(|it| *it.0))
                         .chain(self.delayed.range(..offset).map(|it| *it.0));
                     Vec::from_iter(earlier).into_iter().for_each(|it| self.acknowledge(it));
                 }
                 return self.acknowledge(offset);
             }
             OffsetVerdict::Extend => Verdict::Extend,
-            OffsetVerdict::Release if was_finished && terms.acks == AckMode::None => {
+            OffsetVerdict::Release if was_finished && terms.acks != AckMode::Each => {
                 return self.take_back(offset);
             }
             OffsetVerdict::Release => Verdict::Release,
@@ -172,7 +174,7 @@ impl GroupState {
         self.settle_one(verdict, false, Settlement { offset, delivery });
     }
 
-    /// Offers a record again that was finished by being taken, but has reached nobody.
+    /// Offers a record again that was finished without an ack of its own, but has reached nobody.
     fn take_back(&mut self, offset: u64) {
         if self.order.is_none() && offset < self.next && self.deliveries > 0 {
             let tried = DeliveryHistory { delivery: self.deliveries, ..DeliveryHistory::default() };

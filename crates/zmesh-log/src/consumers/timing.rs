@@ -9,10 +9,12 @@
 use std::time::Duration;
 
 use super::clock::{GroupClock, GroupTimer, due};
-use super::group::{DeliveryHistory, GroupState};
+use super::group::{ANYONE, DeliveryHistory, GroupState};
 
 /// The number of a consumer group's timers that a tick runs.
 const TICK_TIMERS: usize = 1_024;
+/// The least time that a new leader leaves for the verdict on a record taken without a session.
+const VERDICT_GRACE: Duration = Duration::from_secs(2);
 
 impl GroupState {
     /// Sets log time. The first call moves the timers from the wheels to the clock.
@@ -22,13 +24,14 @@ impl GroupState {
             return;
         }
         self.leave_wheels(now);
-        self.restart_on_clock(now);
+        self.restart_on_clock(now, None);
     }
 
     /// Restarts the ack and session timeouts, because consumers may have had no leader to report to.
+    /// Without a session, nothing else returns the records of a dead taker, so those get only a grace.
     pub(super) fn restart_timeouts(&mut self, now: u64) {
         self.set_time(now);
-        self.restart_on_clock(now);
+        self.restart_on_clock(now, self.selection.is_some().then_some(VERDICT_GRACE));
     }
 
     /// Sets the clock, and derives its queue from times that are log times.
@@ -78,9 +81,16 @@ impl GroupState {
         self.clock.as_ref()?.queue.first().map(|(time, _)| *time)
     }
 
-    fn restart_on_clock(&mut self, now: u64) {
+    /// With a `grace`, the ack timeouts without a session continue, for at least that long.
+    pub(super) fn restart_on_clock(&mut self, now: u64, grace: Option<Duration>) {
         let mut in_flight = std::mem::take(&mut self.in_flight);
-        in_flight.values_mut().for_each(|it| it.time = due(now, self.ack_timeout(it.tried)));
+        for record in in_flight.values_mut() {
+            let timeout = self.ack_timeout(record.tried);
+            record.time = match grace.filter(|_| record.member == ANYONE) {
+                Some(grace) => record.time.max(due(now, timeout.min(grace))),
+                None => due(now, timeout),
+            };
+        }
         self.in_flight = in_flight;
         self.selection.iter_mut().for_each(|selection| selection.active_at = now);
         let session = due(now, self.options.session_timeout);

@@ -17,7 +17,7 @@ use crate::port::caller::Caller;
 use crate::port::payload::for_client;
 use crate::port::subject::unescape;
 use crate::publish::{self, PatternId};
-pub(super) use streams::{RecipientState, StreamRecipients};
+pub(super) use streams::{DrainHolds, RecipientState, StreamRecipients};
 
 /// The state that the sessions of a port share.
 #[derive(Debug)]

@@ -5,6 +5,8 @@
 
 use std::task::{Context, Poll, Waker};
 
+use tokio::sync::watch;
+
 use super::decoder::Message;
 use super::frame::{self, Frame};
 use super::permit::Permit;
@@ -64,6 +66,8 @@ pub(super) struct NodeOutbox {
     /// Whether a publisher has waited in vain since the last exchange.
     is_stalled: bool,
     pub(super) supports_headers: bool,
+    /// Its receivers are in [`DrainHolds`](super::hub::DrainHolds).
+    pub(super) drain_holds: watch::Sender<()>,
     /// Whether the client accepts an `INFO` at any time.
     pub(super) accepts_info: bool,
     pub(super) unanswered: Unanswered,

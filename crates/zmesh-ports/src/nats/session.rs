@@ -56,6 +56,8 @@ const IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// between two such waits, so that a client which flushes often is not slowed down.
 const DRAIN_WAIT: Duration = Duration::from_millis(2);
 const DRAIN_WAIT_INTERVAL: Duration = Duration::from_millis(50);
+/// How long the `PING` after an `UNSUB` waits for the messages that are being taken from a stream.
+const DELIVERY_WAIT: Duration = Duration::from_secs(1);
 /// The input after which other connections get a turn.
 const TURN_BYTES: usize = 32 << 10;
 
@@ -92,6 +94,8 @@ pub(super) struct Session<'a> {
     stream_user: Option<Arc<StreamUser>>,
     workload: ClientWorkload,
     has_pulled: bool,
+    /// Whether there was an `UNSUB` since the last `PING`.
+    has_unsubscribed: bool,
     /// Whether the last message has filled the workload.
     is_ahead: bool,
     /// Whether the streams were refreshed after the current input had arrived.
@@ -124,6 +128,8 @@ impl From<Ended> for CloseReason {
 
 /// What the next operation has to wait for.
 enum Wait {
+    /// The messages that were being taken from streams when the client unsubscribed.
+    Deliveries,
     /// The `UNSUB` of a client that may be draining.
     Drain,
     /// The rest of an operation of at least this size.
@@ -165,6 +171,7 @@ impl<'a> Session<'a> {
             stream_user: None,
             workload: ClientWorkload::default(),
             has_pulled: false,
+            has_unsubscribed: false,
             is_ahead: false,
             knows_streams: false,
             next_drain_wait: None,
@@ -262,6 +269,11 @@ impl<'a> Session<'a> {
                     }
                     turn_bytes = 0;
                 }
+                Wait::Deliveries => {
+                    let drained = router.with(|hub| hub.drained(self.client));
+                    self.flush_during(async { _ = timeout(DELIVERY_WAIT, drained).await }).await?;
+                    self.has_unsubscribed = false;
+                }
                 Wait::Drain => self.unsubscribe_early().await?,
                 Wait::Links => {
                     self.flush_during(zmesh_node::__private::linked(&router.node)).await?;
@@ -301,6 +313,7 @@ impl<'a> Session<'a> {
                 Operation::Connect(json) => self.connect(json)?,
                 Operation::Ping if self.may_be_draining() => return Ok(Wait::Drain),
                 Operation::Ping if self.has_changes || self.has_queued => return Ok(Wait::Mesh),
+                Operation::Ping if self.has_unsubscribed => return Ok(Wait::Deliveries),
                 Operation::Ping => self.pong(),
                 Operation::Pong => {}
                 Operation::Publish(_) if !self.is_linked => return Ok(Wait::Links),
@@ -435,6 +448,7 @@ impl<'a> Session<'a> {
 
     fn unsubscribe(&mut self, sid: &[u8], after: u64) {
         self.has_changes |= self.port.router.unsubscribe(self.client, sid, after);
+        self.has_unsubscribed = true;
         let _shrinks = self.reserve(0);
         self.acknowledge();
     }
@@ -455,6 +469,7 @@ impl<'a> Session<'a> {
         {
             if let Operation::Unsubscribe { sid, after: 0 } = operation {
                 self.has_changes |= port.router.unsubscribe(self.client, sid, 0);
+                self.has_unsubscribed = true;
             } else if !matches!(operation, Operation::Ping) {
                 break;
             }

@@ -1,6 +1,8 @@
 //! Shell: Delivers the messages of streams. Such a message is routed by one subject and shows
 //! another, and only the clients that may consume its topic get it.
 
+use tokio::sync::watch;
+
 use super::SessionHub;
 use crate::access::{Identity, Verb};
 use crate::nats::decoder::Message;
@@ -25,6 +27,11 @@ pub(in crate::nats) enum RecipientState {
     Ready,
 }
 
+/// Delays the drain of the clients for which messages are being taken, until those are delivered or
+/// released. Otherwise a successor at another port could get later messages first.
+#[derive(Default)]
+pub(in crate::nats) struct DrainHolds(Vec<watch::Receiver<()>>);
+
 impl SessionHub {
     /// Delivers a message, and returns whether anybody has got it.
     pub(in crate::nats) fn deliver_stored(
@@ -48,10 +55,25 @@ impl SessionHub {
         count > 0
     }
 
-    pub(in crate::nats) fn state_of(&mut self, to: StreamRecipients<'_>) -> RecipientState {
+    /// Waits until the present [`DrainHolds`] of a client are dropped.
+    pub(in crate::nats) fn drained(
+        &mut self,
+        client: ClientId,
+    ) -> impl Future<Output = ()> + use<> {
+        let holds = self.outboxes.get(client).map(|it| std::mem::take(&mut it.drain_holds));
+        async move { holds.unwrap_or_default().closed().await }
+    }
+
+    /// Also adds the recipients to `holds`, so that none can leave in between.
+    pub(in crate::nats) fn state_of(
+        &mut self,
+        to: StreamRecipients<'_>,
+        holds: &mut DrainHolds,
+    ) -> RecipientState {
         let Self { table, outboxes, found, .. } = self;
         let clients = table.matching(to.subject, found).flat_map(|it| it.clients());
         let state = |it: &NodeOutbox| {
+            holds.0.push(it.drain_holds.subscribe());
             if it.is_full() { RecipientState::Congested } else { RecipientState::Ready }
         };
         clients

@@ -35,6 +35,7 @@ use crate::log::groups::BATCH_MAX;
 use crate::log::subjects::{OffsetVerdict, RecordDemand, TakenRecord, TakenRecords};
 use crate::log::table::ExchangeRecords;
 use crate::log::{ValidName, request};
+use crate::nats::hub::DrainHolds;
 use crate::nats::router::PortMailbox;
 use crate::nats::subscriptions::ClientId;
 use crate::time::{Clock, Time, earliest};
@@ -92,6 +93,8 @@ pub(super) struct ConsumerDispatcher {
     counts: Vec<oneshot::Sender<usize>>,
     /// The offsets that were taken, but that nobody has received.
     unwanted: Vec<u64>,
+    /// The clients for which the last round has taken records.
+    holds: DrainHolds,
     /// Whether an exchange may find something. Otherwise `poll` ends when it may.
     may_have_more: bool,
     poll: Option<oneshot::Receiver<()>>,
@@ -128,6 +131,7 @@ impl ConsumerDispatcher {
             acks,
             counts,
             unwanted,
+            holds: DrainHolds::default(),
             may_have_more: true,
             poll,
             last_exchange: clock.now(),
@@ -139,7 +143,13 @@ impl ConsumerDispatcher {
     pub(super) async fn run(&mut self) {
         loop {
             self.accept_queued();
+            // A round releases what the previous one could not deliver.
+            let previous = std::mem::take(&mut self.holds);
             let result = self.round().await;
+            drop(previous);
+            if self.unwanted.is_empty() {
+                self.holds = DrainHolds::default();
+            }
             let waiting = self.outlet.as_ref().map_or(0, ConsumerOutlet::waiting);
             self.counts.drain(..).for_each(|count| _ = count.send(waiting));
             match result {
@@ -201,7 +211,7 @@ impl ConsumerDispatcher {
         let (now, keepalive) = (self.clock.now(), self.next_keepalive());
         let outlet = self.outlet.as_mut().ok_or(ApiError::NO_CONSUMER)?;
         let was_used = outlet.is_used();
-        outlet.tend(&self.identity, now);
+        outlet.tend(&self.identity, now, &mut self.holds);
         if outlet.is_used() {
             self.last_use = now;
         }

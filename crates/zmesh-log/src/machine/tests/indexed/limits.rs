@@ -242,6 +242,36 @@ fn released_record_returns_although_it_needs_no_ack() {
 }
 
 #[test]
+fn cumulative_ack_spares_a_record_that_reached_nobody() {
+    let (release, ack) = ((1, OffsetVerdict::Release), (2, OffsetVerdict::Ack));
+    for verdicts in [[release, ack], [ack, release]] {
+        let mut world = World::indexed(&SubjectOptions::default());
+        world.offer(vec![plain("a".into(), 1); 3]);
+        world.add_group("g", |it| it.terms.acks = AckMode::Cumulative);
+        world.run(taking("g", 3));
+        for verdict in verdicts {
+            world.run(ExchangeRecords { verdicts: vec![verdict], ..taking("g", 0) });
+            world.reopen();
+        }
+        let taken = world.run(taking("g", 9)).unwrap().records;
+        assert_eq!(Vec::from_iter(taken.iter().map(|it| (it.offset, it.tries))), [(1, 1)]);
+    }
+}
+
+#[test]
+fn new_leader_extends_only_an_ack_timeout_that_is_about_to_end() {
+    for (elected_after, left) in [(10_000, 20_000), (29_000, 2_000), (40_000, 2_000)] {
+        let mut world = World::indexed(&SubjectOptions::default());
+        world.offer(vec![plain("a".into(), 1)]);
+        world.add_group("g", |it| it.terms.ack_timeouts = vec![Duration::from_secs(30)]);
+        world.run(taking("g", 1));
+        let time = world.machine.time.time + elected_after;
+        world.machine.advance(Stamp { time, step: Some(0) }, &mut effects());
+        assert_eq!(world.machine.next_timer(0), Some(time + left + 1));
+    }
+}
+
+#[test]
 fn due_record_is_dismissed_or_cancelled_by_one_append() {
     let mut world = World::indexed(&SubjectOptions::default());
     world.pass(10);

@@ -16,7 +16,7 @@ use super::super::stored::{StreamMessage, status};
 use crate::access::Identity;
 use crate::log::subjects::{AckMode, FilteredGroup, RecordDemand, TakenRecord, TakenRecords};
 use crate::nats::decoder::Message;
-use crate::nats::hub::{RecipientState, StreamRecipients};
+use crate::nats::hub::{DrainHolds, RecipientState, StreamRecipients};
 use crate::nats::router::Router;
 use crate::nats::subscriptions::{Audience, ClientId};
 use crate::time::Time;
@@ -80,10 +80,15 @@ impl WaitingPull {
     }
 
     /// Looks for its client, which may have reconnected.
-    fn locate(&mut self, stream: &KnownStream, now: Time) -> RecipientState {
-        let mut state = self.state(stream);
+    fn locate(
+        &mut self,
+        stream: &KnownStream,
+        now: Time,
+        holds: &mut DrainHolds,
+    ) -> RecipientState {
+        let mut state = self.state(stream, holds);
         if state == RecipientState::Absent && self.requester.follow_inbox() {
-            state = self.state(stream);
+            state = self.state(stream, holds);
         }
         self.absent_since =
             (state == RecipientState::Absent).then_some(self.absent_since.unwrap_or(now));
@@ -94,11 +99,11 @@ impl WaitingPull {
         self.requester.send_status(&self.request.ending(code, description));
     }
 
-    fn state(&self, stream: &KnownStream) -> RecipientState {
+    fn state(&self, stream: &KnownStream, holds: &mut DrainHolds) -> RecipientState {
         self.requester
             .user
             .router
-            .with(|hub| hub.state_of(self.requester.recipients(Some(&stream.topic))))
+            .with(|hub| hub.state_of(self.requester.recipients(Some(&stream.topic)), holds))
     }
 }
 
@@ -141,7 +146,8 @@ impl ConsumerOutlet {
     pub(super) fn admit(&mut self, arrivals: impl ExactSizeIterator<Item = WaitingPull>) {
         let limit = usize::try_from(self.config.max_waiting).unwrap_or(0);
         if self.pulls.len() + arrivals.len() > limit {
-            self.pulls.retain(|it| it.state(&self.stream) != RecipientState::Absent);
+            let holds = &mut DrainHolds::default();
+            self.pulls.retain(|it| it.state(&self.stream, holds) != RecipientState::Absent);
         }
         for pull in arrivals {
             if let Some(refusal) = pull.request.refusal(&self.config) {
@@ -157,11 +163,11 @@ impl ConsumerOutlet {
 
     /// Forgets the clients that stay away, ends expired requests, and sends heartbeats. Of the
     /// identities that subscribe to a deliver subject, the first one fetches for all.
-    pub(super) fn tend(&mut self, identity: &Identity, now: Time) {
+    pub(super) fn tend(&mut self, identity: &Identity, now: Time, holds: &mut DrainHolds) {
         self.is_congested = false;
         self.expire(now);
         self.pulls.retain_mut(|pull| {
-            let state = pull.locate(&self.stream, now);
+            let state = pull.locate(&self.stream, now, holds);
             pull.is_served = state == RecipientState::Ready;
             pull.is_new &= pull.is_served;
             self.is_congested |= state == RecipientState::Congested;
@@ -177,7 +183,7 @@ impl ConsumerOutlet {
         }
         let (to, group) = (self.subscribers(), Some(self.config.deliver_group.as_bytes()));
         let (bound, state) =
-            self.router.with(|hub| (hub.bound_identities(to, group), hub.state_of(to)));
+            self.router.with(|hub| (hub.bound_identities(to, group), hub.state_of(to, holds)));
         if bound.iter().min() != Some(identity) {
             (self.pace, self.bound) = (None, 0);
             return;
