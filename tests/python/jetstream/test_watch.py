@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
 
 import pytest
@@ -39,3 +40,23 @@ def test_watcher_gets_every_update(
                 number,
             )
         assert client.succeed("STREAM.INFO.S")["state"]["messages"] == 1
+
+
+def test_heartbeats_stop_while_a_reconnected_watcher_may_lack_an_update(cluster: Cluster) -> None:
+    cluster.await_ready()
+    with Connection(PORTS[0], 30) as client:
+        client.call("STREAM.DELETE.S")
+        client.succeed("STREAM.CREATE.S", {"name": "S", "subjects": ["s"]})
+        client.request("s", "first")
+        with Connection(PORTS[1]) as watcher:
+            inbox = watcher.subscribe()
+            config = {"deliver_subject": inbox, "ack_policy": "none", "max_deliver": 1, "flow_control": True}
+            config |= {"idle_heartbeat": 10**8, "inactive_threshold": 60 * 10**9}
+            client.succeed("CONSUMER.CREATE.S", {"stream_name": "S", "config": config})
+            assert [watcher.receive().data for _ in range(3)] == ["first", "", ""]
+        with Connection(PORTS[2]) as watcher:
+            watcher.subscribe(inbox)
+            assert watcher.receive().headers["Nats-Last-Consumer"] == "1"
+            time.sleep(0.5)
+            client.request("s", "second")
+            assert [watcher.receive().data for _ in range(3)] == ["second", "", ""]

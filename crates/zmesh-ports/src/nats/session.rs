@@ -202,7 +202,9 @@ impl<'a> Session<'a> {
                 let _gone_or_late = timeout(LINGER, self.read_on()).await;
             }
             if is_stopping {
-                let _late = timeout(LINGER, self.workload.finished()).await;
+                let drained = router.with(|hub| hub.drained(self.client));
+                let finished = self.workload.finished();
+                let _late = timeout(LINGER, async { tokio::join!(drained, finished) }).await;
             }
         };
         let handing_over = async {

@@ -117,7 +117,9 @@ impl SessionHub {
 
 impl StreamRecipients<'_> {
     fn outbox<'a>(&self, outboxes: &'a Outboxes, client: ClientId) -> Option<&'a NodeOutbox> {
-        outboxes.peek(client).filter(|it| self.audience.has(client) && self.allows(it))
+        outboxes
+            .peek(client)
+            .filter(|it| !it.is_dismissed && self.audience.has(client) && self.allows(it))
     }
 
     fn allows(&self, outbox: &NodeOutbox) -> bool {

@@ -47,7 +47,7 @@ pub(super) struct ConsumerConfig {
     ack_policy: AckPolicy,
     #[serde(skip_serializing_if = "is_default")]
     ack_wait: i64,
-    max_deliver: i64,
+    pub(super) max_deliver: i64,
     #[serde(skip_serializing_if = "is_default")]
     backoff: Vec<i64>,
     #[serde(skip_serializing_if = "is_default")]

@@ -23,11 +23,22 @@ pub(super) struct PushPace {
     /// When the rate limit allows the next message.
     resumes: Time,
     last_sent: Time,
+    /// The number of the last delivery that was sent, and of the last other one that was reported.
+    pub(super) delivered: u64,
+    reported: u64,
 }
 
 impl PushPace {
     pub(super) fn new(now: Time) -> Self {
-        Self { sent: 0, confirmed: 0, asked: None, resumes: now, last_sent: now }
+        Self {
+            sent: 0,
+            confirmed: 0,
+            asked: None,
+            resumes: now,
+            last_sent: now,
+            delivered: 0,
+            reported: 0,
+        }
     }
 
     /// Counts a delivered message of this size.
@@ -51,11 +62,22 @@ impl PushPace {
         self.confirmed = self.asked.take_if(|it| *it == request).unwrap_or(self.confirmed);
     }
 
-    /// Returns whether a heartbeat is to be sent now.
-    pub(super) fn take_heartbeat(&mut self, config: &ConsumerConfig, now: Time) -> bool {
+    /// Returns whether a heartbeat is to be sent now, for a consumer with so many `deliveries`.
+    ///
+    /// The last ones may have been lost with an earlier connection. Most clients of an ordered consumer
+    /// see that in a heartbeat, but nats.js replaces it only when those stop. So it gets just one.
+    pub(super) fn take_heartbeat(
+        &mut self,
+        config: &ConsumerConfig,
+        deliveries: u64,
+        now: Time,
+    ) -> bool {
         let is_due = self.next_heartbeat(config).is_some_and(|it| it <= now);
         if is_due {
             self.last_sent = now;
+        }
+        if config.is_watcher() && config.max_deliver == 1 && self.delivered < deliveries {
+            return std::mem::replace(&mut self.reported, deliveries) < deliveries;
         }
         is_due
     }

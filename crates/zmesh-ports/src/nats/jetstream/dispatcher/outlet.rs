@@ -190,7 +190,8 @@ impl ConsumerOutlet {
         }
         self.bound = bound.len();
         self.is_congested = state != RecipientState::Ready;
-        if self.pace.get_or_insert_with(|| PushPace::new(now)).take_heartbeat(&self.config, now) {
+        let pace = self.pace.get_or_insert_with(|| PushPace::new(now));
+        if pace.take_heartbeat(&self.config, self.deliveries, now) {
             self.push_status(&self.heartbeat(), "");
         }
     }
@@ -263,6 +264,7 @@ impl ConsumerOutlet {
             // Another port may have taken it.
             self.deliveries = self.deliveries.max(record.delivery);
             self.delivered_end = self.delivered_end.max(record.offset.saturating_add(1));
+            pace.delivered = record.delivery;
             pace.count(&self.config, bytes, now);
             let is_delivered =
                 self.router.with(|hub| hub.deliver_stored(self.subscribers(), &message));
