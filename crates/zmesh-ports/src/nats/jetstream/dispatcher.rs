@@ -9,12 +9,14 @@
 mod outlet;
 
 use std::future::pending;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::yield_now;
-use tokio::time::{sleep, sleep_until};
+use tokio::time::{sleep, sleep_until, timeout};
+use zmesh_base::limit::OUTAGE_MAX;
 
 use super::acks::{self, AckedDelivery};
 use super::advisories::StreamAdvisory;
@@ -34,7 +36,7 @@ use crate::error::ErrorCode;
 use crate::log::groups::BATCH_MAX;
 use crate::log::subjects::{OffsetVerdict, RecordDemand, TakenRecord, TakenRecords};
 use crate::log::table::ExchangeRecords;
-use crate::log::{ValidName, request};
+use crate::log::{self, ValidName, request};
 use crate::nats::hub::DrainHolds;
 use crate::nats::router::PortMailbox;
 use crate::nats::subscriptions::ClientId;
@@ -45,6 +47,8 @@ use outlet::{ConsumerOutlet, RECONNECT_TIMEOUT, WaitingPull};
 const LINGER: Duration = RECONNECT_TIMEOUT;
 /// The pause after the log has failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// How long an input waits, at least, behind an exchange that does not end.
+const OUTAGE_WAIT: Duration = Duration::from_secs(5);
 /// The least time between two commands that only keep a consumer from expiring.
 const KEEPALIVE_MIN: Duration = Duration::from_millis(20);
 /// The same for a watcher, of which there can be thousands. The log waits a minute for a silent port.
@@ -158,14 +162,19 @@ impl ConsumerDispatcher {
                 Ok(false) if self.clock.now() >= self.last_use + LINGER => return,
                 Ok(false) => self.wait().await,
                 Err(error) if error.is_temporary() && self.outlet.is_some() => {
-                    self.admit();
-                    self.acks.clear();
-                    self.outlet.iter_mut().for_each(|it| it.endure_outage(self.clock.now()));
+                    self.endure_outage();
                     sleep(RETRY_PAUSE).await;
                 }
                 Err(error) => return self.fail(&error),
             }
         }
+    }
+
+    /// Ends what cannot wait for the log, so that the sessions read on.
+    fn endure_outage(&mut self) {
+        self.admit();
+        self.acks.clear();
+        self.outlet.iter_mut().for_each(|it| it.endure_outage(self.clock.now()));
     }
 
     fn accept_queued(&mut self) {
@@ -281,9 +290,7 @@ impl ConsumerDispatcher {
         let in_use =
             self.outlet.as_ref().is_some_and(ConsumerOutlet::is_used).then_some(NO_RECORDS);
         let command = ExchangeRecords { topic, group, id, verdicts, demand: demand.or(in_use) };
-        let turn = self.readiness.turn(&self.topic).await;
-        self.last_exchange = self.clock.now();
-        let mut result = request::command(&self.topic.client, command.clone()).await;
+        let mut result = self.commit(command.clone()).await;
         if demand.is_some()
             && result.as_ref().is_err_and(|it| it.code() == ErrorCode::QuotaExceeded)
         {
@@ -291,9 +298,8 @@ impl ConsumerDispatcher {
             demand = None;
             sleep(RETRY_PAUSE).await;
             let command = ExchangeRecords { demand: in_use, ..command };
-            result = request::command(&self.topic.client, command).await;
+            result = self.commit(command).await;
         }
-        drop(turn);
         let Some(mut taken) = result? else {
             self.is_stale = true;
             return Ok(());
@@ -312,6 +318,30 @@ impl ConsumerDispatcher {
         }
         self.outlet.iter_mut().for_each(|it| it.conclude(&taken, demand));
         Ok(())
+    }
+
+    /// Retries an exchange through an outage. It may have taken records, which only its response names.
+    async fn commit(
+        &mut self,
+        command: ExchangeRecords,
+    ) -> Result<Option<TakenRecords>, log::Error> {
+        let (readiness, topic, clock) =
+            (Arc::clone(&self.readiness), self.topic.clone(), self.clock);
+        let mut committed = pin!(async {
+            let _turn = readiness.turn(&topic).await;
+            (clock.now(), request::command(&topic.client.with_timeout(OUTAGE_MAX), command).await)
+        });
+        loop {
+            let queued = self.inputs.len();
+            if let Ok((began, result)) = timeout(OUTAGE_WAIT, &mut committed).await {
+                self.last_exchange = began;
+                return result;
+            }
+            for _ in 0..queued {
+                self.inputs.try_recv().into_iter().for_each(|input| self.accept(input));
+            }
+            self.endure_outage();
+        }
     }
 
     /// Delivers a page from the relay. Returns whether there was one, and room for it.
