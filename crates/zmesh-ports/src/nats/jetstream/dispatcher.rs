@@ -174,6 +174,7 @@ impl ConsumerDispatcher {
     fn endure_outage(&mut self) {
         self.admit();
         self.acks.clear();
+        self.counts.retain(|count| !count.is_closed());
         self.outlet.iter_mut().for_each(|it| it.endure_outage(self.clock.now()));
     }
 
