@@ -173,7 +173,8 @@ impl Data {
         let name = self.name(set);
         match self.recipe() {
             Recipe::CompactedTopic | Recipe::JobResult | Recipe::LeasedKey | Recipe::Lock => {}
-            Recipe::IndexedTopic => start_indexed(&to.log.topic(name), &["b", "a"]).await?,
+            // With records of its own, the merge would be refused.
+            Recipe::IndexedTopic => create_indexed(&to.log.topic(name)).await?,
             // A merge does not replace one that exists.
             Recipe::PeriodicJob => {}
             Recipe::Feed | Recipe::FollowUp | Recipe::PendingRecord | Recipe::Script => {}
@@ -397,17 +398,18 @@ async fn write_group(topic: &Topic) -> Result<(), Box<dyn Error>> {
 }
 
 /// Creates a topic that keeps one record of each subject.
-async fn start_indexed(topic: &Topic, subjects: &[&'static str]) -> Result<(), Box<dyn Error>> {
+async fn create_indexed(topic: &Topic) -> Result<(), Box<dyn Error>> {
     let mut options = SubjectOptions::default();
     (options.subject_records, options.default_subject) = (Some(1), "other".into());
     topic.configure_subjects(options).await?;
-    topic.append_batch(subjects.iter().map(|it| Record::with_key(*it, "value")).collect()).await?;
     Ok(())
 }
 
 /// Leaves gaps at the start, in the middle and at the end.
 async fn write_indexed(topic: &Topic) -> Result<(), Box<dyn Error>> {
-    start_indexed(topic, &["b", "a", "b", "b", "c", "d"]).await?;
+    create_indexed(topic).await?;
+    let records = ["b", "a", "b", "b", "c", "d"].map(|it| Record::with_key(it, "value"));
+    topic.append_batch(records.into()).await?;
     topic.purge(SubjectFilter::default(), PurgeRange::At(4)).await?;
     topic.purge(SubjectFilter::default(), PurgeRange::Erase(5)).await?;
     let (filter, (options, policy)) = (SubjectFilter::new(["b"]), Default::default());

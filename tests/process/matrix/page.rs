@@ -66,7 +66,9 @@ fn meaning(operation: Operation) -> &'static str {
         Operation::Merge => {
             "`zmesh restore --merge` into a cluster that has other keys and documents of the same \
              names, and the start of the topics. The dump's data is kept, except that an existing \
-             periodic job is not replaced."
+             periodic job is not replaced. \
+             A topic with a subject index is empty, because records of its own \
+             would [prevent the merge](dump.md)."
         }
         Operation::Failover => {
             "A [mirror](../operating/mirrors.md) of the whole cluster catches up, the source is lost, \
