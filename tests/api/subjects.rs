@@ -398,6 +398,20 @@ async fn merge_waits_until_a_recreated_queue_has_finished_its_own_jobs() {
 }
 
 #[tokio::test]
+async fn merge_spares_a_queue_that_is_recreated_after_its_check() {
+    let (text, target) = (dump_of_work_queue().await, start().await);
+    let open = || Reader::new(&text[..]);
+    let counts = open().unwrap().check(&mut |_| {}).unwrap();
+    let mut import = Import::new(target.client()).merge();
+    import.check(open).await.unwrap();
+    let topic = work_queue(&target).await;
+    append(&topic, "a a").await;
+    let error = import.run(open().unwrap(), counts, &mut |_, _, _| {}).await.unwrap_err();
+    assert!(error.to_string().contains("created separately"), "{error}");
+    assert_eq!(consume(&filtered(&topic, "dumped", "a", false).await, 2).await, [0, 1]);
+}
+
+#[tokio::test]
 async fn merge_keeps_a_seal() {
     let (text, target) = (dump_of_work_queue().await, start().await);
     indexed(&target, "t", |it| it.is_sealed = true).await;

@@ -291,7 +291,7 @@ impl Import {
                     };
                     self.keys.push(steps.unwrap_or_default()).await?;
                 }
-                Piece::Detail(detail) => current(&mut topic).add_detail(detail),
+                Piece::Detail(detail) => current(&mut topic).add_detail(detail).await?,
                 Piece::Element(element) => {
                     let staged = staged.get_or_insert_with(|| self.keys.new_collection());
                     present.add_element(&element);

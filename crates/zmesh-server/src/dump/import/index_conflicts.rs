@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::error::ImportError;
 use crate::dump::subjects::DumpedIndex;
 use crate::kv;
+use crate::log::subjects::details::IndexDetail;
 use crate::log::subjects::{SubjectFilter, SubjectOptions, SubjectRetention, SubjectStatus};
 use crate::log::table::FindOverlap;
 use crate::log::{Error, Log, QueueOptions, Topic, TopicView, log_clients, request};
@@ -16,8 +17,6 @@ pub(super) struct IndexConflicts {
     topic: Topic,
     present: Option<SubjectStatus>,
     dumped: DumpedIndex,
-    /// When the dump's index was created. Every copy keeps that time, so it identifies the index.
-    pub(super) created: Option<u64>,
     pub(super) groups: BTreeMap<String, SubjectFilter>,
 }
 
@@ -45,18 +44,17 @@ impl IndexConflicts {
             Some(present) => check_indexed(&topic, present, dumped)?,
         }
         let (dumped, groups) = (dumped.clone(), BTreeMap::new());
-        Ok(Some(Self { topic, present, dumped, created: None, groups }))
+        Ok(Some(Self { topic, present, dumped, groups }))
     }
 
-    /// Checks the rest, after the whole dump was read.
+    /// Checks a detail of the dump's index.
+    pub(super) async fn add_detail(&self, detail: &IndexDetail) -> Result<(), ImportError> {
+        check_origin(&self.topic, &self.dumped, detail).await
+    }
+
+    /// Checks the consumer groups, after the whole dump was read.
     pub(super) async fn finish(mut self) -> Result<(), ImportError> {
         let topic = &self.topic;
-        // Comparing the records is not enough: either side may have removed those that differ.
-        let is_other = self.present.as_ref().zip(self.created).is_some_and(|(it, created)| {
-            it.created != created && (it.records > 0 || it.next > self.dumped.first)
-        });
-        refuse(topic, is_other, "it was created separately, and has had records of its own")?;
-
         let mut own = topic.groups().await.map_err(kv::Error::from)?;
         let count = own.len();
         own.retain(|group| self.groups.remove(&group.name).is_none());
@@ -93,6 +91,19 @@ impl IndexConflicts {
         };
         Ok(found.map(|it| it.definition.terms.filter).unwrap_or_default())
     }
+}
+
+/// Refuses a topic whose records are not those of the dump. Comparing them is not enough, because
+/// either side may have removed those that differ. But every copy of an index keeps its time of creation.
+pub(super) async fn check_origin(
+    topic: &Topic,
+    dumped: &DumpedIndex,
+    detail: &IndexDetail,
+) -> Result<(), ImportError> {
+    let IndexDetail::Head { created, .. } = *detail else { return Ok(()) };
+    let is_other = (index_of(topic).await?)
+        .is_some_and(|it| it.created != created && (it.records > 0 || it.next > dumped.first));
+    refuse(topic, is_other, "it was created separately, and has had records of its own")
 }
 
 async fn check_plain(topic: &Topic, view: &TopicView) -> Result<(), ImportError> {

@@ -19,7 +19,6 @@ use crate::kv::whole::{
     ElementsCost, KeyContent, KeyRows, PinnedView, STAGE_BYTES_MAX, collection_cost, string_cost,
 };
 use crate::kv::{self, KeyRange, Kv};
-use crate::log::subjects::details::IndexDetail;
 use crate::log::{self, Log, Topic};
 use crate::mirror::target;
 use crate::subjects::index_of;
@@ -84,7 +83,7 @@ pub(super) async fn check<R: BufRead>(
     needs.is_compact = Feature::LargeRedis.is_enabled_at(kv.client().agreed_level());
     while let Some(piece) = pieces.next()? {
         needs.add(&piece, usage.time);
-        indexes.add(&piece);
+        indexes.add(&piece).await?;
         if needs.keys > 0 && state.keys > 0 && !is_merge {
             return Err(ImportError::StoreInUse { keys: state.keys });
         }
@@ -140,19 +139,20 @@ pub(super) async fn check<R: BufRead>(
 }
 
 impl PresentIndexes {
-    fn add(&mut self, piece: &Piece) {
+    async fn add(&mut self, piece: &Piece) -> Result<(), ImportError> {
         if let Piece::Topic { name, .. } = piece {
             self.current.clone_from(name);
-        } else if let Piece::Detail(IndexDetail::Head { created, .. }) = piece
-            && let Some(index) = self.topics.get_mut(&self.current)
+        } else if let Piece::Detail(detail) = piece
+            && let Some(index) = self.topics.get(&self.current)
         {
-            index.created = Some(*created);
+            index.add_detail(detail).await?;
         } else if let Piece::Outbox(OutboxPart::Group(group)) = piece
             && let Some((index, terms)) =
                 self.topics.get_mut(&group.topic).zip(group.terms.as_ref())
         {
             index.groups.insert(group.position.name.clone(), terms.filter.clone());
         }
+        Ok(())
     }
 }
 

@@ -6,6 +6,8 @@
 
 use bytes::Bytes;
 
+use super::error::ImportError;
+use super::index_conflicts::check_origin;
 use crate::dump::subjects::DumpedIndex;
 use crate::log::control::MirrorAction;
 use crate::log::subjects::details::IndexDetail;
@@ -31,7 +33,7 @@ pub(super) struct RestoredIndex {
     records: Vec<(Stored, Headers)>,
     bytes: usize,
     /// They wait until the topic is a mirror. One that has passed the dump keeps its own.
-    pub(super) details: Vec<IndexDetail>,
+    details: Vec<IndexDetail>,
 }
 
 impl RestoredIndex {
@@ -46,6 +48,13 @@ impl RestoredIndex {
             bytes: 0,
             details: Vec::new(),
         }
+    }
+
+    /// Adds a detail. An application may have created the topic since the dump was checked.
+    pub(super) async fn add_detail(&mut self, detail: IndexDetail) -> Result<(), ImportError> {
+        check_origin(&self.topic, &self.dumped, &detail).await?;
+        self.details.push(detail);
+        Ok(())
     }
 
     /// Adds a record beyond the topic's end. Returns how many more records are now in the topic.

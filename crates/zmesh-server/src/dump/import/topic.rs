@@ -151,12 +151,9 @@ impl Restored {
         self.index = Some(RestoredIndex::new(topic, self.id, index, record_bytes_max));
     }
 
-    pub(super) fn add_detail(&mut self, detail: IndexDetail) {
-        self.index
-            .as_mut()
-            .expect("the reader rejects details without an index")
-            .details
-            .push(detail);
+    pub(super) async fn add_detail(&mut self, detail: IndexDetail) -> Result<(), ImportError> {
+        let index = self.index.as_mut().expect("the reader rejects details without an index");
+        index.add_detail(detail).await
     }
 
     /// Keeps consumers from the records until their consumer groups are restored, unless the topic
