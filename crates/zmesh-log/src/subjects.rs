@@ -78,8 +78,6 @@ pub(crate) struct IndexHead {
     pub(crate) has_work: bool,
     pub(crate) group_ids: u64,
     pub(crate) group_count: u64,
-    /// Whether the limits were lowered, and the records beyond them have yet to go.
-    pub(crate) has_lower_limits: bool,
     pub(crate) purges: Vec<PendingPurge>,
 }
 

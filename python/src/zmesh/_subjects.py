@@ -55,7 +55,9 @@ class SubjectLog(LogBase):
     async def configure_subjects(
         self, topic: str, options: SubjectOptions = _DEFAULTS, *, timeout: Duration | None = None
     ) -> SubjectStatus:
-        """Gives a new or empty topic a subject index, or replaces its options. Lower limits remove records.
+        """Gives a new or empty topic a subject index, or replaces its options.
+
+        Lower limits remove records, except those at which ``rejects_when_full`` refuses new ones.
 
         >>> (await log.configure_subjects("prices", zmesh.SubjectOptions(max_per_subject=5))).records
         0

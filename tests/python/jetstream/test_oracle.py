@@ -51,6 +51,21 @@ def test_random_requests_have_the_same_effects(both: Comparison, seed: int) -> N
         assert not found, "\n".join([f"{step} (replay with -k 'effects[{seed}]')", *found])
 
 
+@pytest.mark.parametrize("discard", ["new", "old"])
+@pytest.mark.parametrize("limit", [{"max_bytes": 100}, {"max_msgs": 2}], ids=str)
+def test_lowered_limit_has_the_same_effect(both: Comparison, limit: Json, discard: str) -> None:
+    stream = {"name": "S", "subjects": ["s.>"], "discard": discard}
+    publish, update = Step("s.a", "data"), api("STREAM.UPDATE.S", stream | limit)
+    for step in (api("STREAM.CREATE.S", stream), *[publish] * 5, update, publish):
+        assert not both.run(step), step
+
+
+def test_longest_ack_wait_is_accepted(both: Comparison) -> None:
+    stream = {"name": "S", "subjects": ["s.>"]}
+    for step in (api("STREAM.CREATE.S", stream), define_consumer("A", {"ack_wait": 2**63 - 1})):
+        assert not both.run(step), step
+
+
 @pytest.mark.usefixtures("both")
 def test_push_consumers_and_timers_have_the_same_effects() -> None:
     with ThreadPoolExecutor(32) as pool:

@@ -142,8 +142,7 @@ class Workload:
     def update_stream(self) -> Step:
         method = self.rng.choice(["UPDATE", "UPDATE", "UPDATE", "CREATE"])
         # If several limits fall together, zmesh applies that per subject first, and so keeps more.
-        # Under `discard: new`, nats-server can stay one message above a lowered `max_bytes`.
-        limit = self.rng.choice([it for it in LIMITS if (it, self.stream["discard"]) != ("max_bytes", "new")])
+        limit = self.rng.choice(list(LIMITS))
         return api(f"STREAM.{method}.S", self.stream | {limit: self.rng.choice(LIMITS[limit])})
 
     def manage_consumer(self) -> Step:

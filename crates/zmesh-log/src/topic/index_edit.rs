@@ -355,10 +355,10 @@ impl SubjectIndex {
         !self.head.purges.is_empty() || self.exceeds_limits()
     }
 
-    /// Whether the oldest record must go. A topic that refuses new records loses none to an append.
+    /// Whether the oldest record must go. A topic that refuses new records keeps those that it has.
     fn exceeds_limits(&self) -> bool {
         let Self { head, rows, .. } = self;
-        (!head.options.rejects_when_full || head.has_lower_limits)
+        !head.options.rejects_when_full
             && (head.options.records.is_some_and(|limit| rows.count > limit)
                 || head.options.bytes.is_some_and(|limit| rows.bytes > limit))
     }

@@ -50,16 +50,12 @@ impl TopicState {
         let Some(mut edit) = self.edit(wall) else { return };
         let head = &mut edit.index.head;
         let (old, new) = (std::mem::replace(&mut head.options, options), &head.options);
-        let is_lower = |new: Option<u64>, old: Option<u64>| {
-            new.is_some_and(|it| old.is_none_or(|old| it < old))
-        };
         head.revision = head.revision.wrapping_add(1);
-        head.has_lower_limits |=
-            is_lower(new.records, old.records) || is_lower(new.bytes, old.bytes);
         let has_other_retention = new.retention != old.retention;
         // Scheduled records can have exceeded a limit that only refuses.
         let starts_to_replace = old.rejects_when_subject_full && !new.rejects_when_subject_full;
-        if is_lower(new.subject_records, old.subject_records.filter(|_| !starts_to_replace)) {
+        let kept = old.subject_records.filter(|_| !starts_to_replace);
+        if new.subject_records.is_some_and(|limit| kept.is_none_or(|kept| limit < kept)) {
             edit.purge(PurgeRule::Excess, SubjectFilter::default(), 0..u64::MAX);
         }
         if has_other_retention {
@@ -91,7 +87,6 @@ impl TopicState {
         edit.expire();
         let group_ids = edit.groups.id_sum();
         let has_work = !edit.index.expired.is_empty() || edit.index.due().next().is_some();
-        edit.index.head.has_lower_limits &= edit.index.is_purging();
         let head = &mut edit.index.head;
         let has_other_groups = std::mem::replace(&mut head.group_ids, group_ids) != group_ids;
         if std::mem::replace(&mut head.has_work, has_work) != has_work || has_other_groups {

@@ -15,6 +15,7 @@ use serde_json::{Map, Value};
 use super::json::{self, ApiMetadata, is_default};
 use super::names;
 use super::times::{self, ApiTime};
+use crate::log::AGE_MAX;
 use crate::log::groups::{
     Backoff, GroupOptions, GroupPolicy, PENDING_MAX, TIMEOUT_MAX, TIMEOUT_MIN,
 };
@@ -246,7 +247,7 @@ impl ConsumerConfig {
                 AckPolicy::Explicit => AckMode::Each,
                 AckPolicy::None => AckMode::None,
             },
-            ack_timeouts,
+            ack_timeouts: ack_timeouts.into_iter().map(|it| it.min(AGE_MAX)).collect(),
             forgets_dead: !self.selects(DEAD_LETTERS),
             idle_timeout: times::duration(self.inactive_threshold).map(|it| it + grace),
             paused_until: self.pause_until.map_or(0, ApiTime::unix_ms),

@@ -236,9 +236,10 @@ fn may_remove(present: &SubjectStatus, new: &SubjectOptions) -> bool {
         new.is_some_and(|new| old.is_none_or(|old| new < old))
     }
     let old = &present.options;
+    let is_full =
+        is_lower(new.bytes, Some(present.bytes)) || is_lower(new.records, Some(present.records));
     is_lower(new.age, old.age)
-        || is_lower(new.bytes, Some(present.bytes))
-        || is_lower(new.records, Some(present.records))
+        || (is_full && !new.rejects_when_full)
         || is_lower(new.subject_records, old.subject_records)
         || ![old.retention, SubjectRetention::Limits].contains(&new.retention)
 }
