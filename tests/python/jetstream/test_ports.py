@@ -1,4 +1,4 @@
-"""Push consumers with subscribers at several ports, and requests that are large or many."""
+"""Consumers with clients at several ports, and requests that are large or many."""
 
 from __future__ import annotations
 
@@ -61,6 +61,22 @@ def sequences(subscriber: Connection, count: int) -> list[int]:
     return found
 
 
+def shares(subscribers: list[Connection], count: int) -> list[int]:
+    """Returns how many of the messages each one gets. None may go to two."""
+    received: list[list[int]] = [[] for _ in subscribers]
+
+    def has_all() -> bool:
+        for subscriber, share in zip(subscribers, received, strict=True):
+            while select([subscriber.socket], [], [], 0)[0] or subscriber.buffer:
+                if not (message := subscriber.receive()).status:
+                    share.append(delivery(message)["stream_seq"])
+        return sum(map(len, received)) >= count
+
+    eventually("all messages", has_all)
+    assert sorted(it for share in received for it in share) == list(range(1, count + 1))
+    return [len(it) for it in received]
+
+
 @pytest.mark.parametrize("policy", ["all", "explicit", "none"])
 def test_worker_continues_in_order_after_a_drain_at_another_port(
     client: Connection, subscribers: list[Connection], policy: str
@@ -95,19 +111,24 @@ def test_queue_group_shares_evenly(client: Connection, subscribers: list[Connect
     bind(client, subscribers, "_INBOX.out", "workers")
     for _ in range(200):
         client.request("s.a", "data")
-    shares: list[list[int]] = [[] for _ in subscribers]
-
-    def has_all() -> bool:
-        for subscriber, share in zip(subscribers, shares, strict=True):
-            while select([subscriber.socket], [], [], 0)[0] or subscriber.buffer:
-                if not (message := subscriber.receive()).status:
-                    share.append(delivery(message)["stream_seq"])
-        return sum(map(len, shares)) >= 200
-
-    eventually("all messages", has_all)
-    assert sorted(it for share in shares for it in share) == list(range(1, 201))
     # A port may learn of a member late.
-    assert min(map(len, shares)) >= 35
+    assert min(shares(subscribers, 200)) >= 35
+
+
+@pytest.mark.parametrize("is_burst", [False, True])
+def test_pull_workers_share_evenly(client: Connection, subscribers: list[Connection], is_burst: bool) -> None:
+    """Each could take all jobs, as with the default prefetch of nats.go."""
+    workers, count = subscribers[:3], 300 if is_burst else 60
+    assert "error" not in client.request(*define_consumer("P", {})).json()
+    for it in workers:
+        it.publish("$JS.API.CONSUMER.MSG.NEXT.S.P", it.subscribe(), {"batch": 500, "expires": HOUR})
+        it.publish("$JS.API.CONSUMER.INFO.S.P", it.subscribe(replaces=False))
+        assert it.receive().json()["num_waiting"]
+    for _ in range(count):
+        client.publish("s.a", "", "data")
+        if not is_burst:
+            eventually("the delivery", lambda: not client.succeed("CONSUMER.INFO.S.P")["num_pending"])
+    assert min(shares(workers, count)) >= count / 6
 
 
 def test_binding_shows_at_other_ports_until_it_ends(

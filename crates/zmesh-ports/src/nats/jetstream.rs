@@ -35,6 +35,7 @@ mod service;
 mod stored;
 mod stream_config;
 mod times;
+mod turns;
 mod workload;
 
 pub(super) use fuzz::fuzz;

@@ -4,7 +4,7 @@
 //! takes as many records as the [`outlet`] has room for. Nothing is taken in advance, so any number
 //! of ports can serve a consumer, and one that dies costs only an `ack_wait`. While there is room
 //! but nothing to take, it waits for [news](super::readiness). If other ports push the same consumer,
-//! the records pass through the [`relay`].
+//! the records pass through the [`relay`]. If they pull from it, all take [turns](super::turns).
 
 mod outlet;
 
@@ -30,6 +30,7 @@ use super::reads::StreamReads;
 use super::relay::{self, PushRelay};
 use super::requester::StreamRequester;
 use super::stored::{StreamMessage, status};
+use super::turns::PullTurns;
 use super::workload::WorkTicket;
 use crate::access::Identity;
 use crate::error::ErrorCode;
@@ -40,7 +41,7 @@ use crate::log::{self, ValidName, request};
 use crate::nats::hub::DrainHolds;
 use crate::nats::router::PortMailbox;
 use crate::nats::subscriptions::ClientId;
-use crate::time::{Clock, Time, earliest};
+use crate::time::{Clock, Time};
 use outlet::{ConsumerOutlet, RECONNECT_TIMEOUT, WaitingPull};
 
 /// How long a dispatcher without clients stays.
@@ -90,6 +91,7 @@ pub(super) struct ConsumerDispatcher {
     /// `None` until the consumer is found.
     outlet: Option<ConsumerOutlet>,
     relay: Option<PushRelay>,
+    turns: PullTurns,
     /// Whether the consumer must be read again.
     is_stale: bool,
     arrivals: Vec<WaitingPull>,
@@ -101,7 +103,7 @@ pub(super) struct ConsumerDispatcher {
     holds: DrainHolds,
     /// Whether an exchange may find something. Otherwise `poll` ends when it may.
     may_have_more: bool,
-    poll: Option<oneshot::Receiver<()>>,
+    poll: Option<oneshot::Receiver<u64>>,
     last_exchange: Time,
     last_use: Time,
 }
@@ -130,6 +132,7 @@ impl ConsumerDispatcher {
             seen: SeenConsumer::default(),
             outlet,
             relay: None,
+            turns: PullTurns::default(),
             is_stale: true,
             arrivals,
             acks,
@@ -230,12 +233,17 @@ impl ConsumerDispatcher {
         self.may_have_more |= outlet.is_used() && !was_used;
         self.unwanted.extend(self.relay.iter_mut().flat_map(|it| it.tend(outlet.bound)));
         let has_backlog = self.relay.as_ref().is_some_and(PushRelay::has_backlog);
-        let (id, demand) = (outlet.id, outlet.demand(now).filter(|_| !has_backlog));
+        let (id, mut demand) = (outlet.id, outlet.demand(now).filter(|_| !has_backlog));
+        match demand.as_mut().filter(|_| outlet.awaits_news()) {
+            Some(it) => it.records = self.turns.allowance(it.records, self.may_have_more, now),
+            None => self.turns.begins = None,
+        }
         self.acks
             .extract_if(.., |it| !outlet.takes_acks || !it.delivery.is_of(id))
             .for_each(ReceivedAck::refuse);
         let has_verdicts = !self.acks.is_empty() || !self.unwanted.is_empty();
-        let is_due = has_verdicts || shows_use || (demand.is_some() && self.may_have_more);
+        let may_take = demand.is_some_and(|it| it.records > 0) && self.may_have_more;
+        let is_due = has_verdicts || shows_use || may_take;
         if is_due {
             self.exchange(id, demand).await?;
         }
@@ -307,6 +315,7 @@ impl ConsumerDispatcher {
         };
         (self.seen.exchanges, self.poll) = (taken.exchanges, None);
         self.may_have_more = taken.has_more || taken.is_cut || demand.is_none();
+        self.turns.conclude(demand.is_some_and(|it| it.records > 0), &taken);
         self.report(&taken).await;
         if let Some((relay, outlet)) = self.relay.as_mut().zip(self.outlet.as_ref()) {
             relay.share(&mut taken, outlet.takes_acks).await;
@@ -397,8 +406,8 @@ impl ConsumerDispatcher {
         let (now, keepalive) = (self.clock.now(), self.next_keepalive());
         let Some(outlet) = &self.outlet else { return };
         let gap_ends = self.relay.as_ref().and_then(|it| it.gap_ends);
-        let deadline = earliest(earliest(outlet.deadline(now), gap_ends), keepalive)
-            .unwrap_or(self.last_use + LINGER);
+        let deadlines = [outlet.deadline(now), gap_ends, keepalive, self.turns.begins];
+        let deadline = deadlines.into_iter().flatten().min().unwrap_or(self.last_use + LINGER);
         if outlet.is_used() && !self.may_have_more && self.poll.is_none() {
             self.poll = Some(self.readiness.news(&self.topic.name, self.seen));
         }
@@ -410,13 +419,16 @@ impl ConsumerDispatcher {
         };
         let polled = async {
             match &mut self.poll {
-                Some(poll) => _ = poll.await,
+                Some(poll) => poll.await.unwrap_or(0),
                 None => pending().await,
             }
         };
         tokio::select! {
             Some(input) = self.inputs.recv() => self.accept(input),
-            () = polled => (self.poll, self.may_have_more) = (None, true),
+            exchanges = polled => {
+                self.turns.observe(exchanges);
+                (self.poll, self.may_have_more) = (None, true);
+            }
             Some(()) = relayed => {}
             () = sleep_until(self.clock.instant(deadline)) => {}
         }
@@ -437,6 +449,7 @@ impl ConsumerDispatcher {
             self.arrivals.splice(..0, outlet.close(&status));
         }
         self.unwanted.clear();
+        self.turns = PullTurns::default();
         (self.relay, self.poll, self.may_have_more) = (None, None, true);
     }
 

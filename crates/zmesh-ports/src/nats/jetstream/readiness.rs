@@ -45,7 +45,7 @@ pub(super) struct SeenConsumer {
 struct AwaitedStream {
     ready: ReadyGroups,
     /// By the id of the consumer group. Dropping a sender wakes its dispatcher.
-    waiters: BTreeMap<u64, Vec<(SeenConsumer, oneshot::Sender<()>)>>,
+    waiters: BTreeMap<u64, Vec<(SeenConsumer, oneshot::Sender<u64>)>>,
 }
 
 impl ConsumerReadiness {
@@ -59,13 +59,13 @@ impl ConsumerReadiness {
         self.turns.get(topic.raft_group)?.acquire().await.ok()
     }
 
-    /// The channel closes when an exchange may find something, the consumer has been changed or
-    /// deleted, or the log has failed.
+    /// The channel gets the consumer's number of exchanges when another may find something. It closes
+    /// when the consumer has been changed or deleted, or the log has failed.
     pub(super) fn news(
         self: &Arc<Self>,
         topic: &ValidName,
         seen: SeenConsumer,
-    ) -> oneshot::Receiver<()> {
+    ) -> oneshot::Receiver<u64> {
         let ((sender, receiver), mut streams) = (oneshot::channel(), self.streams.lock());
         let is_current = seen.is_current(self.catalog.get(topic).as_deref());
         let Some(log) = self.catalog.log().filter(|_| is_current) else { return receiver };
@@ -75,7 +75,10 @@ impl ConsumerReadiness {
                 AwaitedStream::default()
             });
         let listed = ready.groups.binary_search_by_key(&seen.id, |(id, _)| *id);
-        if !listed.is_ok_and(|at| ready.groups[at].1 >= seen.exchanges) {
+        let exchanges = listed.ok().map(|at| ready.groups[at].1);
+        if let Some(exchanges) = exchanges.filter(|it| *it >= seen.exchanges) {
+            let _is_received = sender.send(exchanges);
+        } else {
             let others = waiters.entry(seen.id).or_default();
             others.retain(|(_, sender)| !sender.is_closed());
             others.push((seen, sender));
@@ -134,7 +137,8 @@ impl AwaitedStream {
     fn wake_ready(&mut self, ready: ReadyGroups) -> bool {
         for (id, exchanges) in &ready.groups {
             if let Some(waiters) = self.waiters.get_mut(id) {
-                waiters.retain(|(seen, _)| seen.exchanges > *exchanges);
+                let woken = waiters.extract_if(.., |(seen, _)| seen.exchanges <= *exchanges);
+                woken.for_each(|(_, sender)| _ = sender.send(*exchanges));
             }
         }
         self.ready = ready;

@@ -314,6 +314,11 @@ impl ConsumerOutlet {
         self.control_flow();
     }
 
+    /// Whether all its pull requests have had the records that were there before them.
+    pub(super) fn awaits_news(&self) -> bool {
+        self.pace.is_none() && self.pulls.iter().all(|it| !it.is_new && !it.request.no_wait)
+    }
+
     pub(super) fn is_used(&self) -> bool {
         self.pace.is_some() || self.pulls.iter().any(|it| it.absent_since.is_none())
     }

@@ -1,0 +1,175 @@
+//! Lets the dispatchers that wait for the same pull consumer take turns.
+//!
+//! A new record wakes them all, and the one at the leader would always be first. A pull request asks
+//! for hundreds of messages, so one worker would hoard jobs while the others are idle. Therefore
+//! each dispatcher waits before it takes, and for half as long after each turn that another has won:
+//!
+//! ```text
+//! record   A waits   B waits   C waits   taken by
+//! 1        3 ms      6 ms      12 ms     A
+//! 2        12 ms     3 ms      6 ms      B
+//! 3        6 ms      12 ms     3 ms      C
+//! ```
+//!
+//! A turn takes one record, and twice as many while more remain, which spreads a burst. Once that
+//! exceeds what the clients ask for, there is enough for all, and the dispatcher does not wait.
+//!
+//! Pure: time enters as `now`. The others show only in the consumer's number of exchanges, so a port
+//! that dies holds up nobody.
+
+use std::time::Duration;
+
+use crate::log::groups::BATCH_MAX;
+use crate::log::subjects::TakenRecords;
+use crate::time::Time;
+
+/// The wait after a turn that was won. Half of it exceeds the head start of the leader's port.
+const WAIT_MAX: Duration = Duration::from_millis(12);
+/// After so many takes without an exchange of another dispatcher, it stops waiting.
+const SOLE_TAKES: u8 = 3;
+
+#[derive(Debug, Default)]
+pub(super) struct PullTurns {
+    /// The consumer's number of exchanges, as last seen.
+    exchanges: u64,
+    /// For how many more takes it assumes that others are waiting too.
+    shared_takes: u8,
+    /// The turns that others have won since its last take.
+    losses: u32,
+    /// How many records the next turn takes. Zero counts as one.
+    share: usize,
+    /// When that turn begins, once there is something to take.
+    pub(super) begins: Option<Time>,
+}
+
+impl PullTurns {
+    /// Notes how many exchanges the consumer has had, apart from one of its own that it has yet to conclude.
+    pub(super) fn observe(&mut self, exchanges: u64) {
+        if exchanges > self.exchanges {
+            (self.exchanges, self.shared_takes) = (exchanges, SOLE_TAKES);
+        }
+    }
+
+    /// Returns how many of the wanted records it may take now.
+    pub(super) fn allowance(&mut self, wanted: u32, has_news: bool, now: Time) -> u32 {
+        let share = u32::try_from(self.share.max(1)).unwrap_or(u32::MAX);
+        if self.shared_takes == 0 || share > wanted {
+            self.begins = None;
+            return wanted;
+        }
+        let wait = WAIT_MAX / 2_u32.saturating_pow(self.losses);
+        self.begins = has_news.then(|| self.begins.unwrap_or(now + wait));
+        if self.begins.is_some_and(|it| it <= now) { share } else { 0 }
+    }
+
+    /// Learns from an exchange of its own, which has asked for records or not.
+    pub(super) fn conclude(&mut self, has_asked: bool, taken: &TakenRecords) {
+        self.observe(taken.exchanges.saturating_sub(1));
+        self.exchanges = taken.exchanges;
+        if !has_asked && taken.has_more {
+            return;
+        }
+        let (count, has_waited) = (taken.records.len(), self.begins.take().is_some());
+        if count > 0 {
+            (self.losses, self.shared_takes) = (0, self.shared_takes.saturating_sub(1));
+        } else {
+            self.losses = self.losses.saturating_add(has_waited.into());
+        }
+        // Records that wait for an acknowledgement count too, or each would wait for a turn.
+        if taken.has_more || taken.waiting > 0 {
+            self.share = 2 * self.share.max(count).clamp(1, BATCH_MAX);
+        } else if has_asked {
+            self.share = count;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::log::subjects::TakenRecord;
+
+    const WANTED: u32 = 500;
+
+    /// A consumer, and the dispatchers that wait for it. The first has a head start.
+    struct Race {
+        ports: Vec<PullTurns>,
+        exchanges: u64,
+        now: Time,
+    }
+
+    impl Race {
+        fn new(ports: usize) -> Self {
+            let ports = Vec::from_iter((0..ports).map(|_| PullTurns::default()));
+            let mut race = Self { ports, exchanges: 0, now: Time::from_start(Duration::ZERO) };
+            (0..race.ports.len()).for_each(|port| race.exchange(port, 0, 0));
+            race
+        }
+
+        fn exchange(&mut self, port: usize, count: u32, left: u32) {
+            self.exchanges += 1;
+            let record = TakenRecord { offset: 0, time: 0, delivery: 0, tries: 1, waiting: 0 };
+            let taken = TakenRecords {
+                records: vec![record; count as usize],
+                has_more: left > 0,
+                exchanges: self.exchanges,
+                ..TakenRecords::default()
+            };
+            self.ports[port].conclude(true, &taken);
+        }
+
+        /// Appends records. Returns how many each port takes, and the milliseconds until the last.
+        fn append(&mut self, mut left: u32) -> (Vec<u32>, u32) {
+            let (mut shares, mut waited) = (vec![0; self.ports.len()], 0);
+            let mut has_news = vec![true; shares.len()];
+            self.ports.iter_mut().for_each(|it| it.observe(self.exchanges));
+            while has_news.contains(&true) {
+                for (port, has_news) in has_news.iter_mut().enumerate() {
+                    let allowed = self.ports[port].allowance(WANTED, *has_news, self.now);
+                    if *has_news && allowed > 0 {
+                        let count = allowed.min(left);
+                        left -= count;
+                        shares[port] += count;
+                        self.exchange(port, count, left);
+                        *has_news = left > 0;
+                    }
+                }
+                self.now = self.now + Duration::from_millis(1);
+                waited += u32::from(left > 0);
+            }
+            (shares, waited)
+        }
+    }
+
+    #[test]
+    fn single_records_go_round() {
+        for ports in 2..=5 {
+            let (mut race, mut totals) = (Race::new(ports), vec![0; ports]);
+            for _ in 0..ports * 10 {
+                totals.iter_mut().zip(race.append(1).0).for_each(|(total, it)| *total += it);
+            }
+            assert_eq!(totals, vec![10; ports]);
+        }
+    }
+
+    #[test]
+    fn burst_is_spread() {
+        let (shares, _) = Race::new(3).append(300);
+        assert!(shares.iter().all(|it| (50..=150).contains(it)), "{shares:?}");
+    }
+
+    #[test]
+    fn backlog_is_not_taken_in_turns() {
+        let (_, waited) = Race::new(3).append(1_000_000);
+        assert!(waited < 1_000_000 / WANTED / 2, "{waited} ms");
+    }
+
+    #[test]
+    fn sole_dispatcher_does_not_wait() {
+        assert_eq!(Race::new(1).append(300), (vec![300], 0));
+        let mut race = Race::new(2);
+        race.ports.pop();
+        (0..SOLE_TAKES).for_each(|_| assert_ne!(race.append(1).1, 0));
+        assert_eq!(race.append(300), (vec![300], 0));
+    }
+}
