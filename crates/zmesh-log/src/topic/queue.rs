@@ -17,6 +17,8 @@ use crate::subjects::SubjectIndex;
 
 /// A topic with a subject index is not compacted for less garbage than this.
 const GARBAGE_BYTES_MIN: u64 = 256 << 10;
+/// While a disk is nearly full, the garbage that a round waits for is halved so many times.
+pub(crate) const SHORTAGE_HALVINGS: u32 = 5;
 
 /// The state of a topic as a queue.
 #[derive(Clone, Debug, Default, Eq, PartialEq)]
@@ -136,21 +138,26 @@ impl TopicState {
         })
     }
 
-    /// A round pays once the gaps of a subject index are larger than its records. Progress and survivors
-    /// are bytes here.
+    /// Describes a topic with a subject index. Its records differ in size, so progress and survivors are
+    /// bytes here, and the unfinished offsets are the survivors' share of the bytes.
     fn pinned_by_rows(&self, name: &Bytes, index: &SubjectIndex) -> Option<PinnedQueue> {
         let (first, survivors) = (self.start(), index.rows.bytes + GARBAGE_BYTES_MIN);
         let end = self.compactable_end().min(self.groups.first_replaced().unwrap_or(u64::MAX));
         let until = self.round_down(end.min(self.points.last()?.offset))?;
-        let has_garbage =
-            self.bytes > index.rows.bytes + survivors && index.head.gap_bytes > survivors;
+        let garbage = self.bytes.saturating_sub(index.rows.bytes).min(index.head.gap_bytes);
+        let has_garbage = garbage > GARBAGE_BYTES_MIN.max(survivors >> SHORTAGE_HALVINGS);
+        let share = |offsets: u64| {
+            let all = u128::from(survivors) + u128::from(garbage);
+            let share = u128::from(offsets) * u128::from(survivors) / all;
+            u64::try_from(share).unwrap_or(offsets)
+        };
         (until > first && has_garbage && index.rows.count < self.next - first).then(|| {
             PinnedQueue {
                 topic: name.clone(),
                 id: self.id,
                 first,
                 until,
-                unfinished: 0,
+                unfinished: share(until - first),
                 is_full: false,
                 progress: index.head.gap_bytes,
                 survivors,

@@ -3,6 +3,7 @@
 //!
 //! A round rewrites the records that stay. So it waits until as many have become dispensable. A full
 //! queue accepts nothing until then, so it settles for a quarter as many each time that it is found stuck.
+//! A nearly full disk needs the space too, so a small share is then enough.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -15,7 +16,7 @@ use crate::consumers::table::NextPosition;
 use crate::log::relayed::Lineage;
 use crate::log::table::{ListPresent, NextPinnedQueue, QueryGroups};
 use crate::position::{AsPosition, GroupPosition};
-use crate::topic::queue::PinnedQueue;
+use crate::topic::queue::{PinnedQueue, SHORTAGE_HALVINGS};
 
 /// What this leader has seen of each pinned queue, by topic id.
 #[derive(Debug, Default)]
@@ -41,7 +42,8 @@ impl QueueRounds {
             self.0.extend(before.get_key_value(&queue.id));
             pinned.push(queue);
         }
-        pinned.retain(|queue| self.0.entry(queue.id).or_default().is_due(queue));
+        let is_short = leader.shortage().is_short;
+        pinned.retain(|queue| self.0.entry(queue.id).or_default().is_due(queue, is_short));
         Ok(pinned)
     }
 
@@ -52,11 +54,13 @@ impl QueueRounds {
 }
 
 impl SeenQueue {
-    fn is_due(&mut self, queue: &PinnedQueue) -> bool {
+    fn is_due(&mut self, queue: &PinnedQueue, is_disk_short: bool) -> bool {
         let is_stuck =
             std::mem::replace(&mut self.first, queue.first) == queue.first && queue.is_full;
         self.stuck = if is_stuck { self.stuck.saturating_add(1) } else { 0 };
-        let eased = |records: u64| records.checked_shr(self.stuck.saturating_mul(2)).unwrap_or(0);
+        let least = if is_disk_short { SHORTAGE_HALVINGS } else { 0 };
+        let halvings = self.stuck.saturating_mul(2).max(least);
+        let eased = |records: u64| records.checked_shr(halvings).unwrap_or(0);
         let offsets = queue.until - queue.first;
         // Unfinished records after `until` can make the estimate too low.
         let is_worthwhile = offsets.saturating_sub(queue.unfinished) > eased(queue.unfinished)

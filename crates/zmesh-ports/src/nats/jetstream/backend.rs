@@ -1,9 +1,12 @@
 //! Shell: The log as one identity uses it for streams.
 
+use std::future::ready;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use zmesh_node::__private::until_caller_gives_up;
 
 use super::error::{ApiError, ApiResult};
 use super::names;
@@ -11,6 +14,7 @@ use super::publication::PreparedRecord;
 use super::stored::StreamMessage;
 use crate::access::Identity;
 use crate::codec::Row;
+use crate::error::{Effect, ErrorCode};
 use crate::log::subjects::{
     AppendOutcome, AppendTerms, FilteredGroup, RecordSearch, SubjectFilter, SubjectStatus,
 };
@@ -113,7 +117,16 @@ impl StreamTopic {
             ..Append::with_headers((*self.name).clone(), now, &records)?
         };
         drop(records);
-        request::command(&self.client, AppendEach { id, terms, append }).await
+        let command = AppendEach { id, terms, append }.request()?;
+        // A client retries on a full disk until its timeout, and a connection cannot wait that long.
+        let first = pin!(self.client.command(command.clone()));
+        let answer = match until_caller_gives_up(ready(()), first).await {
+            Err(error) if error.effect() == Effect::None && error.code() != ErrorCode::NoSpace => {
+                self.client.command(command).await
+            }
+            answer => answer,
+        };
+        request::decode(answer?, AppendEach::response)
     }
 
     /// Returns the first message that a search finds.

@@ -83,6 +83,8 @@ impl From<Problem> for ApiError {
             Self::new(403, 10003, format_args!("permissions violation: {}", problem.message))
         } else if problem.code == ErrorCode::PayloadTooLarge {
             Self::TOO_LARGE
+        } else if problem.code == ErrorCode::NoSpace {
+            Self::new(503, 10023, format_args!("insufficient resources: {problem}"))
         } else if problem.code.is_retryable() || problem.effect == Effect::Unknown {
             Self::new(
                 503,
