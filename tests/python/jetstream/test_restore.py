@@ -61,6 +61,16 @@ def info(site: Connection, method: str) -> Json:
     return site.succeed(method) | {"ts": None, "cluster": None}
 
 
+def test_messages_beyond_a_lowered_limit_are_kept(sites: Sites) -> None:
+    _, source, target = sites
+    create_stream(source, discard="new")
+    for size in (1, 1_000, 1):
+        source.request("s.a", "x" * size)
+    source.succeed("STREAM.UPDATE.S", {"name": "S", "subjects": ["s.>"], "discard": "new", "max_bytes": 100})
+    sites.restore()
+    assert info(target, "STREAM.INFO.S") == info(source, "STREAM.INFO.S")
+
+
 def test_work_queue_remembers_its_finished_jobs(sites: Sites) -> None:
     _, source, target = sites
     create_stream(source, retention="workqueue")

@@ -123,8 +123,10 @@ impl<'a> IndexEdit<'a> {
             index.expired.remove(&StoredSubject(subject[..].into()));
         }
         let is_needed = self.groups.row_added(row.offset, subject) || row.due > 0;
-        // The limit can have been lowered since the record was scheduled.
-        let is_too_large = index.head.options.bytes.is_some_and(|limit| row.bytes > limit);
+        // The limit can have been lowered since the record was scheduled. It would then displace all
+        // others, unless the topic refuses records instead.
+        let limit = index.head.options.bytes.filter(|_| !index.head.options.rejects_when_full);
+        let is_too_large = limit.is_some_and(|limit| row.bytes > limit);
         if is_too_large || !is_needed && index.head.options.retention == SubjectRetention::Interest
         {
             self.remove(row.offset);

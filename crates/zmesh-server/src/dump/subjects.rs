@@ -90,8 +90,8 @@ impl DumpedIndex {
 
     /// The options during a restore, which remove no record and capture no message.
     ///
-    /// The limits that refuse appends stay. Otherwise a producer could exceed them meanwhile, and the
-    /// final options would remove the oldest records.
+    /// The limits that refuse appends stay. Otherwise a producer could exceed them meanwhile, and a
+    /// subject would then lose its oldest records.
     pub(super) fn staging(&self) -> SubjectOptions {
         let mut options = self.options.clone();
         options.retention = SubjectRetention::Limits;
