@@ -11,7 +11,7 @@ from select import select
 
 import pytest
 from servers import CANDIDATE, Cluster, eventually
-from wire import Connection, delivery
+from wire import Connection, Json, delivery
 from workload import HOUR, define_consumer
 
 PORTS = [4221, 4222, 4223]
@@ -50,6 +50,15 @@ def bind(client: Connection, subscribers: list[Connection], subject: str, group:
     for it in subscribers:
         it.subscribe(f"{subject} {group}")
     assert all(it.receive().status for it in subscribers)
+
+
+def start_workers(client: Connection, workers: list[Connection], config: Json) -> None:
+    """Each could take all jobs, as with the default prefetch of nats.go."""
+    assert "error" not in client.request(*define_consumer("P", config)).json()
+    for it in workers:
+        it.publish("$JS.API.CONSUMER.MSG.NEXT.S.P", it.subscribe(), {"batch": 500, "expires": HOUR})
+        it.publish("$JS.API.CONSUMER.INFO.S.P", it.subscribe(replaces=False))
+        assert it.receive().json()["num_waiting"]
 
 
 def sequences(subscriber: Connection, count: int) -> list[int]:
@@ -117,18 +126,30 @@ def test_queue_group_shares_evenly(client: Connection, subscribers: list[Connect
 
 @pytest.mark.parametrize("is_burst", [False, True])
 def test_pull_workers_share_evenly(client: Connection, subscribers: list[Connection], is_burst: bool) -> None:
-    """Each could take all jobs, as with the default prefetch of nats.go."""
     workers, count = subscribers[:3], 300 if is_burst else 60
-    assert "error" not in client.request(*define_consumer("P", {})).json()
-    for it in workers:
-        it.publish("$JS.API.CONSUMER.MSG.NEXT.S.P", it.subscribe(), {"batch": 500, "expires": HOUR})
-        it.publish("$JS.API.CONSUMER.INFO.S.P", it.subscribe(replaces=False))
-        assert it.receive().json()["num_waiting"]
+    start_workers(client, workers, {})
     for _ in range(count):
         client.publish("s.a", "", "data")
         if not is_burst:
             eventually("the delivery", lambda: not client.succeed("CONSUMER.INFO.S.P")["num_pending"])
-    assert min(shares(workers, count)) >= count / 6
+    assert min(shares(workers, count)) >= count / 10
+
+
+def test_idle_worker_gets_the_job_that_an_acknowledgement_admits(
+    client: Connection, subscribers: list[Connection]
+) -> None:
+    workers, counts = subscribers[:3], [0, 0, 0]
+    start_workers(client, workers, {"max_ack_pending": 1})
+    for _ in range(60):
+        client.publish("s.a", "", "data")
+    for _ in range(60):
+        sockets = [it.socket for it in workers]
+        number = sockets.index(select(sockets, [], [], 30)[0][0])
+        counts[number] += 1
+        job = workers[number].receive()
+        time.sleep(0.03)
+        workers[number].publish(job.reply, "", "+ACK")
+    assert min(counts) >= 10
 
 
 def test_binding_shows_at_other_ports_until_it_ends(

@@ -315,7 +315,7 @@ impl ConsumerDispatcher {
         };
         (self.seen.exchanges, self.poll) = (taken.exchanges, None);
         self.may_have_more = taken.has_more || taken.is_cut || demand.is_none();
-        self.turns.conclude(demand.is_some_and(|it| it.records > 0), &taken);
+        self.turns.conclude(demand.is_some_and(|it| it.records > 0), &taken, self.clock.now());
         self.report(&taken).await;
         if let Some((relay, outlet)) = self.relay.as_mut().zip(self.outlet.as_ref()) {
             relay.share(&mut taken, outlet.takes_acks).await;

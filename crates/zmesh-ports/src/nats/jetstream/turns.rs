@@ -13,6 +13,7 @@
 //!
 //! A turn takes one record, and twice as many while more remain, which spreads a burst. Once that
 //! exceeds what the clients ask for, there is enough for all, and the dispatcher does not wait.
+//! After a pause, it starts again with one.
 //!
 //! Pure: time enters as `now`. The others show only in the consumer's number of exchanges, so a port
 //! that dies holds up nobody.
@@ -25,6 +26,8 @@ use crate::time::Time;
 
 /// The wait after a turn that was won. Half of it exceeds the head start of the leader's port.
 const WAIT_MAX: Duration = Duration::from_millis(12);
+/// The pause after which a share no longer applies. Jobs that take less gain little from waiting.
+const SHARE_TIMEOUT: Duration = Duration::from_millis(25);
 /// After so many takes without an exchange of another dispatcher, it stops waiting.
 const SOLE_TAKES: u8 = 3;
 
@@ -38,7 +41,9 @@ pub(super) struct PullTurns {
     losses: u32,
     /// How many records the next turn takes. Zero counts as one.
     share: usize,
-    /// When that turn begins, once there is something to take.
+    /// When that share lapses, unless the last take has left more.
+    share_ends: Option<Time>,
+    /// When the next turn begins, once there is something to take.
     pub(super) begins: Option<Time>,
 }
 
@@ -52,6 +57,9 @@ impl PullTurns {
 
     /// Returns how many of the wanted records it may take now.
     pub(super) fn allowance(&mut self, wanted: u32, has_news: bool, now: Time) -> u32 {
+        if self.begins.is_none() && self.share_ends.is_some_and(|it| it <= now) {
+            self.share = 0;
+        }
         let share = u32::try_from(self.share.max(1)).unwrap_or(u32::MAX);
         if self.shared_takes == 0 || share > wanted {
             self.begins = None;
@@ -63,7 +71,7 @@ impl PullTurns {
     }
 
     /// Learns from an exchange of its own, which has asked for records or not.
-    pub(super) fn conclude(&mut self, has_asked: bool, taken: &TakenRecords) {
+    pub(super) fn conclude(&mut self, has_asked: bool, taken: &TakenRecords, now: Time) {
         self.observe(taken.exchanges.saturating_sub(1));
         self.exchanges = taken.exchanges;
         if !has_asked && taken.has_more {
@@ -72,7 +80,9 @@ impl PullTurns {
         let (count, has_waited) = (taken.records.len(), self.begins.take().is_some());
         if count > 0 {
             (self.losses, self.shared_takes) = (0, self.shared_takes.saturating_sub(1));
+            self.share_ends = (!taken.has_more).then_some(now + SHARE_TIMEOUT);
         } else {
+            self.share_ends.get_or_insert(now + SHARE_TIMEOUT);
             self.losses = self.losses.saturating_add(has_waited.into());
         }
         // Records that wait for an acknowledgement count too, or each would wait for a turn.
@@ -115,7 +125,7 @@ mod tests {
                 exchanges: self.exchanges,
                 ..TakenRecords::default()
             };
-            self.ports[port].conclude(true, &taken);
+            self.ports[port].conclude(true, &taken, self.now);
         }
 
         /// Appends records. Returns how many each port takes, and the milliseconds until the last.
@@ -156,6 +166,15 @@ mod tests {
     fn burst_is_spread() {
         let (shares, _) = Race::new(3).append(300);
         assert!(shares.iter().all(|it| (50..=150).contains(it)), "{shares:?}");
+    }
+
+    #[test]
+    fn burst_after_a_backlog_is_spread_too() {
+        let mut race = Race::new(3);
+        race.append(100_000);
+        race.now = race.now + SHARE_TIMEOUT;
+        let (shares, _) = race.append(30);
+        assert!(shares.iter().all(|it| (5..=15).contains(it)), "{shares:?}");
     }
 
     #[test]
