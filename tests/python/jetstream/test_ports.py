@@ -135,6 +135,16 @@ def test_pull_workers_share_evenly(client: Connection, subscribers: list[Connect
     assert min(shares(workers, count)) >= count / 10
 
 
+def test_only_worker_of_a_port_gets_no_more_than_the_others(client: Connection) -> None:
+    with ExitStack() as stack:
+        workers = [stack.enter_context(Connection(it)) for it in [PORTS[0], *[PORTS[1]] * 9]]
+        start_workers(client, workers, {})
+        for _ in range(20):
+            client.publish("s.a", "", "data")
+            eventually("the delivery", lambda: not client.succeed("CONSUMER.INFO.S.P")["num_pending"])
+        assert shares(workers, 20)[0] <= 6
+
+
 def test_idle_worker_gets_the_job_that_an_acknowledgement_admits(
     client: Connection, subscribers: list[Connection]
 ) -> None:

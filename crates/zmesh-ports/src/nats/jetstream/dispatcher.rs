@@ -235,7 +235,9 @@ impl ConsumerDispatcher {
         let has_backlog = self.relay.as_ref().is_some_and(PushRelay::has_backlog);
         let (id, mut demand) = (outlet.id, outlet.demand(now).filter(|_| !has_backlog));
         match demand.as_mut().filter(|_| outlet.awaits_news()) {
-            Some(it) => it.records = self.turns.allowance(it.records, self.may_have_more, now),
+            Some(RecordDemand { records, .. }) => {
+                *records = self.turns.allowance(*records, outlet.workers(), self.may_have_more, now)
+            }
             None => self.turns.begins = None,
         }
         self.acks
@@ -294,7 +296,8 @@ impl ConsumerDispatcher {
         let verdict =
             |it: &ReceivedAck| Some((it.delivery.offset, acks::verdict(&it.message.payload)?));
         let released = self.unwanted.drain(..).rev().map(|offset| (offset, OffsetVerdict::Release));
-        let verdicts = released.chain(self.acks.iter().filter_map(verdict)).collect();
+        let verdicts = Vec::from_iter(released.chain(self.acks.iter().filter_map(verdict)));
+        let settled = verdicts.iter().filter(|it| it.1 != OffsetVerdict::Extend).count();
         let (topic, group) = (self.topic.name.clone(), self.group.clone());
         let in_use =
             self.outlet.as_ref().is_some_and(ConsumerOutlet::is_used).then_some(NO_RECORDS);
@@ -316,6 +319,9 @@ impl ConsumerDispatcher {
         (self.seen.exchanges, self.poll) = (taken.exchanges, None);
         self.may_have_more = taken.has_more || taken.is_cut || demand.is_none();
         self.turns.conclude(demand.is_some_and(|it| it.records > 0), &taken, self.clock.now());
+        if let Some(ack_wait) = self.outlet.as_ref().and_then(|it| it.ack_wait) {
+            self.turns.count(settled, taken.records.len(), ack_wait, self.clock.now());
+        }
         self.report(&taken).await;
         if let Some((relay, outlet)) = self.relay.as_mut().zip(self.outlet.as_ref()) {
             relay.share(&mut taken, outlet.takes_acks).await;

@@ -15,6 +15,9 @@
 //! exceeds what the clients ask for, there is enough for all, and the dispatcher does not wait.
 //! After a pause, it starts again with one.
 //!
+//! Ports have different numbers of workers. So one whose workers are all busy waits longer than any
+//! that has an idle one.
+//!
 //! Pure: time enters as `now`. The others show only in the consumer's number of exchanges, so a port
 //! that dies holds up nobody.
 
@@ -26,6 +29,8 @@ use crate::time::Time;
 
 /// The wait after a turn that was won. Half of it exceeds the head start of the leader's port.
 const WAIT_MAX: Duration = Duration::from_millis(12);
+/// It waits that long again for each unfinished job per worker, up to this number.
+const BACKLOG_MAX: usize = 8;
 /// The pause after which a share no longer applies. Jobs that take less gain little from waiting.
 const SHARE_TIMEOUT: Duration = Duration::from_millis(25);
 /// After so many takes without an exchange of another dispatcher, it stops waiting.
@@ -45,6 +50,9 @@ pub(super) struct PullTurns {
     share_ends: Option<Time>,
     /// When the next turn begins, once there is something to take.
     pub(super) begins: Option<Time>,
+    /// The jobs that its clients have yet to settle, and when the first of them times out.
+    unsettled: usize,
+    unsettled_until: Option<Time>,
 }
 
 impl PullTurns {
@@ -55,8 +63,25 @@ impl PullTurns {
         }
     }
 
-    /// Returns how many of the wanted records it may take now.
-    pub(super) fn allowance(&mut self, wanted: u32, has_news: bool, now: Time) -> u32 {
+    /// Counts the jobs that its clients have settled, and those that they get. A job may never be
+    /// settled here, so the count starts again after `ack_wait`.
+    pub(super) fn count(&mut self, settled: usize, taken: usize, ack_wait: Duration, now: Time) {
+        self.unsettled = self.unsettled(now).saturating_sub(settled);
+        if self.unsettled == 0 {
+            self.unsettled_until = Some(now + ack_wait);
+        }
+        self.unsettled += taken;
+    }
+
+    /// Returns how many of the wanted records it may take now. `workers` is `None` if one may be idle
+    /// whatever the count, because its request has had no job.
+    pub(super) fn allowance(
+        &mut self,
+        wanted: u32,
+        workers: Option<usize>,
+        has_news: bool,
+        now: Time,
+    ) -> u32 {
         if self.begins.is_none() && self.share_ends.is_some_and(|it| it <= now) {
             self.share = 0;
         }
@@ -65,7 +90,9 @@ impl PullTurns {
             self.begins = None;
             return wanted;
         }
-        let wait = WAIT_MAX / 2_u32.saturating_pow(self.losses);
+        let backlog = workers.and_then(|it| self.unsettled(now).checked_div(it)).unwrap_or(0);
+        let busy = WAIT_MAX * u32::try_from(backlog.min(BACKLOG_MAX)).unwrap_or(0);
+        let wait = busy + WAIT_MAX / 2_u32.saturating_pow(self.losses);
         self.begins = has_news.then(|| self.begins.unwrap_or(now + wait));
         if self.begins.is_some_and(|it| it <= now) { share } else { 0 }
     }
@@ -91,6 +118,10 @@ impl PullTurns {
         } else if has_asked {
             self.share = count;
         }
+    }
+
+    fn unsettled(&self, now: Time) -> usize {
+        if self.unsettled_until > Some(now) { self.unsettled } else { 0 }
     }
 }
 
@@ -135,7 +166,7 @@ mod tests {
             self.ports.iter_mut().for_each(|it| it.observe(self.exchanges));
             while has_news.contains(&true) {
                 for (port, has_news) in has_news.iter_mut().enumerate() {
-                    let allowed = self.ports[port].allowance(WANTED, *has_news, self.now);
+                    let allowed = self.ports[port].allowance(WANTED, Some(1), *has_news, self.now);
                     if *has_news && allowed > 0 {
                         let count = allowed.min(left);
                         left -= count;
@@ -159,6 +190,22 @@ mod tests {
                 totals.iter_mut().zip(race.append(1).0).for_each(|(total, it)| *total += it);
             }
             assert_eq!(totals, vec![10; ports]);
+        }
+    }
+
+    #[test]
+    fn busy_port_yields_until_its_job_is_settled_or_times_out() {
+        let ack_wait = Duration::from_secs(30);
+        for is_settled in [false, true] {
+            let mut race = Race::new(2);
+            race.ports[0].count(0, 1, ack_wait, race.now);
+            (0..5).for_each(|_| assert_eq!(race.append(1).0, [0, 1]));
+            if is_settled {
+                race.ports[0].count(1, 0, ack_wait, race.now);
+            } else {
+                race.now = race.now + ack_wait;
+            }
+            assert_eq!(race.append(1).0, [1, 0]);
         }
     }
 

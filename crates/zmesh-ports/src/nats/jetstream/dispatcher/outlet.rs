@@ -38,6 +38,8 @@ pub(super) struct ConsumerOutlet {
     pub(super) id: u64,
     pub(super) idle_timeout: Option<Duration>,
     pub(super) takes_acks: bool,
+    /// `None` unless each message is acknowledged by itself.
+    pub(super) ack_wait: Option<Duration>,
     pub(super) config: ConsumerConfig,
     /// The consumer's counters, as of the last exchange.
     deliveries: u64,
@@ -119,6 +121,8 @@ impl ConsumerOutlet {
             id: group.id,
             idle_timeout: group.definition.terms.idle_timeout,
             takes_acks: group.definition.terms.acks != AckMode::None,
+            ack_wait: (group.definition.terms.acks == AckMode::Each)
+                .then_some(group.definition.options.ack_timeout),
             config: ConsumerConfig::of(&group.name, &group.definition),
             deliveries: group.deliveries,
             delivered_end: group.delivered_end,
@@ -317,6 +321,11 @@ impl ConsumerOutlet {
     /// Whether all its pull requests have had the records that were there before them.
     pub(super) fn awaits_news(&self) -> bool {
         self.pace.is_none() && self.pulls.iter().all(|it| !it.is_new && !it.request.no_wait)
+    }
+
+    /// The number of pull requests, if each has had a message.
+    pub(super) fn workers(&self) -> Option<usize> {
+        self.pulls.iter().all(|it| it.request.has_received).then(|| self.waiting())
     }
 
     pub(super) fn is_used(&self) -> bool {
