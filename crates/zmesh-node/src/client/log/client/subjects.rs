@@ -31,7 +31,7 @@ const ADOPTIONS_MAX: usize = 16;
 
 impl Topic {
     /// Gives a new or empty topic a subject index, or changes the options of its index. Lower limits
-    /// remove records.
+    /// remove records, except those at which [`SubjectOptions::rejects_when_full`] refuses new ones.
     ///
     /// It also adopts the records of a small topic that appends have created: one with the default
     /// options and no consumer group or cursor, all of whose records the new limits keep.
