@@ -12,6 +12,7 @@ import json
 import re
 import shutil
 import socket
+import statistics
 import subprocess
 import sys
 import tempfile
@@ -39,6 +40,8 @@ REDIS = {
 NATIVE = ["request", "set", "get", "append"]
 # Each case runs for both lengths. The difference leaves out connecting and filling the store.
 SHORT, LONG = 1, 4
+# A SET costs less until the history has 100,000 changes, and more until those of Redis have left it.
+STEADY_SETS = 300_000
 
 
 def output_of(*command: object) -> str:
@@ -100,7 +103,16 @@ class Member:
         return operations, int(total[1])
 
     def instructions(self, case: str) -> int:
-        self.load(case, SHORT)
+        """A native case runs for a time, so its result must not depend on how far the machine gets.
+
+        Therefore SETs first reach their steady state, and a median leaves out a run that meets a snapshot.
+        """
+        operations = self.load(case, SHORT)
+        while case == "set" and operations < STEADY_SETS:
+            operations += self.load(case, LONG)
+        return statistics.median_low(self.difference(case) for _ in range(1 if case in REDIS else 3))
+
+    def difference(self, case: str) -> int:
         short, long = self.profile(case, SHORT), self.profile(case, LONG)
         return round((long[1] - short[1]) / (long[0] - short[0]))
 
