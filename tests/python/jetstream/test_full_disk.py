@@ -36,8 +36,8 @@ def client(tmp_path: Path) -> Iterator[Connection]:
 
 def test_publisher_gets_its_errors_and_can_still_purge(client: Connection) -> None:
     """Were each refusal retried for a while, the connection would be stuck behind them."""
-    for _ in range(200):
-        client.publish("s.1", "", DATA)
+    # In one call, so that the socket's timeout covers them all.
+    client.socket.sendall(f"PUB s.1 {len(DATA)}\r\n{DATA}\r\n".encode() * 200)
     assert client.request("s.1", DATA).json()["error"]["err_code"] == 10023
     client.succeed("STREAM.PURGE.S")
     eventually("space", lambda: "error" not in client.request("s.1", DATA).json())
