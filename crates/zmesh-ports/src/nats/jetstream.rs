@@ -21,6 +21,7 @@ mod error;
 mod fuzz;
 mod json;
 mod names;
+mod outages;
 mod publication;
 mod pull;
 mod push;

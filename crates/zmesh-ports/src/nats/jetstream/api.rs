@@ -7,6 +7,7 @@ mod consumers;
 mod messages;
 mod streams;
 
+use std::pin::pin;
 use std::sync::Arc;
 
 use serde_json::{Value, json};
@@ -20,6 +21,7 @@ use super::reads::StreamReads;
 use super::requester::{StreamRequester, StreamUser};
 use super::route::{ApiOperation, ApiPath, ApiRoute};
 use super::stored::StreamMessage;
+use super::workload::WorkTicket;
 use crate::log::{self, Refusal};
 use crate::nats::info::API_LEVEL;
 
@@ -46,24 +48,50 @@ struct ApiListing {
 }
 
 impl ApiCall<'_> {
-    pub(super) async fn answer(&self) {
+    /// Answers once it is the request's turn.
+    pub(super) async fn answer(&self, turn: impl Future<Output = WorkTicket>) {
+        let mut ticket = None;
+        let turn = async { ticket.insert(turn.await).end_turn() };
         let response = match ApiRoute::parse(&self.request.subject) {
             Some(ApiRoute::Call(operation, path)) => {
                 // The future is large, and direct gets are frequent.
-                let result = Box::pin(self.run(operation, path)).await;
+                let work = Box::pin(self.run(operation, path));
+                let result = self.in_turn(turn, path.stream, work).await;
                 let mut response = result.unwrap_or_else(|error| json!({ "error": error }));
                 response["type"] = operation.response_type().into();
                 json::without_nulls(response)
             }
             Some(ApiRoute::DirectGet { stream, subject }) => {
-                return self.direct_get(stream, subject).await;
+                let work = pin!(self.direct_get(stream, subject));
+                if let Err(error) = self.in_turn(turn, stream, work).await {
+                    self.fail_direct_get(&error).await;
+                }
+                return;
             }
             Some(ApiRoute::Unsupported(feature)) => {
+                turn.await;
                 json!({ "error": ApiError::unsupported(feature) })
             }
             Some(ApiRoute::Ack(_) | ApiRoute::FlowControl(_) | ApiRoute::Pull(_)) | None => return,
         };
         self.requester.respond(b"", &json::encode(&response)).await;
+    }
+
+    /// Does the work for a stream or, without a name, for all. An outage also ends the wait for its turn.
+    async fn in_turn<T>(
+        &self,
+        turn: impl Future<Output = ()>,
+        stream: &str,
+        work: impl Future<Output = ApiResult<T>>,
+    ) -> ApiResult<T> {
+        let log = &self.user().log;
+        let raft_groups =
+            log.stream(stream).map_or(0..log.clients.len(), |it| it.raft_group..it.raft_group + 1);
+        let ordered = async {
+            turn.await;
+            work.await
+        };
+        self.appender.outages.unless_down(raft_groups, ordered).await?
     }
 
     async fn run(&self, operation: ApiOperation, path: ApiPath<'_>) -> ApiResult<Value> {

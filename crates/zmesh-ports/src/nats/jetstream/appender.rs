@@ -3,17 +3,16 @@
 //! Each stream has a queue for each identity, and a task while that has messages. The task has one
 //! append in flight, which keeps the order; what arrives meanwhile forms the next append.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::time::sleep;
 
 use super::backend::{StreamLog, StreamTopic};
-use super::catalog::{KnownStream, StreamCatalog, is_available};
+use super::catalog::{KnownStream, StreamCatalog};
 use super::error::{ApiError, ApiResult, reject};
+use super::outages::LogOutages;
 use super::publication;
 use super::requester::StreamRequester;
 use super::stored::StreamMessage;
@@ -23,14 +22,10 @@ use crate::error::Effect;
 use crate::log::subjects::AppendOutcome;
 use crate::memory::{Priority, Reservation};
 use crate::nats::router::Router;
-use crate::port::problem::Problem;
 
 /// The size up to which messages are merged, counting this much more for each.
 const APPEND_BYTES: usize = 256 << 10;
 const RECORD_BYTES: usize = 32;
-/// How long messages wait for a leader. Their connections carry other messages too, which would stall.
-const OUTAGE_WAIT: Duration = Duration::from_secs(3);
-const OUTAGE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A topic, and who appends to it: a client, or else the node.
 type AppendQueueKey = (Bytes, Option<Identity>);
@@ -38,9 +33,8 @@ type AppendQueueKey = (Bytes, Option<Identity>);
 pub(super) struct StreamAppender {
     pub(super) router: Arc<Router>,
     pub(super) catalog: Arc<StreamCatalog>,
+    pub(super) outages: LogOutages,
     queues: Mutex<BTreeMap<AppendQueueKey, VecDeque<CapturedMessage>>>,
-    /// The Raft groups that have had no leader for too long.
-    outages: Mutex<BTreeSet<usize>>,
 }
 
 struct CapturedMessage {
@@ -60,7 +54,8 @@ type StoreResult = Option<ApiResult<AppendOutcome>>;
 
 impl StreamAppender {
     pub(super) fn new(router: Arc<Router>, catalog: Arc<StreamCatalog>) -> Self {
-        Self { router, catalog, queues: Mutex::default(), outages: Mutex::default() }
+        let outages = LogOutages::new(Arc::clone(&catalog));
+        Self { router, catalog, outages, queues: Mutex::default() }
     }
 
     /// Stores a client's message, and acknowledges it.
@@ -148,32 +143,15 @@ impl StreamAppender {
         topic: &StreamTopic,
         batch: &[CapturedMessage],
     ) -> Vec<StoreResult> {
-        if is_available(&topic.client) {
-            self.outages.lock().remove(&topic.raft_group);
-        } else if self.outages.lock().contains(&topic.raft_group) {
-            self.router.with(|hub| hub.outboxes.totals.dropped += batch.len() as u64);
-            return vec![Some(Err(Problem::busy("the stream has no leader").into())); batch.len()];
-        }
-        let outage = async {
-            let mut waited = Duration::ZERO;
-            while waited < OUTAGE_WAIT {
-                sleep(OUTAGE_CHECK_INTERVAL).await;
-                waited = if is_available(&topic.client) {
-                    Duration::ZERO
-                } else {
-                    waited + OUTAGE_CHECK_INTERVAL
-                };
+        let raft_groups = topic.raft_group..topic.raft_group + 1;
+        let stored = self.store(topic, &batch[0].stream, batch);
+        self.outages.unless_down(raft_groups, stored).await.unwrap_or_else(|problem| {
+            let is_refused = problem.effect == Effect::None;
+            if is_refused {
+                self.router.with(|hub| hub.outboxes.totals.dropped += batch.len() as u64);
             }
-        };
-        tokio::select! {
-            biased;
-            results = self.store(topic, &batch[0].stream, batch) => return results,
-            () = outage => {}
-        }
-        if self.outages.lock().insert(topic.raft_group) {
-            tracing::warn!("NATS: the log has no leader, so streams store no messages");
-        }
-        vec![None; batch.len()]
+            vec![is_refused.then(|| Err(problem.into())); batch.len()]
+        })
     }
 
     async fn store(

@@ -293,7 +293,7 @@ impl StreamCatalog {
         self.changes.send_replace(());
     }
 
-    fn clients(&self) -> &[Client] {
+    pub(super) fn clients(&self) -> &[Client] {
         self.log().map_or(&[], |it| &it.clients)
     }
 }

@@ -175,17 +175,14 @@ impl JetStream {
         let (appender, dispatchers) = (Arc::clone(&self.appender), Arc::clone(&self.dispatchers));
         let reads = Arc::clone(&self.reads);
         tokio::spawn(async move {
-            let mut ticket = turn.await;
-            ticket.end_turn();
-            ApiCall {
+            let call = ApiCall {
                 appender: &appender,
                 dispatchers: &dispatchers,
                 reads: &reads,
                 requester: &requester,
                 request: &request,
-            }
-            .answer()
-            .await;
+            };
+            call.answer(turn).await;
         });
     }
 }

@@ -94,20 +94,15 @@ impl ApiCall<'_> {
     }
 
     /// Replies with the message itself, or with a status.
-    pub(super) async fn direct_get(&self, name: &str, subject: &str) {
-        match self.send_found(name, subject).await {
-            Ok(()) => {}
-            Err(error) if error == ApiError::NO_STREAM => {
-                self.requester.no_responders(&self.request.subject)
-            }
-            Err(error) => {
-                let status = status(error.code, &error.description, &[]);
-                self.requester.respond(&status, b"").await;
-            }
+    pub(super) async fn fail_direct_get(&self, error: &ApiError) {
+        if *error == ApiError::NO_STREAM {
+            self.requester.no_responders(&self.request.subject);
+        } else {
+            self.requester.respond(&status(error.code, &error.description, &[]), b"").await;
         }
     }
 
-    async fn send_found(&self, name: &str, subject: &str) -> ApiResult<()> {
+    pub(super) async fn direct_get(&self, name: &str, subject: &str) -> ApiResult<()> {
         let (topic, stream) = self.readable(name, |it| it.allow_direct).await?;
         let mut search: MessageSearch = json::parse(&self.request.payload)
             .map_err(|_| ApiError::fixed(408, 0, "Malformed Request"))?;
