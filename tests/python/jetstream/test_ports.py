@@ -145,21 +145,25 @@ def test_only_worker_of_a_port_gets_no_more_than_the_others(client: Connection) 
         assert shares(workers, 20)[0] <= 6
 
 
+@pytest.mark.parametrize(("limit", "seconds", "jobs"), [(1, 0.03, 90), (10, 0.005, 300)])
 def test_idle_worker_gets_the_job_that_an_acknowledgement_admits(
-    client: Connection, subscribers: list[Connection]
+    client: Connection, subscribers: list[Connection], limit: int, seconds: float, jobs: int
 ) -> None:
     workers, counts = subscribers[:3], [0, 0, 0]
-    start_workers(client, workers, {"max_ack_pending": 1})
-    for _ in range(60):
+    start_workers(client, workers, {"max_ack_pending": limit})
+    for _ in range(jobs):
         client.publish("s.a", "", "data")
-    for _ in range(60):
-        sockets = [it.socket for it in workers]
-        number = sockets.index(select(sockets, [], [], 30)[0][0])
-        counts[number] += 1
-        job = workers[number].receive()
-        time.sleep(0.03)
-        workers[number].publish(job.reply, "", "+ACK")
-    assert min(counts) >= 10
+    while sum(counts) < jobs:
+        ready = select([it.socket for it in workers], [], [], 0 if any(it.buffer for it in workers) else 30)[
+            0
+        ]
+        busy = {number: it.receive() for number, it in enumerate(workers) if it.buffer or it.socket in ready}
+        assert busy
+        time.sleep(seconds)
+        for number, job in busy.items():
+            counts[number] += 1
+            workers[number].publish(job.reply, "", "+ACK")
+    assert min(counts) >= jobs / 6
 
 
 def test_binding_shows_at_other_ports_until_it_ends(

@@ -236,7 +236,12 @@ impl ConsumerDispatcher {
         let (id, mut demand) = (outlet.id, outlet.demand(now).filter(|_| !has_backlog));
         match demand.as_mut().filter(|_| outlet.awaits_news()) {
             Some(RecordDemand { records, .. }) => {
-                *records = self.turns.allowance(*records, outlet.workers(), self.may_have_more, now)
+                let is_ack = |it: &&ReceivedAck| it.verdict() == Some(OffsetVerdict::Ack);
+                let (workers, finished) =
+                    (outlet.workers(), self.acks.iter().filter(is_ack).count());
+                if !self.turns.may_refill(finished, workers, now) {
+                    *records = self.turns.allowance(*records, workers, self.may_have_more, now);
+                }
             }
             None => self.turns.begins = None,
         }
@@ -293,8 +298,7 @@ impl ConsumerDispatcher {
     }
 
     async fn exchange(&mut self, id: u64, mut demand: Option<RecordDemand>) -> ApiResult<()> {
-        let verdict =
-            |it: &ReceivedAck| Some((it.delivery.offset, acks::verdict(&it.message.payload)?));
+        let verdict = |it: &ReceivedAck| Some((it.delivery.offset, it.verdict()?));
         let released = self.unwanted.drain(..).rev().map(|offset| (offset, OffsetVerdict::Release));
         let verdicts = Vec::from_iter(released.chain(self.acks.iter().filter_map(verdict)));
         let settled = verdicts.iter().filter(|it| it.1 != OffsetVerdict::Extend).count();
@@ -481,6 +485,10 @@ impl ConsumerDispatcher {
 }
 
 impl ReceivedAck {
+    fn verdict(&self) -> Option<OffsetVerdict> {
+        acks::verdict(&self.message.payload)
+    }
+
     /// Clients take any other reply for a confirmation.
     fn refuse(self) {
         self.requester.inspect(|it| it.no_responders(&self.message.subject));

@@ -18,6 +18,9 @@
 //! Ports have different numbers of workers. So one whose workers are all busy waits longer than any
 //! that has an idle one.
 //!
+//! At `max_ack_pending`, each acknowledgement admits one record, and short jobs cannot afford a turn
+//! for each. So for a while after a turn, a port that is running out of jobs refills without waiting.
+//!
 //! Pure: time enters as `now`. The others show only in the consumer's number of exchanges, so a port
 //! that dies holds up nobody.
 
@@ -31,8 +34,10 @@ use crate::time::Time;
 const WAIT_MAX: Duration = Duration::from_millis(12);
 /// It waits that long again for each unfinished job per worker, up to this number.
 const BACKLOG_MAX: usize = 8;
-/// The pause after which a share no longer applies. Jobs that take less gain little from waiting.
+/// The pause after which a share no longer applies.
 const SHARE_TIMEOUT: Duration = Duration::from_millis(25);
+/// How long a port may refill after a turn. The wait for the next one is a small part of that.
+const REFILL_TIME: Duration = Duration::from_millis(100);
 /// After so many takes without an exchange of another dispatcher, it stops waiting.
 const SOLE_TAKES: u8 = 3;
 
@@ -48,6 +53,8 @@ pub(super) struct PullTurns {
     share: usize,
     /// When that share lapses, unless the last take has left more.
     share_ends: Option<Time>,
+    /// Until when it may refill, if the last take has reached `max_ack_pending`.
+    refill_ends: Option<Time>,
     /// When the next turn begins, once there is something to take.
     pub(super) begins: Option<Time>,
     /// The jobs that its clients have yet to settle, and when the first of them times out.
@@ -73,6 +80,14 @@ impl PullTurns {
         self.unsettled += taken;
     }
 
+    /// Whether an exchange that acknowledges so many jobs needs no turn: a worker is idle after it, or
+    /// would be after another like it.
+    pub(super) fn may_refill(&self, finished: usize, workers: Option<usize>, now: Time) -> bool {
+        let left = self.unsettled(now).saturating_sub(finished);
+        let runs_out = workers.is_none_or(|it| left < it.max(finished));
+        finished > 0 && runs_out && self.refill_ends > Some(now)
+    }
+
     /// Returns how many of the wanted records it may take now. `workers` is `None` if one may be idle
     /// whatever the count, because its request has had no job.
     pub(super) fn allowance(
@@ -82,6 +97,7 @@ impl PullTurns {
         has_news: bool,
         now: Time,
     ) -> u32 {
+        self.refill_ends.take_if(|it| *it <= now);
         if self.begins.is_none() && self.share_ends.is_some_and(|it| it <= now) {
             self.share = 0;
         }
@@ -106,14 +122,17 @@ impl PullTurns {
         }
         let (count, has_waited) = (taken.records.len(), self.begins.take().is_some());
         if count > 0 {
-            (self.losses, self.shared_takes) = (0, self.shared_takes.saturating_sub(1));
+            let refill_ends = self.refill_ends;
+            let is_at_limit = taken.waiting > 0 && !taken.has_more;
+            self.refill_ends = is_at_limit.then(|| refill_ends.unwrap_or(now + REFILL_TIME));
+            self.shared_takes = self.shared_takes.saturating_sub(refill_ends.is_none().into());
+            self.losses = 0;
             self.share_ends = (!taken.has_more).then_some(now + SHARE_TIMEOUT);
         } else {
             self.share_ends.get_or_insert(now + SHARE_TIMEOUT);
             self.losses = self.losses.saturating_add(has_waited.into());
         }
-        // Records that wait for an acknowledgement count too, or each would wait for a turn.
-        if taken.has_more || taken.waiting > 0 {
+        if taken.has_more {
             self.share = 2 * self.share.max(count).clamp(1, BATCH_MAX);
         } else if has_asked {
             self.share = count;
@@ -207,6 +226,28 @@ mod tests {
             }
             assert_eq!(race.append(1).0, [1, 0]);
         }
+    }
+
+    #[test]
+    fn port_that_runs_out_of_jobs_refills_for_a_while() {
+        let Race { mut ports, now, .. } = Race::new(2);
+        let record = TakenRecord { offset: 0, time: 0, delivery: 0, tries: 1, waiting: 0 };
+        let mut taken = TakenRecords { records: vec![record; 10], ..TakenRecords::default() };
+        let port = &mut ports[0];
+        port.count(0, 10, Duration::from_secs(30), now);
+        port.conclude(true, &taken, now);
+        assert!(!port.may_refill(10, Some(1), now), "below the limit, it would hoard a burst");
+        taken.waiting = 1;
+        port.conclude(true, &taken, now);
+        let refilling = |workers| (0..=10).find(|it| port.may_refill(*it, workers, now));
+        assert_eq!([Some(1), Some(8), None].map(refilling), [Some(6), Some(3), Some(1)]);
+        // A refill that ends late does not start the time again.
+        let late = now + REFILL_TIME;
+        port.conclude(true, &taken, late);
+        assert!(!port.may_refill(10, Some(1), late));
+        port.allowance(WANTED, Some(1), true, late);
+        port.conclude(true, &taken, late);
+        assert!(port.may_refill(10, Some(1), late));
     }
 
     #[test]
