@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import time
+from contextlib import ExitStack
 from pathlib import Path
 
-from servers import CANDIDATE, Cluster
-from wire import Connection, delivery
-from workload import define_consumer
+import pytest
+from servers import CANDIDATE, Cluster, eventually
+from wire import Connection, Json, delivery
+from workload import HOUR, define_consumer
 
 
 def test_connection_outlasts_a_stream_without_a_leader(tmp_path: Path) -> None:
@@ -21,6 +23,55 @@ def test_connection_outlasts_a_stream_without_a_leader(tmp_path: Path) -> None:
                     connection.publish("s", "", "x" * 100_000)
                 connection.publish("other", "", "last")
                 assert connection.receive().data == "last"
+
+
+@pytest.mark.parametrize("method", ["CONSUMER.INFO.S.C", "DIRECT.GET.S.s", "STREAM.NAMES"])
+def test_connection_outlasts_requests_without_a_leader(tmp_path: Path, method: str) -> None:
+    """Each request would otherwise wait for its own timeout, a few hundred at a time."""
+    with Cluster(CANDIDATE, tmp_path, [4221, 4222, 4223]) as cluster:
+        cluster.await_ready()
+        with Connection(4221, timeout=30) as client:
+            stream = {"name": "S", "subjects": ["s"], "num_replicas": 3, "allow_direct": True}
+            client.succeed("STREAM.CREATE.S", stream)
+            client.request("s", "data")
+            client.request(*define_consumer("C", {}))
+            with cluster.paused(4222), cluster.paused(4223):
+                client.subscribe("core")
+                for _ in range(5_000):
+                    client.publish(f"$JS.API.{method}", "_INBOX.nobody")
+                client.publish("core", "", "last")
+                assert client.receive().data == "last"
+            eventually("an answer", lambda: "error" not in client.call("CONSUMER.INFO.S.C"))
+
+
+def test_consumer_sequence_has_no_gap_after_requests_have_expired_in_a_pause(tmp_path: Path) -> None:
+    """An ordered consumer of nats.js would take it for a loss, and stall until it misses its heartbeats."""
+    request = {"batch": 100, "expires": 1_000_000_000}
+    with Cluster(CANDIDATE, tmp_path, [4221, 4222, 4223]) as cluster, ExitStack() as stack:
+        cluster.await_ready()
+        clients = {
+            it: stack.enter_context(Connection(4221, timeout=30)) for it in ("none", "explicit", "all")
+        }
+        clients["none"].succeed("STREAM.CREATE.S", {"name": "S", "subjects": ["s"], "num_replicas": 3})
+        for policy, client in clients.items():
+            client.request(*define_consumer(policy, {"ack_policy": policy}))
+            client.request("s", "data")
+        inboxes = {policy: client.subscribe() for policy, client in clients.items()}
+
+        def pull(policy: str, body: Json) -> None:
+            clients[policy].publish(f"$JS.API.CONSUMER.MSG.NEXT.S.{policy}", inboxes[policy], body)
+
+        for policy, client in clients.items():
+            pull(policy, {"batch": 1})
+            assert delivery(client.receive())["consumer_seq"] == 1
+        with cluster.paused(4222), cluster.paused(4223):
+            for policy in clients:
+                pull(policy, request)
+            for policy, client in clients.items():
+                assert client.receive().status.startswith(("408", "409"))
+                pull(policy, request | {"expires": HOUR} | ({"max_bytes": 1_000} if policy == "all" else {}))
+        for client in clients.values():
+            assert [delivery(client.receive())["consumer_seq"] for _ in range(2)] == [2, 3]
 
 
 def test_connected_client_misses_no_message_after_a_pause(tmp_path: Path) -> None:

@@ -97,8 +97,8 @@ pub(super) struct ConsumerDispatcher {
     arrivals: Vec<WaitingPull>,
     acks: Vec<ReceivedAck>,
     counts: Vec<oneshot::Sender<usize>>,
-    /// The offsets that were taken, but that nobody has received.
-    unwanted: Vec<u64>,
+    /// The records that were taken, but that nobody has received.
+    unwanted: Vec<TakenRecord>,
     /// The clients for which the last round has taken records.
     holds: DrainHolds,
     /// Whether an exchange may find something. Otherwise `poll` ends when it may.
@@ -221,6 +221,11 @@ impl ConsumerDispatcher {
             None => self.load().await?,
         }
         self.admit();
+        if self.outlet.as_ref().is_some_and(|it| it.waiting() > 0) {
+            // A release leaves a gap in the consumer's sequence, which ordered consumers take for a loss.
+            let unwanted = std::mem::take(&mut self.unwanted);
+            self.deliver_all(&unwanted).await?;
+        }
         let (now, keepalive) = (self.clock.now(), self.next_keepalive());
         let outlet = self.outlet.as_mut().ok_or(ApiError::NO_CONSUMER)?;
         let was_used = outlet.is_used();
@@ -299,7 +304,7 @@ impl ConsumerDispatcher {
 
     async fn exchange(&mut self, id: u64, mut demand: Option<RecordDemand>) -> ApiResult<()> {
         let verdict = |it: &ReceivedAck| Some((it.delivery.offset, it.verdict()?));
-        let released = self.unwanted.drain(..).rev().map(|offset| (offset, OffsetVerdict::Release));
+        let released = self.unwanted.drain(..).rev().map(|it| (it.offset, OffsetVerdict::Release));
         let verdicts = Vec::from_iter(released.chain(self.acks.iter().filter_map(verdict)));
         let settled = verdicts.iter().filter(|it| it.1 != OffsetVerdict::Extend).count();
         let (topic, group) = (self.topic.name.clone(), self.group.clone());
@@ -330,12 +335,7 @@ impl ConsumerDispatcher {
         if let Some((relay, outlet)) = self.relay.as_mut().zip(self.outlet.as_ref()) {
             relay.share(&mut taken, outlet.takes_acks).await;
         }
-        let mut rest = &taken.records[..];
-        while !rest.is_empty() {
-            let handled = self.deliver(rest, 2 * PAGE_BYTES).await;
-            rest = &rest[handled
-                .inspect_err(|_| self.unwanted.extend(rest.iter().map(|it| it.offset)))?..];
-        }
+        self.deliver_all(&taken.records).await?;
         self.outlet.iter_mut().for_each(|it| it.conclude(&taken, demand));
         Ok(())
     }
@@ -376,6 +376,14 @@ impl ConsumerDispatcher {
         Ok(true)
     }
 
+    async fn deliver_all(&mut self, mut records: &[TakenRecord]) -> ApiResult<()> {
+        while !records.is_empty() {
+            let handled = self.deliver(records, 2 * PAGE_BYTES).await;
+            records = &records[handled.inspect_err(|_| self.unwanted.extend(records))?..];
+        }
+        Ok(())
+    }
+
     /// Reads and delivers at least the first record. Returns how many it has handled.
     async fn deliver(&mut self, records: &[TakenRecord], bytes_max: u32) -> ApiResult<usize> {
         let outlet = self.outlet.as_mut().ok_or(ApiError::NO_CONSUMER)?;
@@ -386,10 +394,11 @@ impl ConsumerDispatcher {
         let (handled, batches) = self.topic.read(outlet.stream.id, offsets, bytes_max).await?;
         let now = self.clock.now();
         for found in outlet.stream.reader(&self.appender.router).decode(&batches)? {
+            // No record overtakes one that has found no room.
             if let Ok(at) = records[..handled].binary_search_by_key(&found.offset, |it| it.offset)
-                && !outlet.deliver(&records[at], found.message, now)
+                && !(self.unwanted.is_empty() && outlet.deliver(&records[at], found.message, now))
             {
-                self.unwanted.push(found.offset);
+                self.unwanted.push(records[at]);
             }
         }
         Ok(handled)

@@ -113,6 +113,10 @@ impl PullRequest {
         self.heartbeat.is_some()
     }
 
+    pub(super) fn has_room(&self, bytes: usize) -> bool {
+        self.bytes.is_none_or(|left| bytes as u64 <= left)
+    }
+
     pub(super) fn is_complete(&self) -> bool {
         self.messages == 0 || self.bytes == Some(0)
     }

@@ -36,9 +36,9 @@ impl PushRelay {
         Self { mailbox, backlog: BTreeMap::new(), last: deliveries, gap_ends: None }
     }
 
-    /// Announces the number of subscribers at this port. Without any, it returns the offsets that
+    /// Announces the number of subscribers at this port. Without any, it returns the records that
     /// nobody else will deliver.
-    pub(super) fn tend(&mut self, subscribers: usize) -> Vec<u64> {
+    pub(super) fn tend(&mut self, subscribers: usize) -> Vec<TakenRecord> {
         self.mailbox.set_members(subscribers);
         while let Ok(mail) = self.mailbox.received.try_recv() {
             self.accept(mail);
@@ -48,7 +48,7 @@ impl PushRelay {
         }
         let is_own = self.mailbox.is_queue() || !self.mailbox.is_shared();
         let left = std::mem::take(&mut self.backlog).into_values();
-        left.filter(|_| is_own).map(|it| it.0.offset).collect()
+        left.filter(|_| is_own).map(|it| it.0).collect()
     }
 
     pub(super) fn accept(&mut self, mail: PortMail) {

@@ -275,7 +275,7 @@ impl ConsumerOutlet {
             self.control_flow();
             return is_delivered;
         }
-        while let Some(mut pull) = self.next_served() {
+        while let Some(mut pull) = self.next_served().or_else(|| self.next_with_room(bytes)) {
             let to = pull.requester.recipients(Some(&self.stream.topic));
             if self.router.with(|hub| hub.deliver_stored(to, &message)) {
                 pull.request.receive(bytes, now);
@@ -362,6 +362,12 @@ impl ConsumerOutlet {
 
     fn next_served(&mut self) -> Option<WaitingPull> {
         self.pulls.remove(self.pulls.iter().position(|it| it.is_served)?)
+    }
+
+    /// Returns a request for a message whose own has ended, as they do during an outage.
+    fn next_with_room(&mut self, bytes: usize) -> Option<WaitingPull> {
+        let has_room = |it: &WaitingPull| it.absent_since.is_none() && it.request.has_room(bytes);
+        self.pulls.remove(self.pulls.iter().position(has_room)?)
     }
 
     fn control_flow(&mut self) {
