@@ -71,6 +71,20 @@ def test_messages_beyond_a_lowered_limit_are_kept(sites: Sites) -> None:
     assert info(target, "STREAM.INFO.S") == info(source, "STREAM.INFO.S")
 
 
+def test_stream_cannot_be_updated_while_a_restore_holds_it(sites: Sites) -> None:
+    """Its retention would remove the messages whose consumers are not restored yet."""
+    clusters, _, target = sites
+    create_stream(target)
+    target.request("s.a", "job")
+    clusters[1].zmesh("log", "cursors", "set", "S", "_restoring", "0")
+    config = {"name": "S", "subjects": ["s.>"], "retention": "interest"}
+    for method in ("CREATE", "UPDATE"):
+        assert target.call(f"STREAM.{method}.S", config).get("error", {}).get("err_code") == 10008
+    assert target.succeed("STREAM.INFO.S")["state"]["messages"] == 1
+    clusters[1].zmesh("log", "cursors", "clear", "S", "_restoring")
+    target.succeed("STREAM.UPDATE.S", config)
+
+
 def test_work_queue_remembers_its_finished_jobs(sites: Sites) -> None:
     _, source, target = sites
     create_stream(source, retention="workqueue")

@@ -250,8 +250,10 @@ fn failed(error: &ImportError) -> Failure {
         return failure.next(next);
     }
     if let ImportError::IndexDiffers { .. } = error {
-        return failure
-            .next("restore into an empty cluster, and start the applications afterwards");
+        return failure.next(
+            "stop the producers, let the consumers finish that topic, delete it, and run the \
+             command with --merge; topics that are partly restored stay unavailable until then",
+        );
     }
     if let ImportError::TopicDiffers { .. } = error {
         return failure.next("restore into an empty cluster: this topic has different records");

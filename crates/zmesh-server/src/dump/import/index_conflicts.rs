@@ -129,7 +129,7 @@ fn check_indexed(
     refuse(topic, present.records > 0 && differs, reason)
 }
 
-fn refuse(topic: &Topic, has_conflict: bool, reason: &str) -> Result<(), ImportError> {
+pub(super) fn refuse(topic: &Topic, has_conflict: bool, reason: &str) -> Result<(), ImportError> {
     if has_conflict {
         let (topic, reason) = (topic.name().to_owned(), reason.to_owned());
         return Err(ImportError::IndexDiffers { topic, reason });

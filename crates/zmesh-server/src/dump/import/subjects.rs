@@ -7,11 +7,12 @@
 use bytes::Bytes;
 
 use super::error::ImportError;
-use super::index_conflicts::check_origin;
+use super::index_conflicts::{check_origin, refuse};
 use crate::dump::subjects::DumpedIndex;
 use crate::log::control::MirrorAction;
+use crate::log::position::HOLD;
 use crate::log::subjects::details::IndexDetail;
-use crate::log::{Error, Stored, Topic, TopicOptions, define_subjects};
+use crate::log::{Error, Refusal, Stored, Topic, TopicOptions, define_subjects};
 use crate::mirror::target;
 use crate::protocol::headers::Headers;
 use crate::subjects::{index_of, restore_detail};
@@ -25,6 +26,8 @@ const COPY_RECORDS_MAX: usize = 1_000;
 pub(super) struct RestoredIndex {
     topic: Topic,
     id: u64,
+    /// The topic's end offset before it was checked.
+    end: u64,
     dumped: DumpedIndex,
     record_bytes_max: u32,
     /// The topic's end offset, while this restore has made it a mirror.
@@ -37,10 +40,17 @@ pub(super) struct RestoredIndex {
 }
 
 impl RestoredIndex {
-    pub(super) fn new(topic: Topic, id: u64, dumped: DumpedIndex, record_bytes_max: u32) -> Self {
+    pub(super) fn new(
+        topic: Topic,
+        id: u64,
+        end: u64,
+        dumped: DumpedIndex,
+        record_bytes_max: u32,
+    ) -> Self {
         Self {
             topic,
             id,
+            end,
             dumped,
             record_bytes_max,
             copied: None,
@@ -52,13 +62,17 @@ impl RestoredIndex {
 
     /// Adds a detail. An application may have created the topic since the dump was checked.
     pub(super) async fn add_detail(&mut self, detail: IndexDetail) -> Result<(), ImportError> {
-        check_origin(&self.topic, &self.dumped, &detail).await?;
+        self.release_if(check_origin(&self.topic, &self.dumped, &detail).await).await?;
         self.details.push(detail);
         Ok(())
     }
 
     /// Adds a record beyond the topic's end. Returns how many more records are now in the topic.
-    pub(super) async fn add(&mut self, stored: Stored, headers: Headers) -> Result<u64, Error> {
+    pub(super) async fn add(
+        &mut self,
+        stored: Stored,
+        headers: Headers,
+    ) -> Result<u64, ImportError> {
         let bytes = stored.record.bytes() + headers.as_bytes().len();
         let is_full = self.bytes + bytes > COPY_BYTES_MAX || self.records.len() == COPY_RECORDS_MAX;
         let written = if is_full { self.flush().await? } else { 0 };
@@ -69,9 +83,9 @@ impl RestoredIndex {
 
     /// Writes the remaining records and returns their number. The topic then ends no earlier than it
     /// did in the dump, and accepts appends.
-    pub(super) async fn end_records(&mut self) -> Result<u64, Error> {
+    pub(super) async fn end_records(&mut self) -> Result<u64, ImportError> {
         let (written, next) = (self.flush().await?, self.dumped.next);
-        if self.dumped.extends(self.topic.view().await?.next) {
+        if self.dumped.extends(self.end) {
             self.stage().await?;
         }
         let details = std::mem::take(&mut self.details);
@@ -86,18 +100,18 @@ impl RestoredIndex {
     }
 
     /// Applies the options from the dump, unless the topic needed nothing of it and has its own.
-    pub(super) async fn complete(self) -> Result<(), Error> {
+    pub(super) async fn complete(&self) -> Result<(), Error> {
         let staging = self.dumped.staging();
         if self.topic.subject_status().await?.options == staging {
             let (options, record_bytes_max) =
                 (self.topic.view().await?.options, self.record_bytes_max);
             self.topic.configure(TopicOptions { record_bytes_max, ..options }).await?;
-            define_subjects(&self.topic, self.dumped.options, Some(staging), 0).await?;
+            define_subjects(&self.topic, self.dumped.options.clone(), Some(staging), 0).await?;
         }
         Ok(())
     }
 
-    async fn flush(&mut self) -> Result<u64, Error> {
+    async fn flush(&mut self) -> Result<u64, ImportError> {
         let records = std::mem::take(&mut self.records);
         if !records.is_empty() {
             let end = self.stage().await?;
@@ -108,13 +122,29 @@ impl RestoredIndex {
     }
 
     /// Prepares the topic for copies, and returns its end offset.
-    async fn stage(&mut self) -> Result<u64, Error> {
+    async fn stage(&mut self) -> Result<u64, ImportError> {
         if let Some(end) = self.copied {
             return Ok(end);
         }
-        let present = index_of(&self.topic).await?.map(|status| status.options);
-        define_subjects(&self.topic, self.dumped.staging(), present, self.dumped.first).await?;
+        let (staging, mut end) = (self.dumped.staging(), self.end);
+        if index_of(&self.topic).await?.is_none() {
+            match define_subjects(&self.topic, staging.clone(), None, self.dumped.first).await {
+                Ok(_) => end = self.dumped.first,
+                // An application has defined it first.
+                Err(Error::Refused(Refusal::OptionsChanged)) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        // Only the mark stops producers, so the checks hold only if none has appended before it.
         target::mark(&self.topic).store(0).await?;
+        let present = self.topic.subject_status().await?;
+        if present.next != end {
+            target::mark(&self.topic).clear().await?;
+            self.complete().await?;
+            self.release_if(refuse(&self.topic, true, "it has got records during the restore"))
+                .await?;
+        }
+        define_subjects(&self.topic, staging, Some(present.options), 0).await?;
         for detail in &self.details {
             // By this time of creation, a rerun recognizes the records as those of the dump.
             if let IndexDetail::Head { created, .. } = *detail {
@@ -127,6 +157,14 @@ impl RestoredIndex {
         {
             restore_detail(&self.topic, self.id, ids).await?;
         }
-        Ok(*self.copied.insert(self.topic.view().await?.next))
+        Ok(*self.copied.insert(end))
+    }
+
+    /// Gives a topic that is refused back to its consumers.
+    async fn release_if(&self, checked: Result<(), ImportError>) -> Result<(), ImportError> {
+        if self.end == 0 && matches!(checked, Err(ImportError::IndexDiffers { .. })) {
+            self.topic.cursor(HOLD).clear().await?;
+        }
+        checked
     }
 }

@@ -148,7 +148,7 @@ impl Restored {
     /// Makes it a topic with a subject index, whose records come with their offsets.
     pub(super) fn set_index(&mut self, index: DumpedIndex) {
         let (topic, record_bytes_max) = (self.topic.clone(), self.options.record_bytes_max);
-        self.index = Some(RestoredIndex::new(topic, self.id, index, record_bytes_max));
+        self.index = Some(RestoredIndex::new(topic, self.id, self.end, index, record_bytes_max));
     }
 
     pub(super) async fn add_detail(&mut self, detail: IndexDetail) -> Result<(), ImportError> {
@@ -210,7 +210,7 @@ impl Restored {
             return Ok(1);
         }
         let index = self.index.as_mut().expect("the reader rejects offsets without an index");
-        Ok(index.add(stored, headers.clone()).await?)
+        index.add(stored, headers.clone()).await
     }
 
     /// Adds a scheduled record. Returns how many more records are now known to be in the topic.
