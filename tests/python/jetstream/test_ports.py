@@ -7,7 +7,6 @@ import time
 from collections.abc import Iterator
 from contextlib import ExitStack
 from functools import partial
-from select import select
 
 import pytest
 from servers import CANDIDATE, Cluster, eventually
@@ -76,8 +75,8 @@ def shares(subscribers: list[Connection], count: int) -> list[int]:
 
     def has_all() -> bool:
         for subscriber, share in zip(subscribers, received, strict=True):
-            while select([subscriber.socket], [], [], 0)[0] or subscriber.buffer:
-                if not (message := subscriber.receive()).status:
+            while message := subscriber.poll():
+                if not message.status:
                     share.append(delivery(message)["stream_seq"])
         return sum(map(len, received)) >= count
 
@@ -153,17 +152,45 @@ def test_idle_worker_gets_the_job_that_an_acknowledgement_admits(
     start_workers(client, workers, {"max_ack_pending": limit})
     for _ in range(jobs):
         client.publish("s.a", "", "data")
+    deadline = time.monotonic() + 60
     while sum(counts) < jobs:
-        ready = select([it.socket for it in workers], [], [], 0 if any(it.buffer for it in workers) else 30)[
-            0
-        ]
-        busy = {number: it.receive() for number, it in enumerate(workers) if it.buffer or it.socket in ready}
-        assert busy
-        time.sleep(seconds)
+        assert time.monotonic() < deadline, counts
+        busy = {number: job for number, it in enumerate(workers) if (job := it.poll())}
+        time.sleep(seconds if busy else 0.001)
         for number, job in busy.items():
             counts[number] += 1
             workers[number].publish(job.reply, "", "+ACK")
     assert min(counts) >= jobs / 6
+
+
+@pytest.mark.parametrize("broken", range(3))
+def test_returned_job_goes_to_another_worker(
+    client: Connection, subscribers: list[Connection], broken: int
+) -> None:
+    """One worker returns every job, and asks for the next immediately."""
+    workers, kept = subscribers[:3], 0
+    assert all("error" not in it.request(*define_consumer("P", {"max_deliver": 5})).json() for it in workers)
+    inboxes = [it.subscribe() for it in workers]
+
+    def pull(number: int) -> None:
+        workers[number].publish("$JS.API.CONSUMER.MSG.NEXT.S.P", inboxes[number])
+
+    def work(wanted: int) -> bool:
+        nonlocal kept
+        for number, it in enumerate(workers):
+            while job := it.poll():
+                if number == broken:
+                    it.publish(job.reply, "", "-NAK")
+                else:
+                    kept += 1
+                pull(number)
+        return kept >= wanted
+
+    for number in range(3):
+        pull(number)
+    for sent in range(1, 61):
+        client.publish("s.a", "", "data")
+        eventually("a worker that keeps the jobs", partial(work, sent))
 
 
 def test_binding_shows_at_other_ports_until_it_ends(

@@ -6,6 +6,7 @@ import json
 import socket
 import uuid
 from collections.abc import Iterator
+from select import select
 from typing import Any, NamedTuple, Self
 
 Json = dict[str, Any]
@@ -75,6 +76,17 @@ class Connection:
     def receive(self) -> Message:
         """Returns the subscription's next message, or raises `TimeoutError`."""
         return next(self._until_pong())
+
+    def poll(self) -> Message | None:
+        """Returns the next message if it has begun to arrive."""
+        while self.buffer or select([self.socket], [], [], 0)[0]:
+            if not self.buffer:
+                self._fill()
+            if not self.buffer.startswith(b"PING"):
+                return self.receive()
+            self._take(4)
+            self._send("PONG")
+        return None
 
     def drain(self) -> list[Message]:
         """Ends the subscription as clients do, and returns its remaining messages."""

@@ -194,6 +194,7 @@ impl ConsumerDispatcher {
         match input {
             DispatcherInput::Ack(ack) => {
                 self.is_stale |= self.outlet.as_ref().is_some_and(|it| !ack.delivery.is_of(it.id));
+                ack.verdict().into_iter().for_each(|it| self.turns.hear(it));
                 self.acks.push(ack);
             }
             DispatcherInput::Count(count) => self.counts.push(count),
@@ -239,7 +240,8 @@ impl ConsumerDispatcher {
         self.unwanted.extend(self.relay.iter_mut().flat_map(|it| it.tend(outlet.bound)));
         let has_backlog = self.relay.as_ref().is_some_and(PushRelay::has_backlog);
         let (id, mut demand) = (outlet.id, outlet.demand(now).filter(|_| !has_backlog));
-        match demand.as_mut().filter(|_| outlet.awaits_news()) {
+        let has_returned = self.turns.returned > 0 && !outlet.config.is_push();
+        match demand.as_mut().filter(|_| has_returned || outlet.awaits_news()) {
             Some(RecordDemand { records, .. }) => {
                 let is_ack = |it: &&ReceivedAck| it.verdict() == Some(OffsetVerdict::Ack);
                 let (workers, finished) =

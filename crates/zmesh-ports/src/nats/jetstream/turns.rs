@@ -16,7 +16,8 @@
 //! After a pause, it starts again with one.
 //!
 //! Ports have different numbers of workers. So one whose workers are all busy waits longer than any
-//! that has an idle one.
+//! that has an idle one. A worker that returns every job is always idle, and would use up their
+//! attempts. So returned jobs count too, until the port finishes one or has lost as many turns.
 //!
 //! At `max_ack_pending`, each acknowledgement admits one record, and short jobs cannot afford a turn
 //! for each. So for a while after a turn, a port that is running out of jobs refills without waiting.
@@ -27,7 +28,7 @@
 use std::time::Duration;
 
 use crate::log::groups::BATCH_MAX;
-use crate::log::subjects::TakenRecords;
+use crate::log::subjects::{OffsetVerdict, TakenRecords};
 use crate::time::Time;
 
 /// The wait after a turn that was won. Half of it exceeds the head start of the leader's port.
@@ -60,6 +61,8 @@ pub(super) struct PullTurns {
     /// The jobs that its clients have yet to settle, and when the first of them times out.
     unsettled: usize,
     unsettled_until: Option<Time>,
+    /// The jobs that they have returned. While there are any, new requests wait for a turn too.
+    pub(super) returned: usize,
 }
 
 impl PullTurns {
@@ -67,6 +70,15 @@ impl PullTurns {
     pub(super) fn observe(&mut self, exchanges: u64) {
         if exchanges > self.exchanges {
             (self.exchanges, self.shared_takes) = (exchanges, SOLE_TAKES);
+        }
+    }
+
+    /// Notes a verdict as it arrives.
+    pub(super) fn hear(&mut self, verdict: OffsetVerdict) {
+        match verdict {
+            OffsetVerdict::Ack => self.returned = 0,
+            OffsetVerdict::Retry(_) => self.returned = BACKLOG_MAX.min(self.returned + 1),
+            OffsetVerdict::Extend | OffsetVerdict::GiveUp | OffsetVerdict::Release => {}
         }
     }
 
@@ -107,7 +119,7 @@ impl PullTurns {
             return wanted;
         }
         let backlog = workers.and_then(|it| self.unsettled(now).checked_div(it)).unwrap_or(0);
-        let busy = WAIT_MAX * u32::try_from(backlog.min(BACKLOG_MAX)).unwrap_or(0);
+        let busy = WAIT_MAX * u32::try_from(BACKLOG_MAX.min(backlog + self.returned)).unwrap_or(0);
         let wait = busy + WAIT_MAX / 2_u32.saturating_pow(self.losses);
         self.begins = has_news.then(|| self.begins.unwrap_or(now + wait));
         if self.begins.is_some_and(|it| it <= now) { share } else { 0 }
@@ -131,6 +143,7 @@ impl PullTurns {
         } else {
             self.share_ends.get_or_insert(now + SHARE_TIMEOUT);
             self.losses = self.losses.saturating_add(has_waited.into());
+            self.returned = self.returned.saturating_sub(has_waited.into());
         }
         if taken.has_more {
             self.share = 2 * self.share.max(count).clamp(1, BATCH_MAX);
@@ -226,6 +239,14 @@ mod tests {
             }
             assert_eq!(race.append(1).0, [1, 0]);
         }
+    }
+
+    #[test]
+    fn port_loses_a_turn_for_each_job_that_it_has_returned() {
+        let mut race = Race::new(2);
+        (0..3).for_each(|_| race.ports[0].hear(OffsetVerdict::Retry(Duration::ZERO)));
+        (0..3).for_each(|_| assert_eq!(race.append(1).0, [0, 1]));
+        assert_eq!(race.append(1).0, [1, 0]);
     }
 
     #[test]
