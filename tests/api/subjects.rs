@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::future::poll_fn;
-use std::pin::pin;
+use std::pin::Pin;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -415,33 +415,59 @@ async fn merge_spares_a_queue_that_is_recreated_after_its_check() {
     assert_eq!(consume(&filtered(&topic, "dumped", "a", false).await, 2).await, [0, 1]);
 }
 
+/// Lets a future wake so many times, and returns whether it has ended.
+async fn advance(mut future: Pin<&mut impl Future>, mut steps: usize) -> bool {
+    poll_fn(|context| match future.as_mut().poll(context) {
+        Poll::Ready(_) => Poll::Ready(true),
+        Poll::Pending if steps == 0 => Poll::Ready(false),
+        Poll::Pending => {
+            steps -= 1;
+            Poll::Pending
+        }
+    })
+    .await
+}
+
 #[tokio::test]
 async fn merge_delivers_a_job_that_arrives_at_any_of_its_steps() {
     let (text, target) = (dump_of_work_queue().await, start().await);
-    let mut outcomes = BTreeSet::new();
-    for step in 0.. {
-        let topic = work_queue(&target).await;
-        let group = filtered(&topic, "dumped", "a", false).await;
-        let (mut merged, mut polls) = (pin!(merge(&target, &text, text.len())), 0..step);
-        let advance = poll_fn(|context| match merged.as_mut().poll(context) {
-            Poll::Pending if polls.next().is_some() => Poll::Pending,
-            Poll::Pending => Poll::Ready(false),
-            Poll::Ready(_) => Poll::Ready(true),
-        });
-        if advance.await {
-            break;
+    for is_interrupted in [false, true] {
+        let mut outcomes = BTreeSet::new();
+        for step in 0.. {
+            let topic = work_queue(&target).await;
+            let group = filtered(&topic, "dumped", "a", false).await;
+            let mut merged = Box::pin(merge(&target, &text, text.len()));
+            if advance(merged.as_mut(), step).await {
+                topic.delete().await.unwrap();
+                break;
+            }
+            if is_interrupted {
+                merged = Box::pin(merge(&target, &text, text.len()));
+            }
+            let job = topic.append_batch(vec![Record::with_key("a", "new")]).await.ok();
+            let restored = match merged.await {
+                Err(ImportError::IndexDiffers { .. }) => None,
+                merged => Some(3 + merged.unwrap()),
+            };
+            outcomes.insert((restored.is_some(), job.is_some()));
+            let expected = Vec::from_iter(restored.into_iter().chain(job.map(|it| it.first)));
+            assert_eq!(consume(&group, expected.len()).await, expected, "at step {step}");
+            topic.delete().await.unwrap();
         }
-        let job = topic.append_batch(vec![Record::with_key("a", "new")]).await.ok();
-        let restored = match merged.await {
-            Err(ImportError::IndexDiffers { .. }) => None,
-            merged => Some(3 + merged.unwrap()),
-        };
-        outcomes.insert((restored.is_some(), job.is_some()));
-        let expected = Vec::from_iter(restored.into_iter().chain(job.map(|it| it.first)));
-        assert_eq!(consume(&group, expected.len()).await, expected, "at step {step}");
-        topic.delete().await.unwrap();
+        assert_eq!(Vec::from_iter(outcomes), [(false, true), (true, false), (true, true)]);
     }
-    assert_eq!(Vec::from_iter(outcomes), [(false, true), (true, false), (true, true)]);
+}
+
+#[tokio::test]
+async fn merge_spares_a_consumer_group_that_is_created_after_its_check() {
+    let (text, target) = (dump_of_work_queue().await, start().await);
+    let open = || Reader::new(&text[..]);
+    let counts = open().unwrap().check(&mut |_| {}).unwrap();
+    let mut import = Import::new(target.client()).merge();
+    import.check(open).await.unwrap();
+    filtered(&work_queue(&target).await, "other", "a", false).await;
+    let error = import.run(open().unwrap(), counts, &mut |_, _, _| {}).await.unwrap_err();
+    assert!(error.to_string().contains("the same jobs"), "{error}");
 }
 
 #[tokio::test]

@@ -71,18 +71,35 @@ def test_messages_beyond_a_lowered_limit_are_kept(sites: Sites) -> None:
     assert info(target, "STREAM.INFO.S") == info(source, "STREAM.INFO.S")
 
 
-def test_stream_cannot_be_updated_while_a_restore_holds_it(sites: Sites) -> None:
+@pytest.mark.parametrize("cursor", ["_mirror", "_restoring"])
+def test_stream_cannot_be_configured_during_a_restore(sites: Sites, cursor: str) -> None:
     """Its retention would remove the messages whose consumers are not restored yet."""
     clusters, _, target = sites
     create_stream(target)
     target.request("s.a", "job")
-    clusters[1].zmesh("log", "cursors", "set", "S", "_restoring", "0")
+    clusters[1].zmesh("log", "cursors", "set", "S", cursor, "0")
     config = {"name": "S", "subjects": ["s.>"], "retention": "interest"}
     for method in ("CREATE", "UPDATE"):
         assert target.call(f"STREAM.{method}.S", config).get("error", {}).get("err_code") == 10008
     assert target.succeed("STREAM.INFO.S")["state"]["messages"] == 1
-    clusters[1].zmesh("log", "cursors", "clear", "S", "_restoring")
+    clusters[1].zmesh("log", "cursors", "clear", "S", cursor)
     target.succeed("STREAM.UPDATE.S", config)
+
+
+def test_work_queue_gets_no_second_consumer_during_a_restore(sites: Sites) -> None:
+    clusters, source, target = sites
+    create_stream(source, retention="workqueue")
+    create_consumer(source, "c")
+    source.request("s.a", "job")
+    dump = sites.dump(0)
+    # As an interrupted restore leaves it: held, and without captures.
+    clusters[1].zmesh("log", "create", "S")
+    clusters[1].zmesh("log", "subjects", "configure", "S")
+    clusters[1].zmesh("log", "cursors", "set", "S", "_restoring", "0")
+    config = {"stream_name": "S", "config": {"durable_name": "other", "ack_policy": "explicit"}}
+    assert target.call("CONSUMER.CREATE.S.other", config).get("error", {}).get("err_code") == 10008
+    clusters[1].zmesh("restore", str(dump), "--merge")
+    assert len(list(drain(target, "c"))) == 1
 
 
 def test_work_queue_remembers_its_finished_jobs(sites: Sites) -> None:

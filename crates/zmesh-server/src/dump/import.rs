@@ -338,7 +338,7 @@ impl Import {
         }
         self.end(topic).await?;
         self.complete_indexes().await?;
-        for name in std::mem::take(&mut self.ahead.consumed) {
+        for name in std::mem::take(&mut self.ahead.consumed).into_keys() {
             self.log.topic(name).cursor(HOLD).clear().await?;
         }
         Ok(())
@@ -347,7 +347,7 @@ impl Import {
     async fn restore_part(&mut self, part: OutboxPart) -> Result<(), ImportError> {
         if let OutboxPart::Group(group) = &part {
             // An interrupted run may have held the topic, even if this one was not checked.
-            self.ahead.consumed.insert(group.topic.clone());
+            self.ahead.consumed.entry(group.topic.clone()).or_default();
         } else if matches!(
             part,
             OutboxPart::Feed(_) | OutboxPart::Pending(..) | OutboxPart::Periodic(_)
@@ -371,13 +371,15 @@ impl Import {
         options: log::TopicOptions,
         index: Option<Box<DumpedIndex>>,
     ) -> Result<Restored, ImportError> {
-        let is_consumed = self.ahead.consumed.contains(&name);
+        let groups = self.ahead.consumed.get(&name);
         let mut topic = Restored::begin(&self.log, name.clone(), options, self.is_merge).await?;
         if let Some(index) = index {
-            IndexConflicts::begin(&self.log, &name, &index).await?;
-            topic.set_index(*index);
-        }
-        if is_consumed {
+            // An application may have created the topic since the dump was checked.
+            if let Some(conflicts) = IndexConflicts::begin(&self.log, &name, &index).await? {
+                conflicts.finish(groups.cloned().unwrap_or_default()).await?;
+            }
+            topic.set_index(*index, groups.is_some());
+        } else if groups.is_some() {
             topic.hold().await?;
         }
         Ok(topic)

@@ -12,12 +12,14 @@ use crate::log::{Error, Log, QueueOptions, Topic, TopicView, log_clients, reques
 use crate::mirror::target;
 use crate::subjects::{groups_from, index_of};
 
-/// A topic that exists, and what the dump has of it so far.
+/// The filters of a topic's consumer groups, by their names.
+pub(super) type GroupFilters = BTreeMap<String, SubjectFilter>;
+
+/// A topic that exists, and its index in the dump.
 pub(super) struct IndexConflicts {
     topic: Topic,
     present: Option<SubjectStatus>,
     dumped: DumpedIndex,
-    pub(super) groups: BTreeMap<String, SubjectFilter>,
 }
 
 impl IndexConflicts {
@@ -43,8 +45,7 @@ impl IndexConflicts {
             None => check_plain(&topic, &view).await?,
             Some(present) => check_indexed(&topic, present, dumped)?,
         }
-        let (dumped, groups) = (dumped.clone(), BTreeMap::new());
-        Ok(Some(Self { topic, present, dumped, groups }))
+        Ok(Some(Self { topic, present, dumped: dumped.clone() }))
     }
 
     /// Checks a detail of the dump's index.
@@ -52,18 +53,17 @@ impl IndexConflicts {
         check_origin(&self.topic, &self.dumped, detail).await
     }
 
-    /// Checks the consumer groups, after the whole dump was read.
-    pub(super) async fn finish(mut self) -> Result<(), ImportError> {
+    /// Checks the dump's consumer groups.
+    pub(super) async fn finish(self, mut groups: GroupFilters) -> Result<(), ImportError> {
         let topic = &self.topic;
         let mut own = topic.groups().await.map_err(kv::Error::from)?;
         let count = own.len();
-        own.retain(|group| self.groups.remove(&group.name).is_none());
-        if own.is_empty() || self.groups.is_empty() {
+        own.retain(|group| groups.remove(&group.name).is_none());
+        if own.is_empty() || groups.is_empty() {
             return Ok(());
         }
         let options = self.final_options();
-        let exceeds =
-            options.groups.is_some_and(|limit| count + self.groups.len() > limit as usize);
+        let exceeds = options.groups.is_some_and(|limit| count + groups.len() > limit as usize);
         refuse(topic, exceeds, "its consumer groups and those of the dump would exceed the limit")?;
         for group in own.iter().filter(|_| options.retention == SubjectRetention::WorkQueue) {
             let filter = self.filter_of(&group.name).await?;
@@ -71,7 +71,7 @@ impl IndexConflicts {
                 "its consumer group {} and one of the dump would get the same jobs",
                 group.name
             );
-            refuse(topic, self.groups.values().any(|it| it.overlaps(&filter)), &reason)?;
+            refuse(topic, groups.values().any(|it| it.overlaps(&filter)), &reason)?;
         }
         Ok(())
     }

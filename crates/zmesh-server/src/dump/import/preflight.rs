@@ -1,13 +1,13 @@
 //! Shell: Finds out whether a cluster can accept a dump, before anything is written.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io::BufRead;
 
 use bytes::Bytes;
 use zmesh_base::feature::Feature;
 
 use super::error::ImportError;
-use super::index_conflicts::IndexConflicts;
+use super::index_conflicts::{GroupFilters, IndexConflicts};
 use super::topic::Restored;
 use crate::dump::outbox::OutboxPart;
 use crate::dump::piece::Piece;
@@ -47,7 +47,7 @@ pub(super) struct DumpPreview {
     /// The expiry times that follow their strings.
     pub(super) expiries: BTreeMap<Bytes, u64>,
     /// The topics that have consumer groups.
-    pub(super) consumed: BTreeSet<String>,
+    pub(super) consumed: BTreeMap<String, GroupFilters>,
 }
 
 /// The topics of the cluster that have a subject index in the dump.
@@ -108,8 +108,8 @@ pub(super) async fn check<R: BufRead>(
         }
     }
     drop(pieces);
-    for conflicts in indexes.topics.into_values() {
-        conflicts.finish().await?;
+    for (name, conflicts) in indexes.topics {
+        conflicts.finish(needs.ahead.consumed.get(&name).cloned().unwrap_or_default()).await?;
     }
     if needs.level {
         kv.require_level().await?;
@@ -146,11 +146,6 @@ impl PresentIndexes {
             && let Some(index) = self.topics.get(&self.current)
         {
             index.add_detail(detail).await?;
-        } else if let Piece::Outbox(OutboxPart::Group(group)) = piece
-            && let Some((index, terms)) =
-                self.topics.get_mut(&group.topic).zip(group.terms.as_ref())
-        {
-            index.groups.insert(group.position.name.clone(), terms.filter.clone());
         }
         Ok(())
     }
@@ -175,7 +170,9 @@ impl Needs {
             }
             Piece::Outbox(part) => {
                 if let OutboxPart::Group(group) = part {
-                    self.ahead.consumed.insert(group.topic.clone());
+                    let filter = group.terms.as_ref().map(|it| it.filter.clone());
+                    let filters = self.ahead.consumed.entry(group.topic.clone()).or_default();
+                    filters.extend(filter.map(|it| (group.position.name.clone(), it)));
                 }
                 return self.bytes += part.cost(self.is_compact);
             }

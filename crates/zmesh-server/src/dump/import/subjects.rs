@@ -30,6 +30,8 @@ pub(super) struct RestoredIndex {
     end: u64,
     dumped: DumpedIndex,
     record_bytes_max: u32,
+    /// Whether the dump has consumer groups for it.
+    is_consumed: bool,
     /// The topic's end offset, while this restore has made it a mirror.
     copied: Option<u64>,
     /// The records waiting to be copied, and below their size.
@@ -46,6 +48,7 @@ impl RestoredIndex {
         end: u64,
         dumped: DumpedIndex,
         record_bytes_max: u32,
+        is_consumed: bool,
     ) -> Self {
         Self {
             topic,
@@ -53,6 +56,7 @@ impl RestoredIndex {
             end,
             dumped,
             record_bytes_max,
+            is_consumed,
             copied: None,
             records: Vec::new(),
             bytes: 0,
@@ -62,7 +66,7 @@ impl RestoredIndex {
 
     /// Adds a detail. An application may have created the topic since the dump was checked.
     pub(super) async fn add_detail(&mut self, detail: IndexDetail) -> Result<(), ImportError> {
-        self.release_if(check_origin(&self.topic, &self.dumped, &detail).await).await?;
+        check_origin(&self.topic, &self.dumped, &detail).await?;
         self.details.push(detail);
         Ok(())
     }
@@ -141,8 +145,12 @@ impl RestoredIndex {
         if present.next != end {
             target::mark(&self.topic).clear().await?;
             self.complete().await?;
-            self.release_if(refuse(&self.topic, true, "it has got records during the restore"))
-                .await?;
+            refuse(&self.topic, true, "it has got records during the restore")?;
+        }
+        // The hold follows the mark, so that it never hides an application's records.
+        let is_unused = self.end == 0 || (present.records == 0 && present.options == staging);
+        if self.is_consumed && is_unused {
+            self.topic.cursor(HOLD).store(0).await?;
         }
         define_subjects(&self.topic, staging, Some(present.options), 0).await?;
         for detail in &self.details {
@@ -158,13 +166,5 @@ impl RestoredIndex {
             restore_detail(&self.topic, self.id, ids).await?;
         }
         Ok(*self.copied.insert(end))
-    }
-
-    /// Gives a topic that is refused back to its consumers.
-    async fn release_if(&self, checked: Result<(), ImportError>) -> Result<(), ImportError> {
-        if self.end == 0 && matches!(checked, Err(ImportError::IndexDiffers { .. })) {
-            self.topic.cursor(HOLD).clear().await?;
-        }
-        checked
     }
 }

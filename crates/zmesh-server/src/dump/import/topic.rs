@@ -146,9 +146,16 @@ impl Restored {
     }
 
     /// Makes it a topic with a subject index, whose records come with their offsets.
-    pub(super) fn set_index(&mut self, index: DumpedIndex) {
+    pub(super) fn set_index(&mut self, index: DumpedIndex, is_consumed: bool) {
         let (topic, record_bytes_max) = (self.topic.clone(), self.options.record_bytes_max);
-        self.index = Some(RestoredIndex::new(topic, self.id, self.end, index, record_bytes_max));
+        self.index = Some(RestoredIndex::new(
+            topic,
+            self.id,
+            self.end,
+            index,
+            record_bytes_max,
+            is_consumed,
+        ));
     }
 
     pub(super) async fn add_detail(&mut self, detail: IndexDetail) -> Result<(), ImportError> {

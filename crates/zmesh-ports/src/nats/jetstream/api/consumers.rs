@@ -43,12 +43,17 @@ impl ApiCall<'_> {
     ) -> ApiResult<Value> {
         let request = ConsumerRequest::parse(path, must_be_durable, &self.request.payload)?;
         let (topic, action) = (self.user().log.stream(path.stream)?, request.action);
-        let stream = StreamConfig::of(&topic.name, &topic.status().await?.options);
+        let options = topic.status().await?.options;
+        let stream = StreamConfig::of(&topic.name, &options);
         let is_repeatable = request.is_repeatable(&stream);
         let mut config = request.resolve(&stream, self.appender.router.node.unique_id())?;
         let Some(group) = topic.group(&config.name).await? else {
             reject(action == ConsumerAction::Update, 10149, "consumer does not exist")?;
             config.check_new(&stream)?;
+            // A stream captures nothing while it is restored.
+            if options.captures.is_empty() {
+                self.check_restored(&topic).await?;
+            }
             self.check_deliver_subject(&topic, &config)?;
             let group = self.define_group(&topic, &config, None).await?;
             StreamAdvisory::of_consumer("CREATED", "create")

@@ -17,11 +17,10 @@ use super::{ApiCall, ApiListing, INFOS_MAX, NAMES_MAX};
 use crate::access::Verb;
 use crate::log::subjects::{SubjectFilter, SubjectStatus};
 use crate::log::table::{CountSubjects, ListPresent};
-use crate::log::{self, HOLD, Refusal, define_subjects, request};
+use crate::log::{self, Refusal, define_subjects, request};
 use crate::nats::inboxes::is_inbox;
 use crate::nats::info::API_LEVEL;
 use crate::port::credentials::is_visible;
-use crate::port::problem::Problem;
 use crate::port::subject::escape_pattern;
 
 /// The most subjects, and the most deleted sequences, in a description.
@@ -46,9 +45,11 @@ impl ApiCall<'_> {
             .when(config.mirror_direct)?;
         let (topic, options) = (self.user().log.stream(name)?, config.initial_options());
         let status = if let Some(status) = existing(&topic).await? {
-            self.check_restored(&topic).await?;
             let differs = StreamConfig::of(&topic.name, &status.options)
                 != StreamConfig::of(&topic.name, &options);
+            if differs {
+                self.check_restored(&topic).await?;
+            }
             reject(differs, 10058, "stream name already in use with a different configuration")?;
             self.learn_change(&topic).await;
             status
@@ -83,8 +84,10 @@ impl ApiCall<'_> {
         let config = StreamConfig::parse(name, &self.request.payload)?;
         let topic = self.user().log.stream(name)?;
         let options = topic.status().await?.options;
-        self.check_restored(&topic).await?;
         let old = StreamConfig::of(&topic.name, &options);
+        if config.apply(options.clone()) != options {
+            self.check_restored(&topic).await?;
+        }
         let config = config.replacing(&old)?;
         self.check_captures(&config, &old.subjects)?;
         if config.consumer_limits != old.consumer_limits {
@@ -183,20 +186,6 @@ impl ApiCall<'_> {
             is_visible(&self.user().rights, &String::from_utf8_lossy(&it.topic))
                 && (subject.is_empty() || it.config.overlaps(subject))
         }))
-    }
-
-    /// A restore suspends the retention, which would remove the messages whose consumers it has yet to
-    /// restore. It holds the topic first, so this check follows the reading of a definition.
-    async fn check_restored(&self, topic: &StreamTopic) -> ApiResult<()> {
-        let Some(own) = self.appender.catalog.log() else { return Ok(()) };
-        let hold = own.log.topic(String::from_utf8_lossy(&topic.name)).cursor(HOLD);
-        let message = "the stream is being restored; resume the restore if it was interrupted";
-        match hold.load().await.map_err(ApiError::from) {
-            Ok(Some(_)) => Err(Problem::busy(message).into()),
-            // This node may have no right to read cursors.
-            Ok(None) | Err(ApiError { code: 403, .. }) => Ok(()),
-            Err(error) => Err(error),
-        }
     }
 
     /// A stream receives what a subscription would, so new subjects need that right.
