@@ -415,6 +415,20 @@ async fn merge_spares_a_queue_that_is_recreated_after_its_check() {
     assert_eq!(consume(&filtered(&topic, "dumped", "a", false).await, 2).await, [0, 1]);
 }
 
+#[tokio::test]
+async fn indexed_topic_is_restored_with_several_batches_of_scheduled_records() {
+    let (source, target) = tokio::join!(start(), start());
+    let topic = indexed(&source, "t", |_| {}).await;
+    append(&topic, "a").await;
+    for _ in 0..3 {
+        let record = Record::with_key("a", vec![b'x'; 40 << 10]);
+        topic.append(record).deliver_after(Duration::from_secs(3_600)).await.unwrap();
+    }
+    let text = dump(&source).await;
+    merge(&target, &text, text.len()).await.unwrap();
+    assert_eq!(target.log().topic("t").scheduled_count().await.unwrap(), 3);
+}
+
 /// Lets a future wake so many times, and returns whether it has ended.
 async fn advance(mut future: Pin<&mut impl Future>, mut steps: usize) -> bool {
     poll_fn(|context| match future.as_mut().poll(context) {

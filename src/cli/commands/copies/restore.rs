@@ -251,8 +251,9 @@ fn failed(error: &ImportError) -> Failure {
     }
     if let ImportError::IndexDiffers { .. } = error {
         return failure.next(
-            "stop the producers, let the consumers finish that topic, delete it, and run the \
-             command with --merge; topics that are partly restored stay unavailable until then",
+            "restore into an empty cluster; or stop the producers, process or save the records of \
+             the conflicting topic, delete it, and run the command with --merge. Topics that are \
+             partly restored stay unavailable until then",
         );
     }
     if let ImportError::TopicDiffers { .. } = error {

@@ -34,6 +34,8 @@ pub(super) struct RestoredIndex {
     is_consumed: bool,
     /// The topic's end offset, while this restore has made it a mirror.
     copied: Option<u64>,
+    /// Whether its records have ended, which is said again for each batch of scheduled ones.
+    has_ended: bool,
     /// The records waiting to be copied, and below their size.
     records: Vec<(Stored, Headers)>,
     bytes: usize,
@@ -58,6 +60,7 @@ impl RestoredIndex {
             record_bytes_max,
             is_consumed,
             copied: None,
+            has_ended: false,
             records: Vec::new(),
             bytes: 0,
             details: Vec::new(),
@@ -89,7 +92,7 @@ impl RestoredIndex {
     /// did in the dump, and accepts appends.
     pub(super) async fn end_records(&mut self) -> Result<u64, ImportError> {
         let (written, next) = (self.flush().await?, self.dumped.next);
-        if self.dumped.extends(self.end) {
+        if !std::mem::replace(&mut self.has_ended, true) && self.dumped.extends(self.end) {
             self.stage().await?;
         }
         let details = std::mem::take(&mut self.details);

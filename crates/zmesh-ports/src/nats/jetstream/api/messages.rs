@@ -93,7 +93,6 @@ impl ApiCall<'_> {
         }}))
     }
 
-    /// Replies with the message itself, or with a status.
     pub(super) async fn fail_direct_get(&self, error: &ApiError) {
         if *error == ApiError::NO_STREAM {
             self.requester.no_responders(&self.request.subject);
@@ -102,6 +101,7 @@ impl ApiCall<'_> {
         }
     }
 
+    /// Replies with the message itself.
     pub(super) async fn direct_get(&self, name: &str, subject: &str) -> ApiResult<()> {
         let (topic, stream) = self.readable(name, |it| it.allow_direct).await?;
         let mut search: MessageSearch = json::parse(&self.request.payload)
