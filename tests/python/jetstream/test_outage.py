@@ -44,6 +44,21 @@ def test_connection_outlasts_requests_without_a_leader(tmp_path: Path, method: s
             eventually("an answer", lambda: "error" not in client.call("CONSUMER.INFO.S.C"))
 
 
+@pytest.mark.parametrize(("subject", "size"), [("$JS.API.DIRECT.GET.S.s", 0), ("s", 10_000)])
+def test_core_message_passes_work_that_waits_for_a_leader(tmp_path: Path, subject: str, size: int) -> None:
+    with Cluster("zmesh", tmp_path, [4221, 4222, 4223]) as cluster:
+        cluster.await_ready()
+        with Connection(4221, timeout=30) as client:
+            client.succeed("STREAM.CREATE.S", {"name": "S", "subjects": ["s"], "allow_direct": True})
+            client.request("s", "data")
+            with cluster.paused(4222), cluster.paused(4223):
+                inbox = client.subscribe()
+                for _ in range(500):
+                    client.publish(subject, inbox, "x" * size)
+                client.publish(inbox, "", "core")
+                assert client.receive().data == "core", "it has waited for the refusals"
+
+
 def test_consumer_sequence_has_no_gap_after_requests_have_expired_in_a_pause(tmp_path: Path) -> None:
     """An ordered consumer of nats.js would take it for a loss, and stall until it misses its heartbeats."""
     request = {"batch": 100, "expires": 1_000_000_000}

@@ -289,7 +289,7 @@ impl<'a> Session<'a> {
                     (self.has_changes, self.has_queued) = (false, false);
                 }
                 Wait::Streams => {
-                    self.flush_during(self.workload.relieved()).await?;
+                    self.flush_during(self.workload.relieved(self.caller.budget())).await?;
                     self.is_ahead = false;
                 }
                 Wait::Subscribers(pause) => self.flush_during(router.pause(pause)).await?,

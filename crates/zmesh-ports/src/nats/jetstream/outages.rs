@@ -1,7 +1,7 @@
 //! Shell: Gives up on the work for a Raft group that stays without a leader.
 //!
-//! A session stops reading while its client has too much work in progress, and its connection
-//! carries core messages too. So work waits through an election, but not through an outage.
+//! Waiting work takes memory, and a session that has used up its [part](super::workload) stops reading,
+//! even core messages. So work waits through an election, but not through an outage.
 
 use std::collections::BTreeSet;
 use std::ops::Range;

@@ -3,18 +3,31 @@
 //! Publications, acknowledgements and requests take different ways to the log. Each holds a
 //! [`WorkTicket`] until it is done, so that a request can wait for those before it, and a session
 //! can stop reading from a client that is too far ahead.
+//!
+//! The connection carries core messages too. So its session waits only for a log that makes progress,
+//! and reads on during an election or an outage, as far as there is memory.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
+use tokio::time::timeout;
 
-/// The bytes in progress at which a session waits.
-const BYTES_MAX: usize = 2 << 20;
+use crate::memory::{Budget, Priority};
+
+/// The bytes in progress that keep the log busy. A session waits at twice that.
+const WINDOW_BYTES: usize = 1 << 20;
+/// How long a session waits for a log that finishes none of its work.
+const STALL_TIME: Duration = Duration::from_millis(100);
+/// The bytes in progress at which it waits even then, as in a stream's queue in `nats-server`.
+const BACKLOG_BYTES: usize = 128 << 20;
 
 #[derive(Default)]
 pub(in crate::nats) struct ClientWorkload {
     gauge: Arc<WorkGauge>,
+    /// The fewest bytes in progress since the last stall.
+    low_water_mark: usize,
     /// Each ticket since the last barrier has a receiver.
     recent: watch::Sender<()>,
 }
@@ -22,6 +35,8 @@ pub(in crate::nats) struct ClientWorkload {
 #[derive(Default)]
 struct WorkGauge {
     bytes: AtomicUsize,
+    /// Whether a wait has timed out, and no ticket was returned since.
+    is_stalled: AtomicBool,
     fallen: Notify,
 }
 
@@ -51,25 +66,50 @@ impl ClientWorkload {
         }
     }
 
-    pub(in crate::nats) fn is_full(&self) -> bool {
-        self.gauge.bytes.load(Ordering::Relaxed) > BYTES_MAX
+    /// Whether the session has to wait until it is [relieved](Self::relieved).
+    pub(in crate::nats) fn is_full(&mut self, budget: &Budget) -> bool {
+        let bytes = self.gauge.bytes();
+        if bytes < self.low_water_mark || self.gauge.is_stalled.load(Ordering::Relaxed) {
+            self.low_water_mark = bytes;
+        }
+        bytes > 2 * WINDOW_BYTES
+            && (bytes >= self.low_water_mark + WINDOW_BYTES || !self.gauge.may_grow(budget))
     }
 
-    /// Waits until the session may read on.
-    pub(in crate::nats) fn relieved(&self) -> impl Future<Output = ()> + use<> {
-        Arc::clone(&self.gauge).falls_to(BYTES_MAX / 2)
+    /// Waits until the session may read on. It waits for more than it will read, so a backlog shrinks.
+    pub(in crate::nats) fn relieved(&self, budget: &Budget) -> impl Future<Output = ()> + use<> {
+        let (gauge, budget) = (Arc::clone(&self.gauge), budget.clone());
+        let target = gauge.bytes().saturating_sub(2 * WINDOW_BYTES).max(WINDOW_BYTES);
+        async move {
+            while gauge.bytes() > target {
+                if timeout(STALL_TIME, gauge.fallen.notified()).await.is_err()
+                    && gauge.may_grow(&budget)
+                {
+                    return gauge.is_stalled.store(true, Ordering::Relaxed);
+                }
+            }
+        }
     }
 
     pub(in crate::nats) fn finished(&self) -> impl Future<Output = ()> + use<> {
-        Arc::clone(&self.gauge).falls_to(0)
+        let gauge = Arc::clone(&self.gauge);
+        async move {
+            while gauge.bytes() > 0 {
+                gauge.fallen.notified().await;
+            }
+        }
     }
 }
 
 impl WorkGauge {
-    async fn falls_to(self: Arc<Self>, bytes: usize) {
-        while self.bytes.load(Ordering::Relaxed) > bytes {
-            self.fallen.notified().await;
-        }
+    fn bytes(&self) -> usize {
+        self.bytes.load(Ordering::Relaxed)
+    }
+
+    /// All backlogs together leave half of the budget to other requests.
+    fn may_grow(&self, budget: &Budget) -> bool {
+        let usage = budget.usage(Priority::Request);
+        self.bytes() < BACKLOG_BYTES && usage.used < usage.limit / 2
     }
 }
 
@@ -83,6 +123,57 @@ impl WorkTicket {
 impl Drop for WorkTicket {
     fn drop(&mut self) {
         self.gauge.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.gauge.is_stalled.store(false, Ordering::Relaxed);
         self.gauge.fallen.notify_one();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::sleep;
+
+    use super::*;
+
+    /// Adds the messages of 1 MiB that a session reads before it waits.
+    fn fill(workload: &mut ClientWorkload, budget: &Budget, tickets: &mut Vec<WorkTicket>) {
+        while !workload.is_full(budget) {
+            tickets.push(workload.ticket(1 << 20));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn backlog_grows_in_a_stall_and_shrinks_with_progress() {
+        let (mut workload, budget) = (ClientWorkload::default(), Budget::new(1 << 30));
+        let mut tickets = Vec::new();
+        fill(&mut workload, &budget, &mut tickets);
+        assert_eq!(tickets.len(), 3);
+        workload.relieved(&budget).await;
+        fill(&mut workload, &budget, &mut tickets);
+        assert_eq!(tickets.len(), 128);
+        for _ in 0..200 {
+            let progress = async {
+                while tickets.pop().is_some() {
+                    sleep(STALL_TIME / 2).await;
+                }
+            };
+            tokio::select! {
+                () = workload.relieved(&budget) => {}
+                () = progress => panic!("the log has run out of work"),
+            }
+            fill(&mut workload, &budget, &mut tickets);
+        }
+        assert_eq!(tickets.len(), 3);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn backlog_leaves_half_of_the_budget() {
+        let (mut workload, budget) = (ClientWorkload::default(), Budget::new(1 << 30));
+        let half = budget.usage(Priority::Request).limit / 2;
+        let (others, mut tickets) = (budget.try_reserve(half, Priority::Request).unwrap(), vec![]);
+        fill(&mut workload, &budget, &mut tickets);
+        assert!(timeout(100 * STALL_TIME, workload.relieved(&budget)).await.is_err());
+        drop(others);
+        workload.relieved(&budget).await;
+        assert!(!workload.is_full(&budget));
     }
 }

@@ -150,6 +150,6 @@ impl Session<'_> {
             StreamRequester { user, reply, wants_status, memory },
             &mut self.workload,
         );
-        self.is_ahead = self.workload.is_full();
+        self.is_ahead = self.workload.is_full(self.caller.budget());
     }
 }
