@@ -484,6 +484,56 @@ async fn merge_spares_a_consumer_group_that_is_created_after_its_check() {
     assert!(error.to_string().contains("the same jobs"), "{error}");
 }
 
+/// Without the dump's consumer group, that retention would remove its job.
+#[tokio::test]
+async fn merge_keeps_its_job_from_an_application_that_starts_at_any_of_its_steps() {
+    let (source, target) = (start().await, start().await);
+    let topic = indexed(&source, "t", |it| it.retention = SubjectRetention::Interest).await;
+    filtered(&topic, "dumped", "a", false).await;
+    append(&topic, "a").await;
+    let (text, options) = (dump(&source).await, topic.subject_status().await.unwrap().options);
+    let mut refusals = 0;
+    for step in 0.. {
+        let topic = target.log().with_timeout(DEADLINE).topic("t");
+        let mut merged = Box::pin(merge(&target, &text, text.len()));
+        if advance(merged.as_mut(), step).await {
+            break;
+        }
+        add_other_group(&topic, "b").await;
+        let configured = topic.configure_subjects(options.clone()).await;
+        refusals += u32::from(configured == Err(Refusal::Restoring.into()));
+        merged.await.unwrap();
+        assert_eq!(offsets(&topic).await, [0], "at step {step}");
+        let status = topic.subject_status().await.unwrap();
+        assert_eq!((&status.options, status.is_restoring), (&options, false), "at step {step}");
+        topic.delete().await.unwrap();
+    }
+    assert!(refusals > 0);
+}
+
+/// Returns whether the consumer group was created.
+async fn add_other_group(topic: &Topic, pattern: &str) -> bool {
+    let (filter, (options, policy)) = (SubjectFilter::new([pattern]), Default::default());
+    topic.group("other").create_filtered(filter, Start::First, options, policy).await.is_ok()
+}
+
+#[tokio::test]
+async fn work_queue_gets_no_second_consumer_group_at_any_step_of_a_merge() {
+    let (text, target) = (dump_of_work_queue().await, start().await);
+    for step in 0.. {
+        let topic = work_queue(&target).await;
+        let mut merged = Box::pin(merge(&target, &text, text.len()));
+        if advance(merged.as_mut(), step).await {
+            break;
+        }
+        let is_added = add_other_group(&topic, "a").await;
+        assert_eq!(merged.await.is_ok(), !is_added, "at step {step}");
+        let status = topic.subject_status().await.unwrap();
+        assert_eq!((status.groups, status.is_restoring), (1, false), "at step {step}");
+        topic.delete().await.unwrap();
+    }
+}
+
 #[tokio::test]
 async fn merge_keeps_a_seal() {
     let (text, target) = (dump_of_work_queue().await, start().await);

@@ -48,6 +48,7 @@ fn table_of_subject_commands_has_the_bytes_of_the_code() {
             options,
             replaces: None,
             adopts: None,
+            is_restore: false,
         }
         .request(),
         rows::ClaimSubjects { topic: t(), token: 7, patterns: vec!["a.*".into()] }.request(),

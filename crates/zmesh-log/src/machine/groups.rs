@@ -16,7 +16,7 @@ use crate::consumers::GroupContext;
 use crate::consumers::table::{AsGroupRefusal, ConsumerCommand, ConsumerQuery};
 use crate::log::command::refusal::Refusal;
 use crate::log::options::TopicOptions;
-use crate::position::{AsPosition, HOLD};
+use crate::position::{AsPosition, HOLD, IN_USE};
 use crate::replica::Effects;
 use crate::topic::TopicState;
 
@@ -140,7 +140,9 @@ impl LogMachine {
     /// Whether a restore [holds](HOLD) the consumer groups of a topic, or it is that of a standby.
     /// The clock stands for feature level 4.
     pub(super) fn is_held(&self, name: &Bytes) -> bool {
-        let is_held = |it: &TopicState| it.cursors.contains_key(HOLD.as_bytes());
+        let is_held = |it: &TopicState| {
+            it.cursors.get(HOLD.as_bytes()).is_some_and(|at| *at != IN_USE || it.subjects.is_none())
+        };
         self.has_clock() && self.topics.get(name).is_some_and(|it| is_held(it))
             || self.is_copied(name)
     }

@@ -28,7 +28,7 @@ impl LogMachine {
     pub(super) fn check_writable(&self, name: &Bytes, level: u32) -> Result<(), Refusal> {
         match self.topics.get(name) {
             Some(topic) if Feature::Mirrors.is_enabled_at(level) && topic.is_mirror() => {
-                Err(Refusal::Mirror)
+                Err(if topic.is_restoring() { Refusal::Restoring } else { Refusal::Mirror })
             }
             Some(topic) if topic.subjects.as_ref().is_some_and(|it| it.head.options.is_sealed) => {
                 Err(Refusal::Sealed)

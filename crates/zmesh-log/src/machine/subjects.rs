@@ -111,6 +111,9 @@ impl LogMachine {
         if self.is_copied(name) {
             return Err(Refusal::Mirror);
         }
+        if !command.is_restore && self.existing(name).is_ok_and(TopicState::is_restoring) {
+            return Err(Refusal::Restoring);
+        }
         if current != replaces.as_deref() || (1..wall).contains(&deadline) {
             return Err(Refusal::OptionsChanged);
         }
@@ -141,6 +144,9 @@ impl LogMachine {
         // The shown age is rounded.
         if new.age != topic.shown_options().age {
             options.age = new.age;
+        }
+        if topic.is_restoring() && options != index.head.options {
+            return Err(Refusal::Restoring);
         }
         self.with(name, |topic| {
             topic.options.record_bytes_max = new.record_bytes_max;
@@ -197,10 +203,15 @@ impl LogMachine {
     ) -> Result<GroupVerdict, Refusal> {
         let (name, group) = (&*command.topic, String::from_utf8_lossy(&command.group));
         let ((topic, index), now) = (self.indexed(name, 0)?, self.time);
-        if let Some(objection) = topic.groups.objection(command, index) {
+        let (is_new, end) = (!topic.groups.contains(&group), topic.end());
+        let objection = topic.groups.objection(command, index);
+        // A restore places a consumer group before it defines its terms.
+        if (is_new || objection.is_some()) && topic.is_restoring() {
+            return Err(Refusal::Restoring);
+        }
+        if let Some(objection) = objection {
             return Ok(objection);
         }
-        let (is_new, end) = (!topic.groups.contains(&group), topic.end());
         let terms = &command.definition.terms;
         if command.definition.size() > DEFINITION_BYTES_MAX
             || terms.pushes_to.len() > KEY_BYTES_MAX

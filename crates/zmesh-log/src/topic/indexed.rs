@@ -14,6 +14,7 @@ use crate::consumers::Groups;
 use crate::log::batch::Batch;
 use crate::log::subjects::{SubjectFilter, SubjectOptions, SubjectRetention, SubjectStatus};
 use crate::log::{AGE_MAX, AGE_MIN, Refusal, TopicOptions, WithHeaders, record};
+use crate::position::HOLD;
 use crate::replica::Logged;
 use crate::subjects::{DelayedTrim, PurgeRule, SubjectIndex};
 
@@ -30,6 +31,13 @@ impl TopicState {
     pub(crate) fn read_end(&self) -> u64 {
         let Some(index) = &self.subjects else { return self.next };
         index.rows.keys(0..self.next).next_back().map_or_else(|| self.end(), |(last, _)| last + 1)
+    }
+
+    /// Whether the index is being restored. It lacks consumer groups then, so its retention could remove
+    /// their records, and a new consumer group of a work queue could overlap with them.
+    pub(crate) fn is_restoring(&self) -> bool {
+        let is_marked = || self.is_mirror() || self.cursors.contains_key(HOLD.as_bytes());
+        self.subjects.is_some() && self.origin.is_none() && is_marked()
     }
 
     pub(crate) fn edit(&mut self, wall: u64) -> Option<IndexEdit<'_>> {
@@ -114,6 +122,7 @@ impl TopicState {
         it.first_time = rows.get(it.first).map_or(0, |row| row.time);
         (it.records, it.bytes, it.subjects) = (rows.count, rows.bytes, rows.subject_count());
         (it.groups, it.is_purging) = (self.groups.len() as u64, index.is_purging());
+        it.is_restoring = self.is_restoring();
         it
     }
 

@@ -51,7 +51,7 @@ pub use client::{
     Accepted, Appended, Cursor, Lag, Log, OnLag, ReadLimits, Records, Stored, Tail, Topic,
 };
 pub use client::{Appending, Scheduled, ScheduledRecord, Scheduling};
-pub use client::{ScheduleCommand, define_subjects, log_clients};
+pub use client::{ScheduleCommand, define_subjects, define_subjects_as, log_clients};
 pub use command::query::{PAGE_ROWS_MAX, Query, Read};
 pub use command::refusal::Refusal;
 pub use command::valid_name::{NamePrefix, ValidName};

@@ -371,15 +371,16 @@ impl Import {
         options: log::TopicOptions,
         index: Option<Box<DumpedIndex>>,
     ) -> Result<Restored, ImportError> {
-        let groups = self.ahead.consumed.get(&name);
         let mut topic = Restored::begin(&self.log, name.clone(), options, self.is_merge).await?;
         if let Some(index) = index {
+            // The entry releases the topic at the end, even if it has no consumer groups.
+            let groups = self.ahead.consumed.entry(name.clone()).or_default();
             // An application may have created the topic since the dump was checked.
             if let Some(conflicts) = IndexConflicts::begin(&self.log, &name, &index).await? {
-                conflicts.finish(groups.cloned().unwrap_or_default()).await?;
+                conflicts.finish(groups.clone()).await?;
             }
-            topic.set_index(*index, groups.is_some());
-        } else if groups.is_some() {
+            topic.set_index(*index, groups.clone());
+        } else if self.ahead.consumed.contains_key(&name) {
             topic.hold().await?;
         }
         Ok(topic)

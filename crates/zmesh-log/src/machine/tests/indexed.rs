@@ -32,6 +32,7 @@ impl World {
             options,
             replaces: None,
             adopts: None,
+            is_restore: false,
         });
         world
     }
@@ -545,6 +546,7 @@ fn claim_of_a_dead_caller_expires_after_its_deadline() {
         options: Box::default(),
         replaces: None,
         adopts: None,
+        is_restore: false,
     };
     let refused = world.apply_bytes(late.request().unwrap(), &mut effects());
     assert_eq!(refused, Answer::Refused(Refusal::OptionsChanged));

@@ -39,7 +39,7 @@ pub use appending::Appending;
 pub use cursor::Cursor;
 pub use lag::{Lag, OnLag};
 pub use schedule::{ScheduleCommand, Scheduled, ScheduledRecord, Scheduling};
-pub use subjects::{define_subjects, log_clients};
+pub use subjects::{define_subjects, define_subjects_as, log_clients};
 pub use tail::Tail;
 pub use topic::{ReadLimits, Records, Stored, Topic};
 

@@ -146,10 +146,11 @@ zmesh_protocol::table! {
         -> Vec<AppendOutcome> as AsSubjects;
     /// Replaces the options of a subject index. Without `replaces`, gives an index to a new or empty
     /// topic, which then starts at `first` or later. It is refused after `deadline`, unless that is 0.
-    /// A topic with records needs `adopts`, which must describe them all.
+    /// A topic with records needs `adopts`, which must describe them all. One that is being restored
+    /// needs `is_restore`.
     [33, 1] Subjects => DefineSubjects {
         topic: ValidName, first: u64, deadline: u64, options: Box<SubjectOptions>,
-        replaces: Option<Box<SubjectOptions>>, adopts: Option<Box<TopicOutline>>
+        replaces: Option<Box<SubjectOptions>>, adopts: Option<Box<TopicOutline>>, is_restore: bool
     } -> SubjectStatus as AsSubjects;
     /// In the first Raft group, keeps other topics from claiming overlapping patterns, and returns until
     /// when. Without patterns, it ends the claim.

@@ -22,9 +22,8 @@ use super::requester::{StreamRequester, StreamUser};
 use super::route::{ApiOperation, ApiPath, ApiRoute};
 use super::stored::StreamMessage;
 use super::workload::WorkTicket;
-use crate::log::{self, HOLD, MARK, Refusal};
+use crate::log::{self, Refusal};
 use crate::nats::info::API_LEVEL;
-use crate::port::problem::Problem;
 
 /// How often a change is tried while others get ahead of it.
 const ATTEMPTS_MAX: usize = 8;
@@ -131,24 +130,6 @@ impl ApiCall<'_> {
             ApiOperation::StreamPurge => self.purge_stream(path.stream).await,
             ApiOperation::StreamUpdate => self.update_stream(path.stream).await,
         }
-    }
-
-    /// Refuses to configure a stream that is being restored. It has neither its retention nor its
-    /// consumers yet, so a change could remove its messages, or give its jobs to two consumers.
-    async fn check_restored(&self, topic: &StreamTopic) -> ApiResult<()> {
-        let Some(own) = self.appender.catalog.log() else { return Ok(()) };
-        let topic = own.log.topic(String::from_utf8_lossy(&topic.name));
-        let message = "the stream is being restored; resume the restore if it was interrupted";
-        // In the order in which a restore clears them.
-        for cursor in [&*String::from_utf8_lossy(MARK), HOLD] {
-            match topic.cursor(cursor).load().await.map_err(ApiError::from) {
-                Ok(Some(_)) => return Err(Problem::busy(message).into()),
-                // This node may have no right to read cursors.
-                Ok(None) | Err(ApiError { code: 403, .. }) => {}
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(())
     }
 
     /// Lets this port act on a change before the client hears of it.

@@ -48,6 +48,19 @@ impl IndexConflicts {
         Ok(Some(Self { topic, present, dumped: dumped.clone() }))
     }
 
+    /// Checks that nobody has appended beyond `end`, and the consumer groups again.
+    pub(super) async fn recheck(
+        topic: &Topic,
+        present: &SubjectStatus,
+        end: u64,
+        dumped: &DumpedIndex,
+        groups: GroupFilters,
+    ) -> Result<(), ImportError> {
+        refuse(topic, present.next != end, "it has got records during the restore")?;
+        let present = Some(present.clone());
+        Self { topic: topic.clone(), present, dumped: dumped.clone() }.finish(groups).await
+    }
+
     /// Checks a detail of the dump's index.
     pub(super) async fn add_detail(&self, detail: &IndexDetail) -> Result<(), ImportError> {
         check_origin(&self.topic, &self.dumped, detail).await
@@ -129,7 +142,7 @@ fn check_indexed(
     refuse(topic, present.records > 0 && differs, reason)
 }
 
-pub(super) fn refuse(topic: &Topic, has_conflict: bool, reason: &str) -> Result<(), ImportError> {
+fn refuse(topic: &Topic, has_conflict: bool, reason: &str) -> Result<(), ImportError> {
     if has_conflict {
         let (topic, reason) = (topic.name().to_owned(), reason.to_owned());
         return Err(ImportError::IndexDiffers { topic, reason });

@@ -2,17 +2,19 @@
 //!
 //! Only a mirror accepts such records, so the topic is one until it has them all. That also keeps
 //! producers from taking their offsets. The index has [staging](DumpedIndex::staging) options until the
-//! consumer groups are restored. A rerun recognizes both, and continues.
+//! consumer groups are restored, and the [`HOLD`] keeps others from changing them. A rerun recognizes
+//! all that, and continues.
 
 use bytes::Bytes;
 
 use super::error::ImportError;
-use super::index_conflicts::{check_origin, refuse};
+use super::index_conflicts::{GroupFilters, IndexConflicts, check_origin};
 use crate::dump::subjects::DumpedIndex;
 use crate::log::control::MirrorAction;
-use crate::log::position::HOLD;
+use crate::log::position::{HOLD, IN_USE};
 use crate::log::subjects::details::IndexDetail;
-use crate::log::{Error, Refusal, Stored, Topic, TopicOptions, define_subjects};
+use crate::log::subjects::{SubjectOptions, SubjectStatus};
+use crate::log::{Error, Refusal, Stored, Topic, TopicOptions, define_subjects_as};
 use crate::mirror::target;
 use crate::protocol::headers::Headers;
 use crate::subjects::{index_of, restore_detail};
@@ -30,8 +32,8 @@ pub(super) struct RestoredIndex {
     end: u64,
     dumped: DumpedIndex,
     record_bytes_max: u32,
-    /// Whether the dump has consumer groups for it.
-    is_consumed: bool,
+    /// Its consumer groups in the dump.
+    groups: GroupFilters,
     /// The topic's end offset, while this restore has made it a mirror.
     copied: Option<u64>,
     /// Whether its records have ended, which is said again for each batch of scheduled ones.
@@ -50,7 +52,7 @@ impl RestoredIndex {
         end: u64,
         dumped: DumpedIndex,
         record_bytes_max: u32,
-        is_consumed: bool,
+        groups: GroupFilters,
     ) -> Self {
         Self {
             topic,
@@ -58,7 +60,7 @@ impl RestoredIndex {
             end,
             dumped,
             record_bytes_max,
-            is_consumed,
+            groups,
             copied: None,
             has_ended: false,
             records: Vec::new(),
@@ -113,7 +115,7 @@ impl RestoredIndex {
             let (options, record_bytes_max) =
                 (self.topic.view().await?.options, self.record_bytes_max);
             self.topic.configure(TopicOptions { record_bytes_max, ..options }).await?;
-            define_subjects(&self.topic, self.dumped.options.clone(), Some(staging), 0).await?;
+            self.define(self.dumped.options.clone(), Some(staging)).await?;
         }
         Ok(())
     }
@@ -133,29 +135,15 @@ impl RestoredIndex {
         if let Some(end) = self.copied {
             return Ok(end);
         }
-        let (staging, mut end) = (self.dumped.staging(), self.end);
-        if index_of(&self.topic).await?.is_none() {
-            match define_subjects(&self.topic, staging.clone(), None, self.dumped.first).await {
-                Ok(_) => end = self.dumped.first,
-                // An application has defined it first.
-                Err(Error::Refused(Refusal::OptionsChanged)) => {}
-                Err(error) => return Err(error.into()),
-            }
-        }
-        // Only the mark stops producers, so the checks hold only if none has appended before it.
-        target::mark(&self.topic).store(0).await?;
-        let present = self.topic.subject_status().await?;
-        if present.next != end {
-            target::mark(&self.topic).clear().await?;
-            self.complete().await?;
-            refuse(&self.topic, true, "it has got records during the restore")?;
-        }
+        let present = self.lock().await?;
+        let staging = self.dumped.staging();
         // The hold follows the mark, so that it never hides an application's records.
         let is_unused = self.end == 0 || (present.records == 0 && present.options == staging);
-        if self.is_consumed && is_unused {
-            self.topic.cursor(HOLD).store(0).await?;
+        match self.topic.cursor(HOLD).store_if(None, if is_unused { 0 } else { IN_USE }).await {
+            Err(Error::Refused(Refusal::CursorMismatch { .. })) => {}
+            stored => stored?,
         }
-        define_subjects(&self.topic, staging, Some(present.options), 0).await?;
+        self.define(staging, Some(present.options)).await?;
         for detail in &self.details {
             // By this time of creation, a rerun recognizes the records as those of the dump.
             if let IndexDetail::Head { created, .. } = *detail {
@@ -168,6 +156,40 @@ impl RestoredIndex {
         {
             restore_detail(&self.topic, self.id, ids).await?;
         }
-        Ok(*self.copied.insert(end))
+        Ok(*self.copied.insert(present.next))
+    }
+
+    /// Marks the topic, and returns its state. Only the mark stops applications, so it checks what they
+    /// have done before that.
+    async fn lock(&mut self) -> Result<SubjectStatus, ImportError> {
+        let (before, mut end) = (index_of(&self.topic).await?, self.end);
+        if before.is_none() {
+            match self.define(self.dumped.staging(), None).await {
+                Ok(()) => end = self.dumped.first,
+                // An application has defined it first.
+                Err(Error::Refused(Refusal::OptionsChanged)) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        target::mark(&self.topic).store(0).await?;
+        let (present, groups) =
+            (self.topic.subject_status().await?, std::mem::take(&mut self.groups));
+        let checked =
+            IndexConflicts::recheck(&self.topic, &present, end, &self.dumped, groups).await;
+        // The topic of an interrupted restore has only some of its records.
+        let is_resumed = before.is_some_and(|it| it.is_restoring);
+        if matches!(checked, Err(ImportError::IndexDiffers { .. })) && !is_resumed {
+            self.complete().await?;
+            target::mark(&self.topic).clear().await?;
+        }
+        checked.map(|()| present)
+    }
+
+    async fn define(
+        &self,
+        options: SubjectOptions,
+        replaces: Option<SubjectOptions>,
+    ) -> Result<(), Error> {
+        define_subjects_as(&self.topic, options, replaces, self.dumped.first, true).await.map(drop)
     }
 }

@@ -12,6 +12,7 @@ use std::collections::{BTreeSet, VecDeque};
 use zmesh_log::payloads::id_in;
 
 use super::error::ImportError;
+use super::index_conflicts::GroupFilters;
 use super::subjects::RestoredIndex;
 use crate::dump::subjects::DumpedIndex;
 use crate::log::ScheduleCommand;
@@ -146,16 +147,10 @@ impl Restored {
     }
 
     /// Makes it a topic with a subject index, whose records come with their offsets.
-    pub(super) fn set_index(&mut self, index: DumpedIndex, is_consumed: bool) {
+    pub(super) fn set_index(&mut self, index: DumpedIndex, groups: GroupFilters) {
         let (topic, record_bytes_max) = (self.topic.clone(), self.options.record_bytes_max);
-        self.index = Some(RestoredIndex::new(
-            topic,
-            self.id,
-            self.end,
-            index,
-            record_bytes_max,
-            is_consumed,
-        ));
+        self.index =
+            Some(RestoredIndex::new(topic, self.id, self.end, index, record_bytes_max, groups));
     }
 
     pub(super) async fn add_detail(&mut self, detail: IndexDetail) -> Result<(), ImportError> {

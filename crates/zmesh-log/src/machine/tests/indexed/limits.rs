@@ -37,6 +37,7 @@ impl World {
             options,
             replaces,
             adopts: None,
+            is_restore: false,
         })
     }
 
@@ -126,7 +127,15 @@ fn definition_adopts_all_early_records_or_none() {
         (options.records, options.retention) = (Some(limit), SubjectRetention::Interest);
         let records = early[..known].iter().map(|it| RecordOutline::new(it.0.clone(), 0).unwrap());
         let adopts = Some(TopicOutline { id, first: 0, records: records.collect() }.into());
-        DefineSubjects { topic: valid("t"), first: 0, deadline: 0, options, replaces: None, adopts }
+        DefineSubjects {
+            topic: valid("t"),
+            first: 0,
+            deadline: 0,
+            options,
+            replaces: None,
+            adopts,
+            is_restore: false,
+        }
     };
     assert_eq!(world.refusal(&define(1, 9)), Some(Refusal::OffsetMismatch { current: 2 }));
     assert_eq!(world.refusal(&define(2, 1)), Some(Refusal::NoSubjects));

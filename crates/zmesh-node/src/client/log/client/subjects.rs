@@ -39,7 +39,7 @@ impl Topic {
     /// # Errors
     ///
     /// [`Refusal::NoSubjects`] if the topic has records that cannot be adopted,
-    /// [`Refusal::OptionInUse`] or [`Refusal::SubjectsOverlap`].
+    /// [`Refusal::OptionInUse`], [`Refusal::Restoring`] or [`Refusal::SubjectsOverlap`].
     pub async fn configure_subjects(
         &self,
         options: SubjectOptions,
@@ -155,8 +155,8 @@ impl Group {
     ///
     /// # Errors
     ///
-    /// Also [`Refusal::NoSubjects`], and [`Refusal::SubjectsOverlap`] if another consumer group of a
-    /// work queue would get the same records.
+    /// Also [`Refusal::NoSubjects`], [`Refusal::Restoring`], and [`Refusal::SubjectsOverlap`] if another
+    /// consumer group of a work queue would get the same records.
     pub async fn create_filtered(
         &self,
         filter: SubjectFilter,
@@ -199,6 +199,21 @@ pub async fn define_subjects(
     replaces: Option<SubjectOptions>,
     first: u64,
 ) -> Result<SubjectStatus, Error> {
+    define_subjects_as(topic, options, replaces, first, false).await
+}
+
+/// Like [`define_subjects`]. With `is_restore`, it also changes a topic that is being restored.
+///
+/// # Errors
+///
+/// As for [`define_subjects`].
+pub async fn define_subjects_as(
+    topic: &Topic,
+    options: SubjectOptions,
+    replaces: Option<SubjectOptions>,
+    first: u64,
+    is_restore: bool,
+) -> Result<SubjectStatus, Error> {
     if !topic.gains(Feature::Subjects).await? {
         return Err(Refusal::Outdated.into());
     }
@@ -206,8 +221,15 @@ pub async fn define_subjects(
     let captured = BTreeSet::from_iter(replaces.iter().flat_map(|it| it.captures.clone()));
     patterns.retain(|pattern| !captured.contains(pattern));
     let (options, replaces) = (Box::new(options), replaces.map(Box::new));
-    let define =
-        DefineSubjects { topic: name.clone(), first, deadline: 0, options, replaces, adopts: None };
+    let define = DefineSubjects {
+        topic: name.clone(),
+        first,
+        deadline: 0,
+        options,
+        replaces,
+        adopts: None,
+        is_restore,
+    };
     if patterns.is_empty() {
         return define_or_adopt(topic, define).await;
     }

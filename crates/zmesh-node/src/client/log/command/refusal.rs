@@ -10,9 +10,10 @@ use super::InvalidCommand;
 use crate::codec::{Malformed, Reader, Wire};
 use crate::log::record::InvalidRecord;
 
-/// The detail value that distinguishes `Mirror` from `TopicExists`. Both are encoded with the same
-/// refusal number.
+/// The detail values that distinguish `Mirror` and `Restoring` from `TopicExists`. All are encoded
+/// with the same refusal number.
 const MIRROR: u64 = 1;
+const RESTORING: u64 = 2;
 
 /// Why a command or query was rejected. It had no effect.
 #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq, thiserror::Error)]
@@ -148,6 +149,11 @@ pub enum Refusal {
     /// The subjects or sizes of the stored records follow from an option that would change.
     #[error("a topic with records must keep its default subject and its record overhead")]
     OptionInUse,
+    /// A restore has yet to give the topic its records, its consumer groups or its options.
+    #[error(
+        "the topic is being restored: try again later, or resume an interrupted restore with `zmesh restore --merge`"
+    )]
+    Restoring,
 }
 
 impl Refusal {
@@ -177,6 +183,7 @@ impl Refusal {
             | Self::Outdated
             | Self::Sealed
             | Self::SubjectsOverlap => ErrorCode::Refused,
+            Self::Restoring => ErrorCode::Busy,
             Self::TopicExists => ErrorCode::TopicExists,
             Self::TopicRemade { .. } => ErrorCode::TopicRemade,
             Self::TopicUnknown => ErrorCode::TopicUnknown,
@@ -196,6 +203,7 @@ impl Refusal {
             Self::TopicExists => (7, 0),
             // Clients that predate mirrors ignore the detail and decode this as `TopicExists`.
             Self::Mirror => (7, MIRROR),
+            Self::Restoring => (7, RESTORING),
             Self::TopicsFull { limit } => (8, limit),
             Self::OffsetMismatch { current } => (9, current),
             Self::OffsetTooOld { first } => (10, first),
@@ -232,6 +240,7 @@ impl Refusal {
             5 => Self::TooLarge { limit: detail },
             6 => Self::TopicUnknown,
             7 if detail == MIRROR => Self::Mirror,
+            7 if detail == RESTORING => Self::Restoring,
             7 => Self::TopicExists,
             8 if detail == 0 => Self::TopicFull,
             8 if detail == 1 => Self::NoRoomForAll,

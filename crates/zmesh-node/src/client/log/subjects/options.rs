@@ -93,4 +93,6 @@ pub struct SubjectStatus {
     pub groups: u64,
     /// Whether a large removal is still in progress.
     pub is_purging: bool,
+    /// Whether a restore is in progress. Its options are provisional, and only it can change them.
+    pub is_restoring: bool,
 }

@@ -50,10 +50,6 @@ impl ApiCall<'_> {
         let Some(group) = topic.group(&config.name).await? else {
             reject(action == ConsumerAction::Update, 10149, "consumer does not exist")?;
             config.check_new(&stream)?;
-            // A stream captures nothing while it is restored.
-            if options.captures.is_empty() {
-                self.check_restored(&topic).await?;
-            }
             self.check_deliver_subject(&topic, &config)?;
             let group = self.define_group(&topic, &config, None).await?;
             StreamAdvisory::of_consumer("CREATED", "create")

@@ -45,11 +45,9 @@ impl ApiCall<'_> {
             .when(config.mirror_direct)?;
         let (topic, options) = (self.user().log.stream(name)?, config.initial_options());
         let status = if let Some(status) = existing(&topic).await? {
+            check_restored(&status)?;
             let differs = StreamConfig::of(&topic.name, &status.options)
                 != StreamConfig::of(&topic.name, &options);
-            if differs {
-                self.check_restored(&topic).await?;
-            }
             reject(differs, 10058, "stream name already in use with a different configuration")?;
             self.learn_change(&topic).await;
             status
@@ -83,11 +81,10 @@ impl ApiCall<'_> {
     pub(super) async fn update_stream(&self, name: &str) -> ApiResult<Value> {
         let config = StreamConfig::parse(name, &self.request.payload)?;
         let topic = self.user().log.stream(name)?;
-        let options = topic.status().await?.options;
+        let status = topic.status().await?;
+        check_restored(&status)?;
+        let options = status.options;
         let old = StreamConfig::of(&topic.name, &options);
-        if config.apply(options.clone()) != options {
-            self.check_restored(&topic).await?;
-        }
         let config = config.replacing(&old)?;
         self.check_captures(&config, &old.subjects)?;
         if config.consumer_limits != old.consumer_limits {
@@ -269,4 +266,9 @@ async fn subject_counts(
             return Ok((subjects, page.total));
         }
     }
+}
+
+/// A configuration cannot be compared with the provisional options of a restore.
+fn check_restored(status: &SubjectStatus) -> Result<(), log::Error> {
+    if status.is_restoring { Err(Refusal::Restoring.into()) } else { Ok(()) }
 }
