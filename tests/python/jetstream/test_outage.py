@@ -59,6 +59,23 @@ def test_core_message_passes_work_that_waits_for_a_leader(tmp_path: Path, subjec
                 assert client.receive().data == "core", "it has waited for the refusals"
 
 
+def test_waiting_requests_leave_memory_for_core_clients(tmp_path: Path) -> None:
+    with Cluster("zmesh", tmp_path, [4221, 4222], "--memory-max=512MiB") as cluster, ExitStack() as stack:
+        cluster.await_ready()
+        core, *getters = (stack.enter_context(Connection(4221, timeout=30)) for _ in range(31))
+        core.succeed("STREAM.CREATE.S", {"name": "S", "subjects": ["s"], "allow_direct": True})
+        core.request("s", "data")
+        with cluster.paused(4222):
+            for client in getters:
+                request = f"PUB $JS.API.DIRECT.GET.S.s {client.subscribe()} 0\r\n\r\n"
+                client.socket.sendall(request.encode() * 600)
+            inbox = core.subscribe()
+            for _ in range(20):
+                core.publish(inbox, "", "x" * 40_000)
+                assert len(core.receive().data) == 40_000
+            assert getters[0].poll() is None, "they have waited for the refusals"
+
+
 def test_consumer_sequence_has_no_gap_after_requests_have_expired_in_a_pause(tmp_path: Path) -> None:
     """An ordered consumer of nats.js would take it for a loss, and stall until it misses its heartbeats."""
     request = {"batch": 100, "expires": 1_000_000_000}

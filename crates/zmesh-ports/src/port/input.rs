@@ -115,6 +115,7 @@ impl Input {
     }
 }
 
+/// It is rounded as a [`Charge`] rounds, so that a buffer needs no more than it has waited for.
 fn cost(size: usize) -> usize {
-    if size <= FREE_BYTES { 0 } else { 2 * size }
+    if size <= FREE_BYTES { 0 } else { (2 * size).next_multiple_of(FREE_BYTES) }
 }

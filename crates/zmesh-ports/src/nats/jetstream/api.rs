@@ -7,6 +7,7 @@ mod consumers;
 mod messages;
 mod streams;
 
+use std::ops::Range;
 use std::pin::pin;
 use std::sync::Arc;
 
@@ -36,6 +37,7 @@ pub(super) struct ApiCall<'a> {
     pub(super) appender: &'a Arc<StreamAppender>,
     pub(super) dispatchers: &'a ConsumerDispatchers,
     pub(super) reads: &'a StreamReads,
+    pub(super) calls: &'a StreamReads,
     pub(super) requester: &'a StreamRequester,
     pub(super) request: &'a StreamMessage,
 }
@@ -48,50 +50,53 @@ struct ApiListing {
 }
 
 impl ApiCall<'_> {
-    /// Answers once it is the request's turn.
+    /// Answers once it is the request's turn. Its steps are boxed, so that it waits with little memory.
     pub(super) async fn answer(&self, turn: impl Future<Output = WorkTicket>) {
         let mut ticket = None;
-        let turn = async { ticket.insert(turn.await).end_turn() };
-        let response = match ApiRoute::parse(&self.request.subject) {
-            Some(ApiRoute::Call(operation, path)) => {
-                // The future is large, and direct gets are frequent.
-                let work = Box::pin(self.run(operation, path));
-                let result = self.in_turn(turn, path.stream, work).await;
-                let mut response = result.unwrap_or_else(|error| json!({ "error": error }));
-                response["type"] = operation.response_type().into();
-                json::without_nulls(response)
-            }
-            Some(ApiRoute::DirectGet { stream, subject }) => {
-                let work = pin!(self.direct_get(stream, subject));
-                if let Err(error) = self.in_turn(turn, stream, work).await {
-                    self.fail_direct_get(&error).await;
+        let work = pin!(async {
+            ticket.insert(turn.await).end_turn();
+            let _running = self.calls.turn().await?;
+            match ApiRoute::parse(&self.request.subject) {
+                Some(ApiRoute::Call(operation, path)) => {
+                    Box::pin(self.run(operation, path)).await.map(Some)
                 }
-                return;
+                Some(ApiRoute::DirectGet { stream, subject }) => {
+                    Box::pin(self.direct_get(stream, subject)).await.map(|()| None)
+                }
+                Some(ApiRoute::Unsupported(feature)) => Err(ApiError::unsupported(feature)),
+                Some(ApiRoute::Ack(_) | ApiRoute::FlowControl(_) | ApiRoute::Pull(_)) | None => {
+                    Ok(None)
+                }
             }
-            Some(ApiRoute::Unsupported(feature)) => {
-                turn.await;
-                json!({ "error": ApiError::unsupported(feature) })
-            }
-            Some(ApiRoute::Ack(_) | ApiRoute::FlowControl(_) | ApiRoute::Pull(_)) | None => return,
-        };
-        self.requester.respond(b"", &json::encode(&response)).await;
+        });
+        // An outage also ends the wait for its turn.
+        let result = self.appender.outages.unless_down(self.raft_groups(), work).await;
+        if let Some(result) = result.unwrap_or_else(|problem| Err(problem.into())).transpose() {
+            Box::pin(self.respond(result)).await;
+        }
     }
 
-    /// Does the work for a stream or, without a name, for all. An outage also ends the wait for its turn.
-    async fn in_turn<T>(
-        &self,
-        turn: impl Future<Output = ()>,
-        stream: &str,
-        work: impl Future<Output = ApiResult<T>>,
-    ) -> ApiResult<T> {
-        let log = &self.user().log;
-        let raft_groups =
-            log.stream(stream).map_or(0..log.clients.len(), |it| it.raft_group..it.raft_group + 1);
-        let ordered = async {
-            turn.await;
-            work.await
+    /// The Raft group of the request's stream or, without a name, all.
+    fn raft_groups(&self) -> Range<usize> {
+        let Some(ApiRoute::Call(_, ApiPath { stream, .. }) | ApiRoute::DirectGet { stream, .. }) =
+            ApiRoute::parse(&self.request.subject)
+        else {
+            return 0..0;
         };
-        self.appender.outages.unless_down(raft_groups, ordered).await?
+        let log = &self.user().log;
+        log.stream(stream).map_or(0..log.clients.len(), |it| it.raft_group..it.raft_group + 1)
+    }
+
+    async fn respond(&self, result: ApiResult<Value>) {
+        let route = ApiRoute::parse(&self.request.subject);
+        if let (Some(ApiRoute::DirectGet { .. }), Err(error)) = (&route, &result) {
+            return self.fail_direct_get(error).await;
+        }
+        let mut response = result.unwrap_or_else(|error| json!({ "error": error }));
+        if let Some(ApiRoute::Call(operation, _)) = route {
+            response["type"] = operation.response_type().into();
+        }
+        self.requester.respond(b"", &json::encode(&json::without_nulls(response))).await;
     }
 
     async fn run(&self, operation: ApiOperation, path: ApiPath<'_>) -> ApiResult<Value> {

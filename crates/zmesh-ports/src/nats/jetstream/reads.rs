@@ -14,6 +14,9 @@ use crate::port::problem::Problem;
 
 /// One part each for gets, deliveries and outboxes.
 const PARTS: usize = 3;
+/// The requests that run take a smaller part, and each of them these bytes.
+const CALL_PARTS: usize = 16;
+const CALL_BYTES: usize = 8 << 10;
 /// How long a request waits for its turn. Its client has given up by then.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -32,7 +35,16 @@ pub(super) struct StreamReadTurn<'a> {
 impl StreamReads {
     /// `bytes` is the size of one read.
     pub(super) fn new(budget: &Budget, bytes: usize) -> Self {
-        let part = (budget.largest(Priority::Reply) / PARTS).max(1);
+        Self::within(budget, PARTS, bytes)
+    }
+
+    /// Admits requests. One that runs takes several times the memory of one that waits.
+    pub(super) fn of_calls(budget: &Budget) -> Self {
+        Self::within(budget, CALL_PARTS, CALL_BYTES)
+    }
+
+    fn within(budget: &Budget, parts: usize, bytes: usize) -> Self {
+        let part = (budget.largest(Priority::Reply) / parts).max(1);
         let bytes = bytes.clamp(1, part);
         Self { budget: budget.clone(), turns: Semaphore::new(part / bytes), bytes }
     }

@@ -30,15 +30,16 @@ use crate::time::Time;
 const START_TIMEOUT: Duration = Duration::from_secs(2);
 const START_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
-/// The memory of a queued message, and that of a request with a task, apart from their texts.
+/// The memory of a queued message, and that of a request whose task waits, apart from their texts.
 const MESSAGE_BYTES: usize = 512;
-const CALL_BYTES: usize = 8 << 10;
+const CALL_BYTES: usize = 2 << 10;
 
 pub(in crate::nats) struct JetStream {
     catalog: Arc<StreamCatalog>,
     appender: Arc<StreamAppender>,
     dispatchers: Arc<ConsumerDispatchers>,
     reads: Arc<StreamReads>,
+    calls: Arc<StreamReads>,
     started: Time,
 }
 
@@ -54,10 +55,11 @@ impl JetStream {
     pub(in crate::nats) fn new(router: Arc<Router>, log: Log, payload_max: usize) -> Self {
         let reads =
             Arc::new(StreamReads::new(router.node.budget(), payload_max.max(PAGE_BYTES as usize)));
+        let calls = Arc::new(StreamReads::of_calls(router.node.budget()));
         let (catalog, started) = (Arc::new(StreamCatalog::new(log)), router.node.clock().now());
         let appender = Arc::new(StreamAppender::new(router, Arc::clone(&catalog)));
         let dispatchers = Arc::new(ConsumerDispatchers::new(Arc::clone(&appender)));
-        Self { catalog, appender, dispatchers, reads, started }
+        Self { catalog, appender, dispatchers, reads, calls, started }
     }
 
     /// Does the work that no client asks for, until the port stops.
@@ -173,17 +175,20 @@ impl JetStream {
         let (turn, request) =
             (workload.ticket_in_turn(requester.memory.bytes()), StreamMessage::copy_of(message));
         let (appender, dispatchers) = (Arc::clone(&self.appender), Arc::clone(&self.dispatchers));
-        let reads = Arc::clone(&self.reads);
-        tokio::spawn(async move {
+        let (reads, calls) = (Arc::clone(&self.reads), Arc::clone(&self.calls));
+        let task = async move {
             let call = ApiCall {
                 appender: &appender,
                 dispatchers: &dispatchers,
                 reads: &reads,
+                calls: &calls,
                 requester: &requester,
                 request: &request,
             };
             call.answer(turn).await;
-        });
+        };
+        debug_assert!(size_of_val(&task) <= CALL_BYTES - MESSAGE_BYTES, "{}", size_of_val(&task));
+        tokio::spawn(task);
     }
 }
 

@@ -15,6 +15,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
 use crate::memory::{Budget, Priority};
+use crate::port::charge::FREE_BYTES;
 
 /// The bytes in progress that keep the log busy. A session waits at twice that.
 const WINDOW_BYTES: usize = 1 << 20;
@@ -72,8 +73,8 @@ impl ClientWorkload {
         if bytes < self.low_water_mark || self.gauge.is_stalled.load(Ordering::Relaxed) {
             self.low_water_mark = bytes;
         }
-        bytes > 2 * WINDOW_BYTES
-            && (bytes >= self.low_water_mark + WINDOW_BYTES || !self.gauge.may_grow(budget))
+        let is_ahead = bytes > 2 * WINDOW_BYTES && bytes >= self.low_water_mark + WINDOW_BYTES;
+        is_ahead || !self.gauge.may_grow(budget)
     }
 
     /// Waits until the session may read on. It waits for more than it will read, so a backlog shrinks.
@@ -81,7 +82,7 @@ impl ClientWorkload {
         let (gauge, budget) = (Arc::clone(&self.gauge), budget.clone());
         let target = gauge.bytes().saturating_sub(2 * WINDOW_BYTES).max(WINDOW_BYTES);
         async move {
-            while gauge.bytes() > target {
+            while gauge.bytes() > target || !gauge.may_grow(&budget) {
                 if timeout(STALL_TIME, gauge.fallen.notified()).await.is_err()
                     && gauge.may_grow(&budget)
                 {
@@ -89,6 +90,11 @@ impl ClientWorkload {
                 }
             }
         }
+    }
+
+    /// Waits until the publications and acknowledgements so far are done.
+    pub(in crate::nats) async fn barrier(&mut self) {
+        self.ticket_in_turn(0).await;
     }
 
     pub(in crate::nats) fn finished(&self) -> impl Future<Output = ()> + use<> {
@@ -106,10 +112,12 @@ impl WorkGauge {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// All backlogs together leave half of the budget to other requests.
+    /// A connection's limit falls with the free memory, as in a switch with a shared buffer. So one gets
+    /// at most half of the budget, and all together leave a quarter for reading other messages.
     fn may_grow(&self, budget: &Budget) -> bool {
         let usage = budget.usage(Priority::Request);
-        self.bytes() < BACKLOG_BYTES && usage.used < usage.limit / 2
+        let free = (usage.limit / 4 * 3).saturating_sub(usage.used);
+        self.bytes() < free.saturating_mul(2).clamp(FREE_BYTES, BACKLOG_BYTES)
     }
 }
 
@@ -166,14 +174,18 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn backlog_leaves_half_of_the_budget() {
-        let (mut workload, budget) = (ClientWorkload::default(), Budget::new(1 << 30));
-        let half = budget.usage(Priority::Request).limit / 2;
-        let (others, mut tickets) = (budget.try_reserve(half, Priority::Request).unwrap(), vec![]);
-        fill(&mut workload, &budget, &mut tickets);
-        assert!(timeout(100 * STALL_TIME, workload.relieved(&budget)).await.is_err());
-        drop(others);
-        workload.relieved(&budget).await;
-        assert!(!workload.is_full(&budget));
+    async fn stalled_connections_leave_a_part_of_the_budget() {
+        let (budget, mut held) = (Budget::new(100 << 20), Vec::new());
+        for _ in 0..100 {
+            let mut workload = ClientWorkload::default();
+            while !workload.is_full(&budget)
+                || timeout(10 * STALL_TIME, workload.relieved(&budget)).await.is_ok()
+            {
+                let memory = budget.try_reserve(2_000, Priority::Request).unwrap();
+                held.push((workload.ticket(memory.bytes()), memory));
+            }
+            let usage = budget.usage(Priority::Request);
+            assert!((49..80).contains(&(100 * usage.used / usage.limit)), "{usage:?}");
+        }
     }
 }

@@ -126,7 +126,14 @@ impl Session<'_> {
         is_only_recipient: bool,
     ) {
         let (jetstream, bytes) = (&self.port.jetstream, destination.memory_of(message));
-        let memory = match self.caller.budget().try_reserve(bytes, Priority::Request) {
+        let mut reserved = self.caller.budget().try_reserve(bytes, Priority::Request);
+        // Publishers that waited for memory with their input buffers could block each other. The charge
+        // of that buffer covers one copy, so the session keeps it until the message is stored.
+        let borrows = reserved.is_err() && destination.topic().is_some();
+        if borrows {
+            reserved = self.caller.budget().try_reserve(0, Priority::Request);
+        }
+        let memory = match reserved {
             Ok(memory) => memory,
             Err(_) => match Box::pin(charge::wait(self.caller, Priority::Request, bytes)).await {
                 Ok(memory) => memory,
@@ -150,6 +157,9 @@ impl Session<'_> {
             StreamRequester { user, reply, wants_status, memory },
             &mut self.workload,
         );
+        if borrows {
+            self.workload.barrier().await;
+        }
         self.is_ahead = self.workload.is_full(self.caller.budget());
     }
 }
