@@ -511,6 +511,60 @@ async fn merge_keeps_its_job_from_an_application_that_starts_at_any_of_its_steps
     assert!(refusals > 0);
 }
 
+#[tokio::test]
+async fn interrupted_restore_keeps_the_ids_of_its_scheduled_records_free() {
+    let delay = Duration::from_secs(3_600);
+    for has_index in [false, true] {
+        let (source, target) = (start().await, start().await);
+        if has_index {
+            work_queue(&source).await;
+        }
+        for _ in 0..8 {
+            source
+                .log()
+                .topic("t")
+                .append(Record::new(vec![b'x'; 40_000]))
+                .deliver_after(delay)
+                .await
+                .unwrap();
+        }
+        let (text, topic) = (dump(&source).await, target.log().topic("t"));
+        merge(&target, &text, text.len() / 2).await.unwrap_err();
+        assert_eq!(
+            topic.append(Record::new("new")).deliver_after(delay).await.err(),
+            Some(Refusal::Restoring.into())
+        );
+        assert_eq!(merge(&target, &text, text.len()).await.unwrap(), 0);
+        topic.append(Record::new("new")).deliver_after(delay).await.unwrap();
+        assert_eq!(topic.scheduled_count().await.unwrap(), 9);
+    }
+}
+
+#[tokio::test]
+async fn index_is_read_only_until_its_restore_is_complete() {
+    let (text, target) = (dump_of_work_queue().await, start().await);
+    let (topic, refusal) = (target.log().topic("t"), Some(Refusal::Restoring.into()));
+    merge(&target, &text, text.len() - 5).await.unwrap_err();
+    assert_eq!(topic.append(Record::new("new")).await.err(), refusal);
+    assert_eq!(topic.purge(SubjectFilter::default(), PurgeRange::Keep(0)).await.err(), refusal);
+    merge(&target, &text, text.len()).await.unwrap();
+    assert_eq!((append(&topic, "a").await, offsets(&topic).await), (4, vec![3, 4]));
+}
+
+#[tokio::test]
+async fn consumer_group_without_a_filter_obeys_the_index() {
+    let cluster = start().await;
+    let limited = indexed(&cluster, "limited", |it| it.groups = Some(1)).await;
+    for (topic, refusal) in [
+        (work_queue(&cluster).await, Refusal::SubjectsOverlap),
+        (limited, Refusal::GroupsFull { limit: 1 }),
+    ] {
+        filtered(&topic, "first", "a", false).await;
+        let error = topic.group("all").create(Start::First, GroupOptions::default()).await;
+        assert_eq!(error.unwrap_err().code(), refusal.code());
+    }
+}
+
 /// Returns whether the consumer group was created.
 async fn add_other_group(topic: &Topic, pattern: &str) -> bool {
     let (filter, (options, policy)) = (SubjectFilter::new([pattern]), Default::default());

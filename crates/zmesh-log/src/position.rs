@@ -19,8 +19,8 @@ use crate::log::name::is_name;
 pub(crate) type AsPosition = Trailing<(Plain, Plain)>;
 
 /// The cursor with which a restore keeps a topic's consumer groups from receiving records, from
-/// before the first record until they have their positions. In a topic with a subject index, it also
-/// keeps other clients from changing the options and from defining consumer groups.
+/// before the first record until they have their positions. From feature level 6, other
+/// clients cannot schedule records meanwhile, nor change a topic with a subject index.
 pub const HOLD: &str = "_restoring";
 /// The value of the [`HOLD`] with which the consumer groups of an indexed topic continue.
 pub const IN_USE: u64 = 1;

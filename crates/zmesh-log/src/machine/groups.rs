@@ -16,6 +16,7 @@ use crate::consumers::GroupContext;
 use crate::consumers::table::{AsGroupRefusal, ConsumerCommand, ConsumerQuery};
 use crate::log::command::refusal::Refusal;
 use crate::log::options::TopicOptions;
+use crate::log::subjects::SubjectRetention;
 use crate::position::{AsPosition, HOLD, IN_USE};
 use crate::replica::Effects;
 use crate::topic::TopicState;
@@ -45,8 +46,8 @@ impl LogMachine {
         }
         let (now, begins) = (self.has_clock().then_some(self.time.time), may_create(&command));
         let is_new = begins && !self.topics.contains_key(name);
-        if begins && !self.has_group(name, &command) && !self.admits_groups(name, 1) {
-            return Err(Refusal::GroupsFull { limit: CONSUMER_GROUPS_MAX as u64 });
+        if begins && !self.has_group(name, &command) {
+            self.check_new_group(name)?;
         }
         if is_new {
             self.insert(index, name, TopicOptions::default())?;
@@ -179,6 +180,20 @@ impl LogMachine {
         };
         self.update_key_scans(&name);
         self.timers.set(LogTimer::Groups(name), due);
+    }
+
+    /// Checks that a topic may get a consumer group without a filter.
+    fn check_new_group(&self, name: &Bytes) -> Result<(), Refusal> {
+        if !self.admits_groups(name, 1) {
+            return Err(Refusal::GroupsFull { limit: CONSUMER_GROUPS_MAX as u64 });
+        }
+        let Ok((topic, index)) = self.indexed(name, 0) else { return Ok(()) };
+        let (options, count) = (&index.head.options, topic.groups.len());
+        if let Some(limit) = options.groups.filter(|limit| count >= *limit as usize) {
+            return Err(Refusal::GroupsFull { limit: limit.into() });
+        }
+        let overlaps = options.retention == SubjectRetention::WorkQueue && count > 0;
+        if overlaps { Err(Refusal::SubjectsOverlap) } else { Ok(()) }
     }
 
     /// Whether a topic may get `more` consumer groups. Those of topics with a subject index count only

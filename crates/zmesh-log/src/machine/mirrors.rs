@@ -24,11 +24,12 @@ use crate::schedule::pending::TopicSchedule;
 use crate::topic::{Copied, TopicState};
 
 impl LogMachine {
-    /// Rejects an ordinary append to a mirror.
+    /// Rejects an ordinary append to a topic that is read-only.
     pub(super) fn check_writable(&self, name: &Bytes, level: u32) -> Result<(), Refusal> {
         match self.topics.get(name) {
+            Some(topic) if topic.is_restoring() => Err(Refusal::Restoring),
             Some(topic) if Feature::Mirrors.is_enabled_at(level) && topic.is_mirror() => {
-                Err(if topic.is_restoring() { Refusal::Restoring } else { Refusal::Mirror })
+                Err(Refusal::Mirror)
             }
             Some(topic) if topic.subjects.as_ref().is_some_and(|it| it.head.options.is_sealed) => {
                 Err(Refusal::Sealed)

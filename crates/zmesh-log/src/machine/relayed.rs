@@ -142,7 +142,9 @@ impl LogMachine {
     }
 
     pub(super) fn intake(&self, name: &Bytes, source: u64) -> Intake {
-        let is_mirror = self.topics.get(name).is_some_and(|topic| topic.is_mirror());
+        // The outbox waits for the end of a restore.
+        let is_mirror =
+            self.topics.get(name).is_some_and(|it| it.is_mirror() && !it.is_restoring());
         Intake { through: self.relayed.through(name, source), is_mirror, view: self.topic(name) }
     }
 

@@ -143,6 +143,10 @@ impl LogMachine {
     ) -> Result<FirstScheduled, Refusal> {
         let ScheduleRecords { topic: ref name, must_exist, due, count, ref records } = *command;
         self.check_writable(name, Feature::Mirrors.level())?;
+        // A new id would pass those that the restore has yet to add.
+        if Feature::Subjects.is_enabled_at(agreed) && self.is_held(name) {
+            return Err(Refusal::Restoring);
+        }
         let topic = self.topics.get(&**name);
         let (options, next_id) = match topic {
             Some(topic) => (topic.options, topic.schedule.next_id),
@@ -192,6 +196,8 @@ impl LogMachine {
         let CancelScheduled { topic: ref name, mirror, ref ids } = *command;
         if mirror != 0 {
             self.mirror(name, mirror)?;
+        } else if self.existing(name).is_ok_and(|topic| topic.is_restoring()) {
+            return Err(Refusal::Restoring);
         } else if self.topics.get(&**name).is_some_and(|topic| topic.is_mirror()) {
             return Err(Refusal::Mirror);
         }

@@ -166,6 +166,9 @@ impl LogMachine {
         if head.options.is_sealed {
             return Err(Refusal::Sealed);
         }
+        if topic.is_restoring() {
+            return Err(Refusal::Restoring);
+        }
         check_patterns(filter.patterns())?;
         let (end, wall) = (topic.end(), self.wall());
         let counted =

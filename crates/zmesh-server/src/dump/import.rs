@@ -315,6 +315,7 @@ impl Import {
                     self.written.records += current(&mut topic).add(record).await?;
                 }
                 Piece::Scheduled(item) => {
+                    self.release_at_end(current(&mut topic).topic.name());
                     self.written.records += current(&mut topic).schedule(item).await?;
                 }
                 Piece::String { key, value, expires_at } => {
@@ -338,7 +339,7 @@ impl Import {
         }
         self.end(topic).await?;
         self.complete_indexes().await?;
-        for name in std::mem::take(&mut self.ahead.consumed).into_keys() {
+        for name in std::mem::take(&mut self.ahead.held).into_keys() {
             self.log.topic(name).cursor(HOLD).clear().await?;
         }
         Ok(())
@@ -346,8 +347,7 @@ impl Import {
 
     async fn restore_part(&mut self, part: OutboxPart) -> Result<(), ImportError> {
         if let OutboxPart::Group(group) = &part {
-            // An interrupted run may have held the topic, even if this one was not checked.
-            self.ahead.consumed.entry(group.topic.clone()).or_default();
+            self.release_at_end(&group.topic);
         } else if matches!(
             part,
             OutboxPart::Feed(_) | OutboxPart::Pending(..) | OutboxPart::Periodic(_)
@@ -356,6 +356,11 @@ impl Import {
         }
         self.written.records += part.restore(&self.kv, &self.log, &mut self.kept_groups).await?;
         Ok(())
+    }
+
+    /// An interrupted run may have held the topic, even if this one was not checked.
+    fn release_at_end(&mut self, topic: &str) {
+        self.ahead.held.entry(topic.to_owned()).or_default();
     }
 
     async fn complete_indexes(&mut self) -> Result<(), ImportError> {
@@ -373,14 +378,13 @@ impl Import {
     ) -> Result<Restored, ImportError> {
         let mut topic = Restored::begin(&self.log, name.clone(), options, self.is_merge).await?;
         if let Some(index) = index {
-            // The entry releases the topic at the end, even if it has no consumer groups.
-            let groups = self.ahead.consumed.entry(name.clone()).or_default();
+            let groups = self.ahead.held.get(&name).cloned().unwrap_or_default();
             // An application may have created the topic since the dump was checked.
             if let Some(conflicts) = IndexConflicts::begin(&self.log, &name, &index).await? {
                 conflicts.finish(groups.clone()).await?;
             }
-            topic.set_index(*index, groups.clone());
-        } else if self.ahead.consumed.contains_key(&name) {
+            topic.set_index(*index, groups);
+        } else if self.ahead.held.contains_key(&name) {
             topic.hold().await?;
         }
         Ok(topic)

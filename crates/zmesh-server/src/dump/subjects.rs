@@ -90,7 +90,7 @@ impl DumpedIndex {
 
     /// The options during a restore, which remove no record and capture no message.
     ///
-    /// The limits that refuse appends stay. Otherwise a producer could exceed them meanwhile, and a
+    /// The limits that refuse appends stay. Otherwise scheduled records could exceed them meanwhile, and a
     /// subject would then lose its oldest records.
     pub(super) fn staging(&self) -> SubjectOptions {
         let mut options = self.options.clone();

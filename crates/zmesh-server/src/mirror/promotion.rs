@@ -27,6 +27,7 @@ use crate::kv::{self, Condition, Fence, KeyRange, Kv, OPERATIONS_MAX, Operation,
 use crate::log::control::MirrorAction;
 use crate::log::{self, Log, Refusal, Topic, TopicView};
 use crate::node::Node;
+use crate::subjects::index_of;
 
 /// The outcome of [`promote`].
 #[derive(Clone, Debug, Eq, PartialEq)]
@@ -382,7 +383,10 @@ async fn make_writable(
 async fn marked(topic: Option<&Topic>) -> Result<Option<(&Topic, TopicView)>, MirrorError> {
     let Some(topic) = topic else { return Ok(None) };
     let Some(view) = target::view(topic).await? else { return Ok(None) };
-    Ok(target::mark(topic).load().await?.map(|_| (topic, view)))
+    let is_marked = target::mark(topic).load().await?.is_some();
+    // A restore uses the same mark.
+    let is_mirror = is_marked && !index_of(topic).await?.is_some_and(|it| it.is_restoring);
+    Ok(is_mirror.then_some((topic, view)))
 }
 
 /// Makes a topic writable from the offset `next` on, and returns the end of what was copied.

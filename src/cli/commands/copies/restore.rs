@@ -185,9 +185,9 @@ fn warn_of_revival(revived: &RevivedCredentials) {
 async fn warn_of_omissions(client: &Client, import: &Import) {
     for (topic, group) in import.kept_groups() {
         tracing::warn!(
-            "the consumer group {group} of {topic} is in use, so it keeps its own options, position \
-             and dead letters, and may repeat finished jobs: see `zmesh log groups show {topic} \
-             {group}`"
+            "the consumer group {group} of {topic} is in use or was restored before, so it keeps \
+             its own options, position and dead letters, and may repeat finished jobs: see `zmesh \
+             log groups show {topic} {group}`"
         );
     }
     if import.has_restored_policy() == Some(false) {

@@ -81,7 +81,8 @@ impl IndexConflicts {
         for group in own.iter().filter(|_| options.retention == SubjectRetention::WorkQueue) {
             let filter = self.filter_of(&group.name).await?;
             let reason = format!(
-                "its consumer group {} and one of the dump would get the same jobs",
+                "its consumer group {} and one of the dump would get the same jobs, unless you \
+                 delete the former",
                 group.name
             );
             refuse(topic, groups.values().any(|it| it.overlaps(&filter)), &reason)?;

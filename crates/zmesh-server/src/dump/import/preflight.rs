@@ -46,8 +46,8 @@ struct Needs {
 pub(super) struct DumpPreview {
     /// The expiry times that follow their strings.
     pub(super) expiries: BTreeMap<Bytes, u64>,
-    /// The topics that have consumer groups.
-    pub(super) consumed: BTreeMap<String, GroupFilters>,
+    /// The topics that have consumer groups or scheduled records.
+    pub(super) held: BTreeMap<String, GroupFilters>,
 }
 
 /// The topics of the cluster that have a subject index in the dump.
@@ -84,6 +84,9 @@ pub(super) async fn check<R: BufRead>(
     while let Some(piece) = pieces.next()? {
         needs.add(&piece, usage.time);
         indexes.add(&piece).await?;
+        if matches!(piece, Piece::Scheduled(_)) {
+            needs.ahead.held.entry(indexes.current.clone()).or_default();
+        }
         if needs.keys > 0 && state.keys > 0 && !is_merge {
             return Err(ImportError::StoreInUse { keys: state.keys });
         }
@@ -109,7 +112,7 @@ pub(super) async fn check<R: BufRead>(
     }
     drop(pieces);
     for (name, conflicts) in indexes.topics {
-        conflicts.finish(needs.ahead.consumed.get(&name).cloned().unwrap_or_default()).await?;
+        conflicts.finish(needs.ahead.held.get(&name).cloned().unwrap_or_default()).await?;
     }
     if needs.level {
         kv.require_level().await?;
@@ -171,7 +174,7 @@ impl Needs {
             Piece::Outbox(part) => {
                 if let OutboxPart::Group(group) = part {
                     let filter = group.terms.as_ref().map(|it| it.filter.clone());
-                    let filters = self.ahead.consumed.entry(group.topic.clone()).or_default();
+                    let filters = self.ahead.held.entry(group.topic.clone()).or_default();
                     filters.extend(filter.map(|it| (group.position.name.clone(), it)));
                 }
                 return self.bytes += part.cost(self.is_compact);

@@ -2,7 +2,7 @@
 //!
 //! Only a mirror accepts such records, so the topic is one until it has them all. That also keeps
 //! producers from taking their offsets. The index has [staging](DumpedIndex::staging) options until the
-//! consumer groups are restored, and the [`HOLD`] keeps others from changing them. A rerun recognizes
+//! consumer groups are restored, and the [`HOLD`] keeps the topic read-only. A rerun recognizes
 //! all that, and continues.
 
 use bytes::Bytes;
@@ -91,7 +91,7 @@ impl RestoredIndex {
     }
 
     /// Writes the remaining records and returns their number. The topic then ends no earlier than it
-    /// did in the dump, and accepts appends.
+    /// did in the dump.
     pub(super) async fn end_records(&mut self) -> Result<u64, ImportError> {
         let (written, next) = (self.flush().await?, self.dumped.next);
         if !std::mem::replace(&mut self.has_ended, true) && self.dumped.extends(self.end) {
@@ -108,7 +108,8 @@ impl RestoredIndex {
         Ok(written)
     }
 
-    /// Applies the options from the dump, unless the topic needed nothing of it and has its own.
+    /// Applies the options from the dump, unless the topic needed nothing of it and has its own, and
+    /// releases the topic.
     pub(super) async fn complete(&self) -> Result<(), Error> {
         let staging = self.dumped.staging();
         if self.topic.subject_status().await?.options == staging {
@@ -117,7 +118,7 @@ impl RestoredIndex {
             self.topic.configure(TopicOptions { record_bytes_max, ..options }).await?;
             self.define(self.dumped.options.clone(), Some(staging)).await?;
         }
-        Ok(())
+        self.topic.cursor(HOLD).clear().await
     }
 
     async fn flush(&mut self) -> Result<u64, ImportError> {

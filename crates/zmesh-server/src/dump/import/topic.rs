@@ -66,7 +66,7 @@ impl ImportBatch {
 /// A topic that is being restored.
 #[derive(Debug)]
 pub(super) struct Restored {
-    topic: Topic,
+    pub(super) topic: Topic,
     id: u64,
     /// The options from the dump. `present` holds the topic's current options.
     options: TopicOptions,
@@ -158,7 +158,7 @@ impl Restored {
         index.add_detail(detail).await
     }
 
-    /// Keeps consumers from the records until their consumer groups are restored, unless the topic
+    /// Keeps consumers from the records and producers from the schedule, unless the topic
     /// has had records. Then it is either in use, or still held by an interrupted restore.
     pub(super) async fn hold(&self) -> Result<(), ImportError> {
         if self.end == 0 {

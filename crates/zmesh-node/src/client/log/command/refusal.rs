@@ -132,8 +132,10 @@ pub enum Refusal {
         "the topic has no subject index: give it one before any other use, and make it neither a queue nor compacted"
     )]
     NoSubjects,
-    /// Another topic captures some of the subjects.
-    #[error("the subjects overlap with those of another topic")]
+    /// Another topic captures some of the subjects, or another consumer group of a work queue gets them.
+    #[error(
+        "the subjects overlap with those of another topic, or of a work queue's consumer group"
+    )]
     SubjectsOverlap,
     /// The options are no longer those that the change was based on.
     #[error("the topic's options have changed meanwhile: read them, and try again")]
