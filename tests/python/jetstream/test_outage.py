@@ -64,7 +64,7 @@ def test_waiting_requests_leave_memory_for_core_clients(tmp_path: Path) -> None:
         cluster.await_ready()
         core, *getters = (stack.enter_context(Connection(4221, timeout=30)) for _ in range(31))
         core.succeed("STREAM.CREATE.S", {"name": "S", "subjects": ["s"], "allow_direct": True})
-        core.request("s", "data")
+        getters[0].request("s", "data")
         with cluster.paused(4222):
             for client in getters:
                 request = f"PUB $JS.API.DIRECT.GET.S.s {client.subscribe()} 0\r\n\r\n"

@@ -235,7 +235,7 @@ impl<'a> Session<'a> {
                 _ = &mut stopped, if !self.is_stopping() => self.begin_stop(),
                 () = &mut timer => self.time_out()?,
                 () = self.changes.arrival() => continue,
-                filled = self.socket.fill(wants) => { filled?; continue }
+                filled = self.socket.fill_with_backpressure(wants) => { filled?; continue }
                 () = ready(port, client) => continue,
             };
             timer.as_mut().reset(clock.instant(clock.now() + delay));

@@ -15,7 +15,7 @@ use crate::time::Time;
 /// The memory that needs no reservation, which is also the size of a connection's own buffers.
 pub(crate) const FREE_BYTES: usize = 4 << 10;
 /// How long a request waits for memory before it is refused.
-const WAIT_MAX: Duration = Duration::from_secs(5);
+pub(super) const WAIT_MAX: Duration = Duration::from_secs(5);
 /// How long it lets larger requests that came earlier go first.
 const TURN_WAIT_MAX: Duration = Duration::from_millis(250);
 /// A request is slow if it is this far behind that rate.

@@ -8,7 +8,7 @@ use bytes::BytesMut;
 use super::caller::Caller;
 use super::charge::{self, Charge, FREE_BYTES};
 use super::problem::Problem;
-use crate::memory::Priority;
+use crate::memory::{Priority, Usage};
 use crate::time::Time;
 
 /// The buffer size for a pipeline of small requests.
@@ -48,7 +48,12 @@ impl Input {
         if needed <= FREE_BYTES {
             return self.resize(caller, FREE_BYTES);
         }
-        if (needed..=PIPELINE_BYTES.max(2 * needed)).contains(&self.size) {
+        // A client that keeps sending large requests must not starve those that wait for memory.
+        let yields = self.arrival == Arrival::Small
+            && received <= FREE_BYTES
+            && self.size > PIPELINE_BYTES
+            && usage(caller).waiting > 0;
+        if !yields && (needed..=PIPELINE_BYTES.max(2 * needed)).contains(&self.size) {
             return self.resize(caller, self.size);
         }
         let size = (needed + FREE_BYTES).max(2 * received);
@@ -81,11 +86,14 @@ impl Input {
         Some(charge::slow_at(reserved_at, self.bytes.len()))
     }
 
-    /// Enlarges a small buffer that the last read has filled. Returns whether it did.
+    /// Enlarges a small buffer that the last read has filled. Returns whether it did. That only saves
+    /// time, so it leaves a quarter of the budget to the requests that need a large buffer.
     pub(super) fn grow_for_pipeline(&mut self, caller: &Caller, wants: usize) -> bool {
+        let has_spare = |it: Usage| it.used < it.limit / 4 * 3;
         self.is_full()
             && (1..PIPELINE_BYTES).contains(&self.size)
             && wants <= PIPELINE_BYTES
+            && has_spare(usage(caller))
             && self.resize(caller, PIPELINE_BYTES).is_ok()
     }
 
@@ -113,6 +121,10 @@ impl Input {
         }
         Ok(())
     }
+}
+
+fn usage(caller: &Caller) -> Usage {
+    caller.budget().usage(caller.priority(Priority::Request))
 }
 
 /// It is rounded as a [`Charge`] rounds, so that a buffer needs no more than it has waited for.

@@ -13,11 +13,13 @@ use tokio::time::timeout_at;
 
 use super::backlog::InputBacklog;
 use super::caller::Caller;
+use super::charge::WAIT_MAX;
 use super::input::{Arrival, Input};
 use super::output::Output;
 use super::problem::Problem;
 use super::{ClientStream, REQUEST_TIMEOUT};
 use crate::codec::Sink;
+use crate::error::ErrorCode;
 use crate::time::Time;
 
 /// The largest input buffer for requests that are read before the earlier ones are done.
@@ -70,6 +72,20 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Socket<'a, S> {
         timeout_at(clock.instant(deadline), self.read(wants)).await.map_err(|_late| {
             Problem::invalid(format!("the request was not complete within {REQUEST_TIMEOUT:?}"))
         })?
+    }
+
+    /// Like [`fill`](Self::fill), but waits for memory until the request times out. That suits clients
+    /// which do not reconnect after an error. Cancel safe.
+    pub(crate) async fn fill_with_backpressure(&mut self, wants: usize) -> Result<(), Ended> {
+        let clock = self.caller.clock();
+        loop {
+            let (began, filled) = (clock.now(), self.fill(wants).await);
+            let is_busy = matches!(&filled, Err(Ended::Refused(it)) if it.code == ErrorCode::Busy);
+            // An immediate refusal prevents a deadlock.
+            if !is_busy || clock.now() < began + WAIT_MAX / 2 {
+                return filled;
+            }
+        }
     }
 
     /// Reads the rest of a pipeline that did not fit into a small buffer, without waiting. Returns

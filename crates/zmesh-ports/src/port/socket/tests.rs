@@ -7,7 +7,6 @@ use tokio::io::{AsyncWriteExt, DuplexStream, duplex};
 use tokio::time::{Instant, sleep};
 
 use super::*;
-use crate::error::ErrorCode;
 use crate::memory::{Budget, Priority};
 use crate::node::Node;
 use crate::port::WRITE_TIMEOUT;
@@ -89,6 +88,27 @@ async fn a_large_request_is_reserved_before_it_is_read_and_released_afterwards()
     client.write_all(b"x").await.unwrap();
     socket.fill(1).await.unwrap();
     assert_eq!(used(&caller, Priority::Request), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn backpressure_lasts_until_the_request_times_out() {
+    let (caller, mut stream, _client) = connect();
+    caller.authenticate(Credential::Nothing).unwrap();
+    let _others = caller.budget().try_reserve(2 * MIB, Priority::Request).unwrap();
+    let (mut socket, started) = (Socket::new(&mut stream, &caller), Instant::now());
+    socket.input().extend_from_slice(b"x");
+    assert_eq!(code(socket.fill_with_backpressure(MIB).await), ErrorCode::InvalidPayload);
+    assert_eq!(started.elapsed().as_secs(), REQUEST_TIMEOUT.as_secs());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_large_buffer_goes_to_a_waiting_client_between_two_requests() {
+    let (caller, ..) = connect();
+    caller.authenticate(Credential::Nothing).unwrap();
+    let (mut busy, mut waiting) = (Input::default(), Input::default());
+    busy.fit(&caller, MIB).await.unwrap();
+    busy.arrival = Arrival::Small;
+    assert_eq!(tokio::join!(waiting.fit(&caller, MIB), busy.fit(&caller, MIB)).0, Ok(()));
 }
 
 #[tokio::test(start_paused = true)]
