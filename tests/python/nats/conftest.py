@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import socket
 import subprocess
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -22,6 +23,12 @@ class Node:
         assert self.process.stdout
         self.ready: dict[str, str] = json.loads(self.process.stdout.readline())
         self.url = f"nats://{self.ready['nats']}"
+
+    def info(self) -> str:
+        """Returns the current `INFO`. A client of nats-py keeps only its first one."""
+        host, port = self.ready["nats"].split(":")
+        with socket.create_connection((host, int(port)), DEADLINE) as client, client.makefile() as lines:
+            return lines.readline()
 
     def zmesh(self, *words: str) -> str:
         command = [ZMESH, *words, "--connect", self.ready["address"]]

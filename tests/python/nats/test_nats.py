@@ -144,7 +144,7 @@ async def test_clients_of_a_killed_node_move_to_an_advertised_one(start: Start) 
     await until(lambda: moving.stats["reconnects"])
     await until_both_work(caller)
     # The member on the killed node gets no more turns once that node is known to be gone.
-    await until(lambda: "connect_urls" not in caller._server_info)
+    await until(lambda: "connect_urls" not in first.info())
     for _ in range(10):
         await caller.request("job", timeout=DEADLINE)
 
