@@ -96,7 +96,7 @@ impl Fuzzed for KvMachine {
 
 impl Fuzzed for LogMachine {
     const FOCUS: Option<[&'static str; 2]> = Some([
-        "#0 #33 #1 len8('t') u64(0) u64(0) subject_options #0 #0",
+        "#0 #33 #1 len8('t') u64(0) u64(0) subject_options #0 #0 #0",
         "entry | 3* #0 indexed_command",
     ]);
 
