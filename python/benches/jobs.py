@@ -61,7 +61,8 @@ def idle_share(pid: str) -> float:
     """The percentage of a core that a process uses."""
 
     def used() -> int:
-        return sum(int(it.read_text().split()[0]) for it in Path(f"/proc/{pid}/task").glob("*/schedstat"))
+        # The CPU clock of the process, as from `clock_getcpuclockid`. It includes threads that have ended.
+        return time.clock_gettime_ns(~int(pid) << 3 | 2)
 
     time.sleep(IDLE_SECONDS / 4)
     before = used()
