@@ -121,7 +121,8 @@ impl From<Ended> for CloseReason {
     fn from(ended: Ended) -> Self {
         match ended {
             Ended::Gone => Self(None),
-            Ended::Refused(problem) => Self::with(problem),
+            // After any other form of error, most libraries would not reconnect.
+            Ended::Refused(problem) => Self::with(format_args!("Permissions Violation: {problem}")),
         }
     }
 }

@@ -10,7 +10,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 use tokio::time::sleep;
 
 use super::credentials::{Credential, Credentials, Issuer};
@@ -134,6 +134,12 @@ impl Caller {
         &self.gate.budget
     }
 
+    /// Lets a slow request hold `bytes` more of the budget without having its whole size. A port's
+    /// requests get half of the budget in this way, so that they can finish in the other half.
+    pub(super) fn allow_partial(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.gate.partial_bytes).try_acquire_many_owned(bytes.try_into().ok()?).ok()
+    }
+
     /// Returns the port's counters.
     pub(crate) fn traffic(&self) -> &Traffic {
         &self.gate.traffic
@@ -205,6 +211,8 @@ pub(super) struct Gate {
     count: AtomicU64,
     changes: watch::Sender<()>,
     budget: Budget,
+    /// The bytes that slow requests may still hold without having their whole size.
+    partial_bytes: Arc<Semaphore>,
     clock: Clock,
     traffic: Traffic,
 }
@@ -219,7 +227,9 @@ impl Gate {
     ) -> Arc<Self> {
         let slots = Mutex::new(Slots::new(connections_max));
         let (count, changes) = (AtomicU64::new(0), watch::Sender::new(()));
-        Arc::new(Self { issuer, slots, count, changes, budget, clock, traffic })
+        let half = (budget.largest(Priority::Request) / 2).min(Semaphore::MAX_PERMITS);
+        let partial_bytes = Arc::new(Semaphore::new(half));
+        Arc::new(Self { issuer, slots, count, changes, budget, partial_bytes, clock, traffic })
     }
 
     /// Revokes credentials and reports changes of the policy. It runs on the port's thread.

@@ -4,6 +4,7 @@
 //! twice: the second half covers the copy that encodes a request for the mesh.
 
 use bytes::BytesMut;
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::caller::Caller;
 use super::charge::{self, Charge, FREE_BYTES};
@@ -21,6 +22,8 @@ pub(super) struct Input {
     /// The size of the allocation, including the part that is already decoded.
     size: usize,
     charge: Charge,
+    /// Covers the charge while the buffer is smaller than its slow request.
+    partial: Option<OwnedSemaphorePermit>,
     pub(super) arrival: Arrival,
     /// Whether the buffer belongs to a request that waits indefinitely.
     pub(super) is_parked: bool,
@@ -36,6 +39,8 @@ pub(super) enum Arrival {
     Fast { reserved_at: Time },
     /// It is [slow](charge::slow_at), so the buffer follows what has arrived.
     Slow,
+    /// It is slow, but needs its whole size, because too many others hold a part of theirs.
+    Whole,
 }
 
 impl Input {
@@ -59,7 +64,10 @@ impl Input {
         let size = (needed + FREE_BYTES).max(2 * received);
         // Doubling must not take the buffer far beyond a large value.
         let end = wants.max(received + received / 8) + FREE_BYTES;
-        let size = if self.arrival == Arrival::Slow { size.min(end) } else { size };
+        let mut size = if self.arrival == Arrival::Slow { size.min(end) } else { size };
+        if self.arrival == Arrival::Slow && size < wants && !self.hold_partial(caller, cost(size)) {
+            (self.arrival, size) = (Arrival::Whole, wants + FREE_BYTES);
+        }
         if received <= FREE_BYTES {
             // A connection that holds no memory waits in order of arrival.
             self.resize(caller, FREE_BYTES)?;
@@ -70,7 +78,13 @@ impl Input {
         if self.arrival == Arrival::Small && size > PIPELINE_BYTES {
             self.arrival = Arrival::Fast { reserved_at: caller.clock().now() };
         }
+        self.partial.take_if(|_| size >= wants);
         self.resize(caller, size)
+    }
+
+    /// Notes that a request is complete.
+    pub(super) fn end_request(&mut self) {
+        (self.arrival, self.partial, self.is_parked) = (Arrival::Small, None, false);
     }
 
     /// Charges the buffer to the share of subscriptions, until the next request.
@@ -104,6 +118,17 @@ impl Input {
         let size = (2 * received).clamp(FREE_BYTES, bytes_max).max(self.size);
         // A buffer that stays almost full would be copied for every small read.
         !self.is_full() || received <= size / 4 * 3 && self.resize(caller, size).is_ok()
+    }
+
+    /// Returns whether the request may hold `bytes` without having its whole size.
+    fn hold_partial(&mut self, caller: &Caller, bytes: usize) -> bool {
+        let held = self.partial.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
+        let Some(mut permit) = caller.allow_partial(bytes.saturating_sub(held)) else {
+            return false;
+        };
+        self.partial.take().into_iter().for_each(|earlier| permit.merge(earlier));
+        self.partial = Some(permit);
+        true
     }
 
     fn is_full(&self) -> bool {

@@ -51,8 +51,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Socket<'a, S> {
 
     /// Notes that a request is complete, so that the next one gets its own timeout.
     pub(crate) fn end_request(&mut self) {
-        (self.deadline, self.input.arrival) = (None, Arrival::Small);
-        self.input.is_parked = false;
+        self.deadline = None;
+        self.input.end_request();
     }
 
     /// Notes that the last request waits indefinitely, so that its buffer is not charged to the

@@ -1,9 +1,11 @@
 //! Tests of a connection's buffers and timeouts, on an in-memory stream with paused time.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::io::{AsyncWriteExt, DuplexStream, duplex};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::*;
@@ -18,11 +20,19 @@ use crate::time::Clock;
 
 const MIB: usize = 1 << 20;
 
-/// Returns an unauthenticated caller of a node with a budget of 8 MiB, and both ends of a stream.
-fn connect() -> (Caller, WriteTimeout<DuplexStream>, DuplexStream) {
+/// Returns the gate of a node with a budget of 8 MiB.
+fn gate() -> Arc<Gate> {
     let node = Node::builder("test").start().unwrap();
     let issuer = Issuer::new(&node, "test", None, false);
-    let gate = Gate::new(1, issuer, Budget::new(8 * MIB), Clock::start(), Traffic::new("test"));
+    Gate::new(100, issuer, Budget::new(8 * MIB), Clock::start(), Traffic::new("test"))
+}
+
+fn connect() -> (Caller, WriteTimeout<DuplexStream>, DuplexStream) {
+    connect_to(&gate())
+}
+
+/// Returns an unauthenticated caller, and both ends of a stream.
+fn connect_to(gate: &Arc<Gate>) -> (Caller, WriteTimeout<DuplexStream>, DuplexStream) {
     let (stream, client) = duplex(16 << 10);
     (gate.enter().0, WriteTimeout::new(stream, WRITE_TIMEOUT), client)
 }
@@ -107,7 +117,7 @@ async fn a_large_buffer_goes_to_a_waiting_client_between_two_requests() {
     caller.authenticate(Credential::Nothing).unwrap();
     let (mut busy, mut waiting) = (Input::default(), Input::default());
     busy.fit(&caller, MIB).await.unwrap();
-    busy.arrival = Arrival::Small;
+    busy.end_request();
     assert_eq!(tokio::join!(waiting.fit(&caller, MIB), busy.fit(&caller, MIB)).0, Ok(()));
 }
 
@@ -159,6 +169,31 @@ async fn a_slow_request_holds_only_the_memory_of_what_has_arrived() {
         socket.fill(MIB).await.unwrap();
     }
     assert!(socket.input().iter().all(|byte| *byte == 1));
+}
+
+/// Together they need more than twelve times the budget for requests.
+#[tokio::test(start_paused = true)]
+async fn slow_requests_take_turns_instead_of_filling_the_budget_halfway() {
+    const SIZE: usize = 300_000;
+    let (gate, mut requests) = (gate(), JoinSet::new());
+    for _ in 0..60 {
+        let (caller, mut stream, mut client) = connect_to(&gate);
+        caller.authenticate(Credential::Nothing).unwrap();
+        tokio::spawn(async move {
+            while client.write_all(&[1; SIZE / 30]).await.is_ok() {
+                sleep(Duration::from_millis(30)).await;
+            }
+        });
+        requests.spawn(async move {
+            let mut socket = Socket::new(&mut stream, &caller);
+            while socket.input().len() < SIZE {
+                let wants = if socket.input().is_empty() { 1 } else { SIZE };
+                socket.fill_with_backpressure(wants).await?;
+            }
+            Ok::<_, Ended>(())
+        });
+    }
+    assert_eq!(requests.join_all().await.into_iter().filter(Result::is_ok).count(), 60);
 }
 
 /// Sends `bytes` before it reads a reply. Returns how many the port got in order, and the end.
