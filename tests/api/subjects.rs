@@ -541,6 +541,41 @@ async fn interrupted_restore_keeps_the_ids_of_its_scheduled_records_free() {
 }
 
 #[tokio::test]
+async fn merge_skips_no_scheduled_record_for_one_that_arrives_at_any_of_its_steps() {
+    let (source, target) = tokio::join!(start(), start());
+    let schedule = async |topic: &Topic| {
+        topic.append(Record::new("job")).deliver_after(Duration::from_secs(3_600)).await
+    };
+    let dumped = schedule(&source.log().topic("t")).await.unwrap().id;
+    append(&source.log().topic("earlier"), "plain").await;
+    let (text, topic) = (dump(&source).await, target.log().topic("t"));
+    let own = schedule(&topic).await.unwrap().id;
+    topic.cancel_scheduled(own).await.unwrap();
+    assert_refused(&target, &text, "scheduled records of its own").await;
+
+    let mut outcomes = BTreeSet::new();
+    for step in 0.. {
+        topic.delete().await.unwrap();
+        let mut merged = Box::pin(merge(&target, &text, text.len()));
+        if advance(merged.as_mut(), step).await {
+            break;
+        }
+        let own = schedule(&topic).await.ok().map(|it| it.id);
+        let restored = match merged.await {
+            Err(ImportError::ScheduleDiffers { .. }) => None,
+            Err(ImportError::Log(error)) if error == Refusal::TopicExists.into() => None,
+            merged => Some(dumped + merged.unwrap()),
+        };
+        outcomes.insert((restored.is_some(), own.is_some()));
+        let pending = Vec::from_iter(topic.scheduled(0, 9).await.unwrap().iter().map(|it| it.id));
+        assert_eq!(pending, Vec::from_iter(restored.into_iter().chain(own)), "at step {step}");
+    }
+    assert!(outcomes.is_superset(&[(false, true), (true, false)].into()), "{outcomes:?}");
+    schedule(&topic).await.unwrap();
+    assert_eq!(merge(&target, &text, text.len()).await.unwrap(), 0, "a repeated merge");
+}
+
+#[tokio::test]
 async fn index_is_read_only_until_its_restore_is_complete() {
     let (text, target) = (dump_of_work_queue().await, start().await);
     let (topic, refusal) = (target.log().topic("t"), Some(Refusal::Restoring.into()));

@@ -88,6 +88,7 @@ fn table_of_subject_queries_has_the_bytes_of_the_code() {
         rows::GetDueWork { topic: t() }.request(),
         rows::GetDetail { topic: t(), key: DetailKey::Head }.request(),
         rows::GetErasure {}.request(),
+        rows::GetSkippedIds { topic: t() }.request(),
     ];
     assert_eq!(queries.len(), count(LogQuery::ROWS));
     check_rows("Queries of subject indexes", queries.into_iter().map(Result::unwrap));

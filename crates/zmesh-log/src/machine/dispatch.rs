@@ -178,6 +178,7 @@ impl LogMachine {
             LogQuery::GetCatalogEntry(it) => it.answer(|it| self.catalog_entry(&it.topic)),
             LogQuery::GetDetail(it) => it.answer(|it| self.detail(it)),
             LogQuery::GetDueWork(it) => it.answer(|it| self.due_work(&it.topic)),
+            LogQuery::GetSkippedIds(it) => it.answer(|it| self.skipped_ids(&it.topic)),
             LogQuery::GetSubjects(it) => it.answer(|it| self.subject_status(&it.topic)),
             LogQuery::ListCatalog(it) => it.answer(|it| Ok(self.list_catalog(&it, |_| true))),
             LogQuery::ListFiltered(it) => it.answer(|it| self.list_filtered(&it)),

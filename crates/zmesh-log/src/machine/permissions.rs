@@ -44,6 +44,7 @@ impl Inspector for LogInspector {
             LogQuery::GetCatalogEntry(it) => require_any(inspection, &it.topic),
             LogQuery::GetDetail(it) => inspection.require(Consume, &it.topic),
             LogQuery::GetDueWork(it) => inspection.require(Consume, &it.topic),
+            LogQuery::GetSkippedIds(it) => require_any(inspection, &it.topic),
             LogQuery::GetSubjects(it) => require_any(inspection, &it.topic),
             LogQuery::ListFiltered(it) => inspection.require(Consume, &it.topic),
             LogQuery::ListPresent(it) => require_any(inspection, &it.topic),

@@ -173,6 +173,10 @@ impl LogMachine {
             self.insert(index, name, options)?;
         }
         self.push_scheduled(name, added)?;
+        let is_first = next_id < first && self.topics[&**name].schedule.skipped.is_empty();
+        if is_first && Feature::Subjects.is_enabled_at(agreed) {
+            self.with_schedule(name, |schedule| schedule.skipped = next_id..first)?;
+        }
         self.schedules.next_id = first + u64::from(count);
         Ok(FirstScheduled { id: first, due: due.saturating_sub(self.time.ahead) })
     }
@@ -250,6 +254,11 @@ impl LogMachine {
         self.with_schedule(name, |schedule| {
             added.into_iter().for_each(|(id, pending)| schedule.push(id, pending));
         })
+    }
+
+    pub(super) fn skipped_ids(&self, name: &Bytes) -> Result<(u64, u64), Refusal> {
+        let skipped = &self.existing(name)?.schedule.skipped;
+        Ok((skipped.start, skipped.end))
     }
 
     pub(super) fn count_scheduled(

@@ -7,7 +7,7 @@
 //! Pure. Invariants: `by_due` and `bytes` agree with `by_id`, whose ids are below `next_id`. The
 //! records before the rest of the sweep are in log order, and so are those after it.
 
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 
 use crate::cow::Map;
 
@@ -23,6 +23,9 @@ pub(crate) struct TopicSchedule {
     bytes: u64,
     /// The topic has had no id from this one on.
     pub(crate) next_id: u64,
+    /// The ids that the topic skipped when it first assigned one. A copy with such an id comes from
+    /// another topic, whereas one with any other id below `next_id` may have been delivered here.
+    pub(crate) skipped: Range<u64>,
     pub(crate) sweep: ScheduleSweep,
     /// The number of records that were ever cancelled. A mirror process watches it.
     pub(crate) cancelled: u64,
@@ -149,7 +152,7 @@ impl TopicSchedule {
 
 impl PartialEq for TopicSchedule {
     fn eq(&self, other: &Self) -> bool {
-        let state = |it: &Self| (it.next_id, it.sweep, it.cancelled, it.is_due);
+        let state = |it: &Self| (it.next_id, it.skipped.clone(), it.sweep, it.cancelled, it.is_due);
         state(self) == state(other) && self.by_id.iter().eq(other.by_id.iter())
     }
 }

@@ -395,6 +395,16 @@ impl Import {
         self.keys.flush().await?;
         if let Some(mut topic) = topic {
             self.written.records += topic.finish().await?;
+            if topic.removed > 0 {
+                // A dump does not tell whether this is its topic, or a new one of the same name.
+                tracing::warn!(
+                    "{} records of the topic {} were not restored, because it has already passed their \
+                     offsets or ids. If it has never had them, save its own records, delete it, and \
+                     merge the dump again",
+                    topic.removed,
+                    topic.topic.name()
+                );
+            }
             self.removed_records += topic.removed;
             self.written.topics += 1;
             self.indexes.extend(topic.index);

@@ -249,6 +249,13 @@ fn failed(error: &ImportError) -> Failure {
         let next = "restore into an empty cluster, or resume an interrupted restore with --merge";
         return failure.next(next);
     }
+    if let ImportError::ScheduleDiffers { topic } = error {
+        return failure.next(format!(
+            "restore into an empty cluster; or stop the producers, note the pending records with \
+             `zmesh log scheduled list {topic} --records`, process the others, delete the topic, run \
+             the command with --merge, and schedule them again"
+        ));
+    }
     if let ImportError::IndexDiffers { .. } = error {
         return failure.next(
             "restore into an empty cluster; or stop the producers, process or save the records of \

@@ -3,6 +3,7 @@
 //! ```text
 //! 3 ids       next id u64                                            a section of the machine
 //! 4 schedule  next id u64 | sweep | cancelled u64 | is due u8        a section of a topic
+//! 14 skipped  first id u64 | end id u64                              a section of a topic
 //! sweep       from id u64 | until id u64 | lowest index u64
 //! pending     count u64 | record...                                  follows the topic's sections
 //! record      id u64 | due ms u64 | index u64 | from end u32 | bytes u32 | checksum u32
@@ -62,6 +63,22 @@ pub(super) fn read_schedule(
     let has_ids = (1..NUMBER_MAX).contains(&schedule.next_id)
         && [schedule.sweep.from, schedule.sweep.until, schedule.next_id].is_sorted();
     require(has_ids && is_due <= 1, "invalid schedule")
+}
+
+pub(super) fn put_skipped(out: &mut BytesMut, topic: &TopicState) {
+    let skipped = &topic.schedule.skipped;
+    if !skipped.is_empty() {
+        out.put_u64_le(skipped.start);
+        out.put_u64_le(skipped.end);
+    }
+}
+
+pub(super) fn read_skipped(
+    input: &mut SnapshotInput<'_>,
+    topic: &mut TopicState,
+) -> Result<(), InvalidSnapshot> {
+    topic.schedule.skipped = input.u64()?..input.u64()?;
+    require(!topic.schedule.skipped.is_empty(), "invalid skipped ids")
 }
 
 pub(super) fn write_pending(topic: &TopicState, out: &mut dyn Write) -> io::Result<()> {

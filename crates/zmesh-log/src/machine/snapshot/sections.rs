@@ -13,6 +13,7 @@
 //! 11        see `subjects.rs`
 //! 12 claims   count u32 | (topic | token u64 | until ms u64 | patterns)...           of the machine
 //! 13 erasure  requests u64 | barrier, optional | open u32 | (id u64 | number u64)... of the machine
+//! 14        see `schedule.rs`
 //! ```
 //!
 //! Pure. A section is a row in [`OF_TOPIC`] or [`OF_MACHINE`].
@@ -61,6 +62,8 @@ pub(super) const OF_TOPIC: &[Section<TopicState>] = &[
     Section { tag: 9, put: put_copy, read: read_copy },
     // The subject index.
     Section { tag: 11, put: subjects::put_version, read: subjects::read_version },
+    // The ids of scheduled records that the topic has never had.
+    Section { tag: 14, put: schedule::put_skipped, read: schedule::read_skipped },
 ];
 
 /// The sections that follow the last topic, sorted by tag.

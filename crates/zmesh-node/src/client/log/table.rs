@@ -309,6 +309,9 @@ zmesh_protocol::table! {
         -> Option<IndexDetail> as AsSubjects;
     /// What is left to do for erased records.
     [33, 12] Subjects => GetErasure {} -> ErasureReport as AsSubjects;
+    /// The start and the end of the ids of scheduled records that the topic skipped before its own.
+    [33, 13] Subjects => GetSkippedIds { topic: ValidName }
+        -> (u64, u64) as AsSubjects<(Plain, Plain)>;
 }
 
 /// What the leader of a Raft group must know to erase records.

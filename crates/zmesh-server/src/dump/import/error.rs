@@ -44,6 +44,15 @@ pub enum ImportError {
     /// The access policy could not be restored. No key or record was written.
     #[error("cannot restore the access policy: {0}")]
     Policy(#[from] zmesh_node::access::Error),
+    /// A topic has scheduled records of its own since before the restore. Ids only grow, so it
+    /// cannot get those of the dump.
+    #[error(
+        "topic {topic} has had scheduled records of its own, so it cannot get the older ones of the dump"
+    )]
+    ScheduleDiffers {
+        /// Its name.
+        topic: String,
+    },
     /// The store is not empty, and merging was not requested. Nothing was written.
     #[error("the store has {keys} keys")]
     StoreInUse {
@@ -77,6 +86,7 @@ impl ImportError {
             | Self::IndexDiffers { .. }
             | Self::Mirrored { .. }
             | Self::NoSpace { .. }
+            | Self::ScheduleDiffers { .. }
             | Self::StoreInUse { .. }
             | Self::TopicDiffers { .. }
             | Self::TopicInUse { .. } => Effect::None,

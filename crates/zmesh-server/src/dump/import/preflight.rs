@@ -104,6 +104,8 @@ pub(super) async fn check<R: BufRead>(
                 let conflicts = IndexConflicts::begin(log, &name, &index).await?;
                 indexes.topics.extend(conflicts.map(|it| (name, it)));
             }
+        } else if let (Piece::Scheduled(item), Some(topic)) = (&piece, &mut topic) {
+            topic.check_scheduled(item.base).await?;
         } else if let (Piece::Indexed(stored), Some(topic)) = (&piece, &mut topic) {
             topic.has_indexed(stored, &pieces.reader().headers().clone()).await?;
         } else if let (Piece::Record(record), Some(topic)) = (piece, &mut topic) {

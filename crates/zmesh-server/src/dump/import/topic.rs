@@ -8,7 +8,9 @@
 //! Scheduled records follow that, because one that is due takes the next offset.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::ops::Range;
 
+use zmesh_base::feature::Feature;
 use zmesh_log::payloads::id_in;
 
 use super::error::ImportError;
@@ -18,9 +20,9 @@ use crate::dump::subjects::DumpedIndex;
 use crate::log::ScheduleCommand;
 use crate::log::position::HOLD;
 use crate::log::subjects::details::IndexDetail;
-use crate::log::table::CopyScheduled;
+use crate::log::table::{CopyScheduled, GetSkippedIds};
 use crate::log::{
-    self, Log, ReadLimits, Refusal, Stored, Topic, TopicOptions, TopicView, WithHeaders,
+    self, Log, ReadLimits, Refusal, Stored, Topic, TopicOptions, TopicView, WithHeaders, request,
 };
 use crate::protocol::headers::Headers;
 
@@ -87,6 +89,8 @@ pub(super) struct Restored {
     /// far as offset `appended_to`.
     appended: BTreeSet<u64>,
     appended_to: u64,
+    /// The ids of scheduled records that the topic has passed without ever having them.
+    skipped: Option<Range<u64>>,
     /// The records of the dump, so far, that the topic no longer has.
     pub(super) removed: u64,
     pub(super) index: Option<RestoredIndex>,
@@ -141,6 +145,7 @@ impl Restored {
             scheduled_bytes: 0,
             appended: BTreeSet::new(),
             appended_to: 0,
+            skipped: None,
             removed: 0,
             index: None,
         }
@@ -224,6 +229,18 @@ impl Restored {
         Ok(written)
     }
 
+    /// Fails if a scheduled record would be mistaken for one that the topic has delivered. Writes nothing.
+    pub(super) async fn check_scheduled(&mut self, id: u64) -> Result<(), ImportError> {
+        let skipped = match self.skipped.take() {
+            Some(skipped) => skipped,
+            None => skipped_ids(&self.topic).await?,
+        };
+        if self.skipped.insert(skipped).contains(&id) {
+            return Err(ImportError::ScheduleDiffers { topic: self.topic.name().to_owned() });
+        }
+        Ok(())
+    }
+
     /// Fails if the topic has a different record at this offset. A missing record is not a
     /// mismatch: retention or compaction removed it.
     async fn compare(&mut self, record: &WithHeaders) -> Result<(), ImportError> {
@@ -286,9 +303,13 @@ impl Restored {
         if count > 0 {
             let (topic, id) =
                 (self.topic.name_bytes().try_into().map_err(log::Error::InvalidCommand)?, self.id);
-            let ids = items.iter().map(|item| item.base).collect();
+            let ids = BTreeSet::from_iter(items.iter().map(|item| item.base));
             let copy = ScheduleCommand::Copy(CopyScheduled { topic, id, mirror_end: None, items });
             if self.topic.change_schedule(&copy).await? > 0 {
+                // A producer may have got ahead since the dump was checked.
+                for id in &ids {
+                    self.check_scheduled(*id).await?;
+                }
                 self.removed += self.count_lost(ids).await?;
             }
         }
@@ -319,4 +340,14 @@ impl Restored {
         }
         Ok(ids.difference(&self.appended).count() as u64)
     }
+}
+
+async fn skipped_ids(topic: &Topic) -> Result<Range<u64>, log::Error> {
+    let client = topic.client().await?;
+    if !Feature::Subjects.is_enabled_at(client.agreed_level()) {
+        return Ok(0..0);
+    }
+    let (start, end) =
+        request::query(&client, GetSkippedIds { topic: topic.name_bytes().try_into()? }).await?;
+    Ok(start..end)
 }
