@@ -3,6 +3,8 @@
 //! Requests are slices of this buffer. A buffer that is larger than [`FREE_BYTES`] is charged
 //! twice: the second half covers the copy that encodes a request for the mesh.
 
+use std::time::Duration;
+
 use bytes::BytesMut;
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -14,6 +16,8 @@ use crate::time::Time;
 
 /// The buffer size for a pipeline of small requests.
 const PIPELINE_BYTES: usize = 64 << 10;
+/// How long a request that gets no bytes keeps memory for which others wait.
+const STALL_MAX: Duration = Duration::from_secs(2);
 
 /// Received bytes that are not decoded yet.
 #[derive(Debug, Default)]
@@ -22,16 +26,21 @@ pub(super) struct Input {
     /// The size of the allocation, including the part that is already decoded.
     size: usize,
     charge: Charge,
+    /// Whether its requests wait for memory instead of being refused. They must then neither
+    /// deadlock nor stall with it.
+    pub(super) has_backpressure: bool,
     /// Covers the charge while the buffer is smaller than its slow request.
     partial: Option<OwnedSemaphorePermit>,
-    pub(super) arrival: Arrival,
+    /// The bytes of the slow request so far, and when it counts as stalled without further ones.
+    progress: Option<(usize, Time)>,
+    arrival: Arrival,
     /// Whether the buffer belongs to a request that waits indefinitely.
     pub(super) is_parked: bool,
 }
 
 /// How the current request arrives.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
-pub(super) enum Arrival {
+enum Arrival {
     /// It has not needed a large buffer.
     #[default]
     Small,
@@ -65,7 +74,8 @@ impl Input {
         // Doubling must not take the buffer far beyond a large value.
         let end = wants.max(received + received / 8) + FREE_BYTES;
         let mut size = if self.arrival == Arrival::Slow { size.min(end) } else { size };
-        if self.arrival == Arrival::Slow && size < wants && !self.hold_partial(caller, cost(size)) {
+        let is_partial = self.has_backpressure && self.arrival == Arrival::Slow && size < wants;
+        if is_partial && !self.hold_partial(caller, cost(size)) {
             (self.arrival, size) = (Arrival::Whole, wants + FREE_BYTES);
         }
         if received <= FREE_BYTES {
@@ -84,7 +94,8 @@ impl Input {
 
     /// Notes that a request is complete.
     pub(super) fn end_request(&mut self) {
-        (self.arrival, self.partial, self.is_parked) = (Arrival::Small, None, false);
+        (self.arrival, self.is_parked) = (Arrival::Small, false);
+        (self.partial, self.progress) = (None, None);
     }
 
     /// Charges the buffer to the share of subscriptions, until the next request.
@@ -94,10 +105,29 @@ impl Input {
         Ok(())
     }
 
-    /// When the current request becomes slow, if it is large and still fast.
-    pub(super) fn slow_at(&self) -> Option<Time> {
-        let Arrival::Fast { reserved_at } = self.arrival else { return None };
-        Some(charge::slow_at(reserved_at, self.bytes.len()))
+    /// When a large request is [late](Self::handle_delay), unless more of it has arrived.
+    pub(super) fn late_at(&mut self, caller: &Caller) -> Option<Time> {
+        let received = self.bytes.len();
+        match self.arrival {
+            Arrival::Fast { reserved_at } => Some(charge::slow_at(reserved_at, received)),
+            Arrival::Slow | Arrival::Whole if self.has_backpressure && self.charge.bytes() > 0 => {
+                self.progress.take_if(|it| it.0 != received);
+                Some(self.progress.get_or_insert((received, caller.clock().now() + STALL_MAX)).1)
+            }
+            Arrival::Slow | Arrival::Small | Arrival::Whole => None,
+        }
+    }
+
+    /// Makes a fast request slow, and ends a stalled one if others need its memory.
+    pub(super) fn handle_delay(&mut self, caller: &Caller) -> Result<(), Problem> {
+        if self.progress.take().is_none() {
+            self.arrival = Arrival::Slow;
+        } else if usage(caller).waiting > 0 {
+            return Err(Problem::invalid(format!(
+                "the request has stalled for {STALL_MAX:?} while others wait for the memory budget"
+            )));
+        }
+        Ok(())
     }
 
     /// Enlarges a small buffer that the last read has filled. Returns whether it did. That only saves

@@ -14,7 +14,7 @@ use tokio::time::timeout_at;
 use super::backlog::InputBacklog;
 use super::caller::Caller;
 use super::charge::WAIT_MAX;
-use super::input::{Arrival, Input};
+use super::input::Input;
 use super::output::Output;
 use super::problem::Problem;
 use super::{ClientStream, REQUEST_TIMEOUT};
@@ -78,6 +78,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Socket<'a, S> {
     /// which do not reconnect after an error. Cancel safe.
     pub(crate) async fn fill_with_backpressure(&mut self, wants: usize) -> Result<(), Ended> {
         let clock = self.caller.clock();
+        self.input.has_backpressure = true;
         loop {
             let (began, filled) = (clock.now(), self.fill(wants).await);
             let is_busy = matches!(&filled, Err(Ended::Refused(it)) if it.code == ErrorCode::Busy);
@@ -162,13 +163,13 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Socket<'a, S> {
         self.backlog.overflow().map_or(Ok(()), Err)?;
         let has_more = loop {
             self.input.fit(self.caller, wants).await?;
-            let slow_at = self.input.slow_at().map(|time| self.caller.clock().instant(time));
+            let late_at = self.input.late_at(self.caller).map(|it| self.caller.clock().instant(it));
             let read = poll_fn(|cx| self.poll_read(cx));
-            let Some(slow_at) = slow_at else { break read.await };
-            let read = timeout_at(slow_at, read).await;
+            let Some(late_at) = late_at else { break read.await };
+            let read = timeout_at(late_at, read).await;
             match read {
                 Ok(has_more) => break has_more,
-                Err(_slow) => self.input.arrival = Arrival::Slow,
+                Err(_late) => self.input.handle_delay(self.caller)?,
             }
         };
         if has_more { Ok(()) } else { Err(Ended::Gone) }

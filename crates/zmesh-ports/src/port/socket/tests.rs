@@ -196,6 +196,30 @@ async fn slow_requests_take_turns_instead_of_filling_the_budget_halfway() {
     assert_eq!(requests.join_all().await.into_iter().filter(Result::is_ok).count(), 60);
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_stalled_request_keeps_its_memory_only_until_another_needs_it() {
+    let (caller, mut stream, mut client) = connect();
+    caller.authenticate(Credential::Nothing).unwrap();
+    let mut socket = Socket::new(&mut stream, &caller);
+    let stalled = async {
+        loop {
+            if let ended @ Err(_) = socket.fill_with_backpressure(MIB).await {
+                break code(ended);
+            }
+        }
+    };
+    let other = async {
+        client.write_all(&vec![1; MIB / 2]).await.unwrap();
+        sleep(Duration::from_secs(9)).await;
+        caller.budget().reserve(2 * MIB, Priority::Request).await
+    };
+    let started = Instant::now();
+    tokio::select! {
+        code = stalled => assert_eq!((code, started.elapsed().as_secs()), (ErrorCode::InvalidPayload, 10)),
+        _ = other => panic!("the budget has space for both"),
+    }
+}
+
 /// Sends `bytes` before it reads a reply. Returns how many the port got in order, and the end.
 async fn pipeline(bytes: usize) -> (usize, Result<(), Ended>) {
     let (caller, mut stream, mut client) = connect();
