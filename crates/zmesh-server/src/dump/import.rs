@@ -399,8 +399,8 @@ impl Import {
                 // A dump does not tell whether this is its topic, or a new one of the same name.
                 tracing::warn!(
                     "{} records of the topic {} were not restored, because it has already passed their \
-                     offsets or ids. If it has never had them, save its own records, delete it, and \
-                     merge the dump again",
+                     offsets or ids. If it has never had them, restore the dump into an empty cluster, \
+                     and copy its oldest records from there",
                     topic.removed,
                     topic.topic.name()
                 );
