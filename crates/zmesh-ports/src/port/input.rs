@@ -111,8 +111,9 @@ impl Input {
         match self.arrival {
             Arrival::Fast { reserved_at } => Some(charge::slow_at(reserved_at, received)),
             Arrival::Slow | Arrival::Whole if self.has_backpressure && self.charge.bytes() > 0 => {
+                let stalled_at = caller.clock().now() + STALL_MAX;
                 self.progress.take_if(|it| it.0 != received);
-                Some(self.progress.get_or_insert((received, caller.clock().now() + STALL_MAX)).1)
+                Some(self.progress.get_or_insert((received, stalled_at)).1)
             }
             Arrival::Slow | Arrival::Small | Arrival::Whole => None,
         }
