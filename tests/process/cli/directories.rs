@@ -378,7 +378,13 @@ fn merge_reports_the_records_of_the_dump_that_a_topic_no_longer_has() {
     let text = served.run(&merge).stdout;
     let start = "restored 0 keys, 1 records of 1 topics\nnot restored: 2 records ";
     assert!(text.starts_with(start), "{text}");
-    let json = served.json(&merge);
+    let run = served.run(&[&merge[..], &["--json"]].concat());
+    assert!(
+        run.exit == 0 && run.stderr.contains("2 records of the topic orders"),
+        "{}",
+        run.stderr
+    );
+    let json: serde_json::Value = serde_json::from_str(&run.stdout).unwrap();
     assert_eq!(json["restored"]["records"], 3);
     assert_eq!(json["omitted"]["removed_records"], 2);
 }
