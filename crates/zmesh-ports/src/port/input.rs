@@ -16,8 +16,10 @@ use crate::time::Time;
 
 /// The buffer size for a pipeline of small requests.
 const PIPELINE_BYTES: usize = 64 << 10;
-/// How long a request that gets no bytes keeps memory for which others wait.
+/// How long a request that gets no bytes keeps memory for which others wait. It is counted in
+/// several checks, so that a pause of this process does not look like one of the client.
 const STALL_MAX: Duration = Duration::from_secs(2);
+const STALL_CHECKS: u32 = 4;
 
 /// Received bytes that are not decoded yet.
 #[derive(Debug, Default)]
@@ -31,8 +33,7 @@ pub(super) struct Input {
     pub(super) has_backpressure: bool,
     /// Covers the charge while the buffer is smaller than its slow request.
     partial: Option<OwnedSemaphorePermit>,
-    /// The bytes of the slow request so far, and when it counts as stalled without further ones.
-    progress: Option<(usize, Time)>,
+    stall: Option<Stall>,
     arrival: Arrival,
     /// Whether the buffer belongs to a request that waits indefinitely.
     pub(super) is_parked: bool,
@@ -50,6 +51,14 @@ enum Arrival {
     Slow,
     /// It is slow, but needs its whole size, because too many others hold a part of theirs.
     Whole,
+}
+
+/// The time since a slow request last got bytes.
+#[derive(Debug)]
+struct Stall {
+    received: usize,
+    checks: u32,
+    checked_at: Time,
 }
 
 impl Input {
@@ -95,7 +104,7 @@ impl Input {
     /// Notes that a request is complete.
     pub(super) fn end_request(&mut self) {
         (self.arrival, self.is_parked) = (Arrival::Small, false);
-        (self.partial, self.progress) = (None, None);
+        (self.partial, self.stall) = (None, None);
     }
 
     /// Charges the buffer to the share of subscriptions, until the next request.
@@ -111,9 +120,9 @@ impl Input {
         match self.arrival {
             Arrival::Fast { reserved_at } => Some(charge::slow_at(reserved_at, received)),
             Arrival::Slow | Arrival::Whole if self.has_backpressure && self.charge.bytes() > 0 => {
-                let stalled_at = caller.clock().now() + STALL_MAX;
-                self.progress.take_if(|it| it.0 != received);
-                Some(self.progress.get_or_insert((received, stalled_at)).1)
+                let new = Stall { received, checks: 0, checked_at: caller.clock().now() };
+                self.stall.take_if(|it| it.received != received);
+                Some(self.stall.get_or_insert(new).checked_at + STALL_MAX / STALL_CHECKS)
             }
             Arrival::Slow | Arrival::Small | Arrival::Whole => None,
         }
@@ -121,9 +130,12 @@ impl Input {
 
     /// Makes a fast request slow, and ends a stalled one if others need its memory.
     pub(super) fn handle_delay(&mut self, caller: &Caller) -> Result<(), Problem> {
-        if self.progress.take().is_none() {
+        let Some(stall) = &mut self.stall else {
             self.arrival = Arrival::Slow;
-        } else if usage(caller).waiting > 0 {
+            return Ok(());
+        };
+        (stall.checks, stall.checked_at) = (stall.checks + 1, caller.clock().now());
+        if stall.checks >= STALL_CHECKS && usage(caller).waiting > 0 {
             return Err(Problem::invalid(format!(
                 "the request has stalled for {STALL_MAX:?} while others wait for the memory budget"
             )));

@@ -196,28 +196,38 @@ async fn slow_requests_take_turns_instead_of_filling_the_budget_halfway() {
     assert_eq!(requests.join_all().await.into_iter().filter(Result::is_ok).count(), 60);
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_stalled_request_keeps_its_memory_only_until_another_needs_it() {
+/// Sends half of a request, and needs its memory after `delay`. Returns when the request is refused.
+async fn stall(delay: impl Future<Output = ()>) -> Duration {
     let (caller, mut stream, mut client) = connect();
     caller.authenticate(Credential::Nothing).unwrap();
-    let mut socket = Socket::new(&mut stream, &caller);
-    let stalled = async {
-        loop {
-            if let ended @ Err(_) = socket.fill_with_backpressure(MIB).await {
-                break code(ended);
-            }
-        }
-    };
+    let (mut socket, started) = (Socket::new(&mut stream, &caller), Instant::now());
+    let stalled = async { while socket.fill_with_backpressure(MIB).await.is_ok() {} };
     let other = async {
         client.write_all(&vec![1; MIB / 2]).await.unwrap();
-        sleep(Duration::from_secs(9)).await;
+        delay.await;
         caller.budget().reserve(2 * MIB, Priority::Request).await
     };
-    let started = Instant::now();
     tokio::select! {
-        code = stalled => assert_eq!((code, started.elapsed().as_secs()), (ErrorCode::InvalidPayload, 10)),
+        biased;
         _ = other => panic!("the budget has space for both"),
+        () = stalled => started.elapsed(),
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stalled_request_keeps_its_memory_only_until_another_needs_it() {
+    assert_eq!(stall(async {}).await.as_secs(), 2);
+    assert_eq!(stall(sleep(Duration::from_secs(9))).await.as_secs(), 9);
+}
+
+/// After a pause, timers expire before the sockets report their input.
+#[tokio::test(start_paused = true)]
+async fn a_pause_of_the_process_is_no_stall() {
+    let pause = async {
+        sleep(Duration::from_millis(500)).await;
+        tokio::time::advance(Duration::from_secs(5)).await;
+    };
+    assert_eq!(stall(pause).await.as_secs(), 7);
 }
 
 /// Sends `bytes` before it reads a reply. Returns how many the port got in order, and the end.
