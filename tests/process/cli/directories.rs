@@ -384,7 +384,7 @@ fn merge_reports_the_records_of_the_dump_that_a_topic_no_longer_has() {
         "{}",
         run.stderr
     );
-    let json: serde_json::Value = serde_json::from_str(&run.stdout).unwrap();
+    let json: Value = serde_json::from_str(&run.stdout).unwrap();
     assert_eq!(json["restored"]["records"], 3);
     assert_eq!(json["omitted"]["removed_records"], 2);
 }
