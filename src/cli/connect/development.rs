@@ -46,7 +46,15 @@ pub(crate) enum Development {
 impl Development {
     /// Finds the cluster for a command that would otherwise dial `defaults`.
     pub(super) fn find(defaults: &[Address]) -> Self {
-        directory().map_or_else(|| Self::in_other_directory(defaults), Self::open)
+        match directory() {
+            None => Self::in_other_directory(defaults),
+            // A script may export the variable for all its steps, and use `zmesh serve` in some.
+            Some(dir) if !dir.join(STATE_FILE).exists() => Self::Bypassed(format!(
+                "ZMESH_CLUSTER_DIR has no cluster, so the default address is used: {}",
+                dir.display()
+            )),
+            Some(dir) => Self::open(dir),
+        }
     }
 
     /// For a command whose `addresses` come from `source`, which the user may have forgotten.

@@ -184,6 +184,17 @@ fn cluster_in_another_directory_is_pointed_out() {
     assert_says(&machine.run("b", "peers"), "export ZMESH_CLUSTER_DIR=./other");
 }
 
+/// A script may export the variable for all its steps, and reach `zmesh serve` in some of them.
+#[test]
+fn named_directory_without_a_cluster_leads_to_the_default_ports() {
+    let machine = Machine::new();
+    machine.start("a", "--nodes 1");
+    machine.run("a", "kv set owner a");
+    let run = machine.run("b", "kv get owner ZMESH_CLUSTER_DIR=empty");
+    assert_eq!(run.stdout, "a");
+    assert_says(&run, "ZMESH_CLUSTER_DIR has no cluster");
+}
+
 #[test]
 fn unreadable_cluster_does_not_lead_to_the_default_ports() {
     let machine = Machine::new();
@@ -193,7 +204,6 @@ fn unreadable_cluster_does_not_lead_to_the_default_ports() {
         fs::write(dir.join("cluster.json"), text).unwrap();
         assert_says(&machine.exits(5, "a", "peers"), "cluster.json");
     }
-    assert_says(&machine.exits(3, "b", "peers ZMESH_CLUSTER_DIR=typo"), "typo/cluster.json");
     let explicit = machine.exits(3, "a", "peers --connect tcp://127.0.0.1:7700 --timeout 50ms");
     assert_says(&explicit, "no node responded");
 }
