@@ -1,5 +1,5 @@
 //! Digests of what the releases answer to a seeded [`corpus`] of valid, truncated and mutated
-//! commands and queries: a3273874 up to feature level 4, and 4536904f at level 5.
+//! commands and queries: a3273874 up to feature level 4, 4536904f at level 5, and 25d9e096 at 6.
 //!
 //! Members of different releases apply the same Raft log, so the digest of a released level must
 //! never change. This file uses only the released API, so that it compiles against a release.
